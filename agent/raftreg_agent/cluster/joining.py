@@ -57,7 +57,8 @@ async def _datacenters(client: RegistryClient) -> list[str] | None:
     response = await client.request("GET", DATACENTERS_PATH, deadline_s=CHECK_DEADLINE_S)
     found: list[str] = response.json(list[str])
     try:
-        await client.request("GET", PING_PATH, deadline_s=CHECK_DEADLINE_S)
+        # 429: a server refuses pings for some seconds after each sign of overload.
+        await client.request("GET", PING_PATH, accept=(200, 429), deadline_s=CHECK_DEADLINE_S)
     except NotFound:  # an agent has no such route
         return None
     return found

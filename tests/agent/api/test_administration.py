@@ -235,12 +235,19 @@ async def test_join_teaches_an_agent_a_server(rig: Rig) -> None:
     assert (await rig.put("join/a%20b"))[0] == 500
 
 
+async def test_a_server_that_refuses_pings_for_overload_is_joined(rig: Rig) -> None:
+    async with _somebody(server=True, overloaded=True) as address:
+        assert await rig.put(f"join/{address}") == (200, "")
+
+
 @asynccontextmanager
-async def _somebody(*, server: bool) -> AsyncIterator[str]:
+async def _somebody(*, server: bool, overloaded: bool = False) -> AsyncIterator[str]:
     """Run an HTTP server that answers as a server or an agent does; yield its address."""
 
     async def ping(request: aiohttp.web.Request) -> aiohttp.web.Response:
         del request
+        if overloaded:
+            raise aiohttp.web.HTTPTooManyRequests(headers={"Retry-After": "1"})
         return aiohttp.web.json_response({"Node": "s1"})
 
     async def datacenters(request: aiohttp.web.Request) -> aiohttp.web.Response:
