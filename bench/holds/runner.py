@@ -208,6 +208,11 @@ class Runner:
             data=None if data is None else io.BytesIO(data),
             headers={**token, **request.headers},
         )
+        if response.status == 429 and (wait_s := response.headers.get("Retry-After")):
+            # The hold of an earlier input counts as overload for some seconds.
+            response.release()
+            await asyncio.sleep(float(wait_s))
+            return await self._ask_http(host, request)
         if request.until is None:
             return response.status, await response.read()
         self._open.callback(response.close)

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import re
 from random import Random
+from types import SimpleNamespace
 
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import make_mocked_request
+from aiohttp import ClientSession, web
+from aiohttp.test_utils import TestServer, make_mocked_request
 
 from bench.holds.inputs import inputs
 from bench.holds.request import Request
-from bench.holds.runner import Outcome
+from bench.holds.runner import Outcome, Runner
 from bench.holds.store import QUICK
 from bench.scenarios.holds import summary
 from raftreg.clock import SystemClock
@@ -79,3 +80,20 @@ def test_the_summary_names_the_worst_input_and_shows_each_route() -> None:
     ]
     shown = [cells[0] for cells in rows[0].details.rows]
     assert shown == ["GET /a?y", "agent: GET /b?x", "PUT /c?x", "PUT /c?y"]
+
+
+@pytest.mark.parametrize(("headers", "status"), [({"Retry-After": "0"}, 200), ({}, 429)])
+async def test_only_a_refusal_for_overload_is_repeated(headers: dict, status: int) -> None:
+    responses = [web.Response(status=429, headers=headers), web.Response()]
+
+    async def answer(request: web.Request) -> web.Response:
+        assert await request.read() == b"body"
+        return responses.pop(0)
+
+    app = web.Application()
+    app.router.add_put("/", answer)
+    async with TestServer(app) as server, ClientSession() as session:
+        host = SimpleNamespace(http=f"{server.host}:{server.port}")
+        cluster = SimpleNamespace(layout=SimpleNamespace(servers=[host]), host=lambda _: host)
+        sent = await Runner(cluster, session, None)._send(Request("PUT /", b"body"))
+    assert sent == (status, b"")
