@@ -221,6 +221,21 @@ def id_owner(access: Authorization) -> str:
     return "-" if principal is None else principal.accessor or "-"
 
 
+def stored_request_id(request: web.Request) -> str:
+    """Return the id of a request with its owner; "" without one.
+
+    A handler that decides before it proposes stores this in its row, to recognize a repetition.
+
+    Raises:
+        InvalidRequest: The id is malformed.
+    """
+    given = request.headers.get(REQUEST_ID_HEADER)
+    if not given:
+        return ""
+    parse_request_id(given)
+    return f"{id_owner(authorization_of(request))}/{given}"
+
+
 def parse_request_id(text: str) -> RequestId:
     """Parse `<proposer>/<sequence>/<low>`.
 

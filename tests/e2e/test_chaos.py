@@ -156,9 +156,12 @@ class Stage:
         for fault, value in FAULTS.items():
             wanted = {"Service": fault, "Fault": fault, "For": "10m", "Value": value}
             wanted["Instance"] = f"{self.agent.name}/{self.ids[fault]}"
+            # An attempt that ends with an error may have started it.
+            request_id = f"{fault}-{self.killed}/1/1"
+            options = {"body": wanted, "headers": {"X-Raftreg-Request-Id": request_id}}
 
-            async def started(wanted=wanted):
-                return await self.api.put(self.server, PATH, wanted)
+            async def started(options=options):
+                return (await self.api.request("PUT", self.server, PATH, **options)).json()
 
             await until(f"the start of {fault}", started)
         for fault in FAULTS:

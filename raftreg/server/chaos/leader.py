@@ -370,20 +370,30 @@ class ChaosLeader:
     # -- start -----------------------------------------------------------------------------------
 
     async def _start(self, asked: Start) -> Started:
-        """Plan an experiment, and write it unless this is a dry run."""
+        """Plan an experiment, and write it unless this is a dry run or a repetition."""
         term = self._term
         if term is None:
             raise NoLeader
         try:
             body = msgspec.json.decode(asked.body, type=ExperimentStartJson)
             rates = await self._seen.rates(body["Service"])
+            if number := self._started_by(asked.request_id, body["Service"]):
+                return Started(number=number)
             wanted = self._planner.wanted(body, asked.stamp.author, rates)
-            plan = msgspec.json.encode(self._planner.plan(wanted, rates))
             if asked.dry_run:
-                return Started(plan=plan)
-            return Started(plan=plan, number=await self._create(wanted, asked.stamp, term))
+                return Started(plan=msgspec.json.encode(self._planner.plan(wanted, rates)))
+            wanted = msgspec.structs.replace(wanted, request_id=asked.request_id)
+            return Started(number=await self._create(wanted, asked.stamp, term))
         except REFUSALS as error:
             return Started(status=error.http_status, error=error.message)
+
+    def _started_by(self, request_id: str, service: str) -> str:
+        """Return the number of the experiment that a request has started already; "" if none."""
+        if request_id:
+            for number, each in experiments(self._machine.state.config).items():
+                if (each.request_id, each.service) == (request_id, service):
+                    return number
+        return ""
 
     async def _create(self, wanted: Experiment, stamp: Stamp, term: int) -> str:
         """Write a new experiment, and return its number.
@@ -396,6 +406,8 @@ class ChaosLeader:
         command = msgspec.structs.replace(write_experiment(number, wanted, 0), stamp=stamp)
         outcome = await self._propose(command, term)
         if outcome.result is not True:
+            number = self._started_by(wanted.request_id, wanted.service)
+        if not number:
             raise Conflict("another experiment was started at the same moment: try again")
         return number
 

@@ -36,18 +36,24 @@ from raftreg.server.machine import RegistryMachine
 
 
 class Start(msgspec.Struct, frozen=True):
-    """A request to start an experiment. `body` is an `ExperimentStartJson`."""
+    """A request to start an experiment.
+
+    Attributes:
+        body: An `ExperimentStartJson`.
+        request_id: The same in each repetition; "" for a dry run, and from earlier versions.
+    """
 
     body: bytes
     dry_run: bool
     stamp: Stamp
+    request_id: str = ""
 
 
 class Started(msgspec.Struct, frozen=True):
     """Response to `Start`.
 
     Attributes:
-        plan: A `PlanJson`.
+        plan: A `PlanJson`, after a dry run.
         number: Number of the new experiment; "" after a dry run.
         status: HTTP status of the refusal; 0 without one.
         error: Its text.

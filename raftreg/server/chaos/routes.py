@@ -46,7 +46,7 @@ from raftreg.schema.json import dumps
 from raftreg.server.chaos.leader import stopped, write_experiment
 from raftreg.server.chaos.plan import START, Start
 from raftreg.server.handlers import Endpoints, ReadRequest
-from raftreg.server.writes import write_head
+from raftreg.server.writes import stored_request_id, write_head
 
 PREFIX: Final = "/v1/mesh/chaos"
 #: A command is tried again if the leader changes the experiment at the same moment.
@@ -156,7 +156,8 @@ class ChaosExperiments(Endpoints):
         await self._require_accepted_risk()
         dry_run = "dry-run" in params
         stamp = stamp_of(request, self._context.clock.wall())
-        asked = Start(body=msgspec.json.encode(body), dry_run=dry_run, stamp=stamp)
+        request_id = "" if dry_run else stored_request_id(request) or self._context.new_id()
+        asked = Start(msgspec.json.encode(body), dry_run, stamp, request_id)
         started = (await self._context.leader.send(START, asked)).checked()
         if dry_run:
             plan = msgspec.json.decode(started.plan, type=PlanJson)

@@ -136,9 +136,11 @@ class LeaderChannel:
     ) -> _Response:
         """Send a request to the leader, which may be this server.
 
+        It is sent again if the response is late, so its handler must accept repetitions.
+
         Raises:
             NoLeader: There is no leader, or it did not answer in time. It may have handled the
-                request, so only send what can be repeated.
+                request.
             NotProposed: The response is invalid.
         """
         data = await self._replica.ask_leader(kind.encode(request), timeout_s=timeout_s)

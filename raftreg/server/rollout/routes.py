@@ -57,7 +57,7 @@ from raftreg.server.rollout.json import (
     routing_at,
 )
 from raftreg.server.rollout.leader import stored_record
-from raftreg.server.writes import REQUEST_ID_HEADER, RefusedByRules, id_owner, write_head
+from raftreg.server.writes import RefusedByRules, stored_request_id, write_head
 
 PREFIX: Final = "/v1/mesh/rollouts"
 _SERVICE: Final = f"{PREFIX}/{{service}}"
@@ -327,8 +327,7 @@ class Rollouts(Endpoints):
         """
         self._check_datacenter(request)
         stamp = stamp_of(request, self._context.clock.wall())
-        given = request.headers.get(REQUEST_ID_HEADER, "")
-        request_id = given and f"{id_owner(authorization_of(request))}/{given}"
+        request_id = stored_request_id(request)
         for attempt in range(ATTEMPTS):
             await self._context.reads.ready(ReadOptions())
             state = self._context.reads.state

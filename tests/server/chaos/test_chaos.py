@@ -483,6 +483,43 @@ async def test_only_one_experiment_hits_a_service(stage):
     assert 'experiment 1 of "api" is not over' in await stage.start(409)
 
 
+@pytest.mark.parametrize("commit_s", [1.0, 2.0])
+async def test_a_start_that_reaches_the_leader_twice_succeeds(stage, monkeypatch, commit_s):
+    """A follower asks again after 1.5 s, when the response or the commit is late."""
+    replica = stage.server.replica
+    ask, propose = replica.ask_leader, replica.propose
+
+    async def slowly(command, **options):
+        await asyncio.sleep(commit_s)
+        return await propose(command, **options)
+
+    async def twice(payload, **options):
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(ask(payload, **options))
+            await asyncio.sleep(1.5)
+            return await ask(payload, **options)
+
+    monkeypatch.setattr(replica, "propose", slowly)
+    monkeypatch.setattr(replica, "ask_leader", twice)
+    assert (await stage.start())["ID"] == "1"
+    assert len(await stage.server.json("GET", PATH)) == 1
+
+
+async def test_a_client_that_repeats_a_start_gets_its_experiment(stage):
+    """One that was stopped meanwhile does not begin again."""
+
+    async def start(request_id):
+        wanted = {"Service": "api", "Fault": "maintenance"}
+        headers = {"X-Raftreg-Request-Id": request_id}
+        found = await stage.server.json("PUT", PATH, json=wanted, headers=headers)
+        return found["ID"], found["State"]
+
+    assert await start("c/1/1") == await start("c/1/1") == ("1", "checking")
+    await stage.server.json("PUT", f"{PATH}/stop")
+    assert await start("c/1/1") == ("1", "done")
+    assert await start("c/2/2") == ("2", "checking")
+
+
 async def test_a_rollout_and_an_experiment_exclude_each_other(stage):
     """Whichever comes first."""
     await stage.configure(Chaos={"Enabled": True})

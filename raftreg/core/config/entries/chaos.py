@@ -137,6 +137,7 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omi
         hit: Calls that a sidecar has delayed or let fail; for other faults, calls that have failed
             at the instance. None: not known.
         calls_before: Calls to the instance in the minute before the fault; None: not known.
+        request_id: Id of the request that has started it.
     """
 
     service: str
@@ -154,6 +155,7 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omi
     callers: Mapping[str, CallerPoint] = {}
     hit: int | None = None
     calls_before: int | None = None
+    request_id: str = ""
 
     @property
     def is_open(self) -> bool:
