@@ -287,8 +287,8 @@ class MembershipChanges:
         return now.with_server(server)
 
     async def _remove(self, server_id: str) -> None:
-        """Remove a member. It stays connected: it may be waiting for the response."""
-        await self._commit(lambda now: now.without(server_id))
+        """Remove a server if it is a member. It stays connected: it may wait for the response."""
+        await self._commit(lambda now: now.without(server_id) if now.get(server_id) else now)
         log.info("server_removed", server_id=server_id)
 
     async def _commit(self, change: Callable[[Configuration], Configuration]) -> None:
@@ -298,11 +298,14 @@ class MembershipChanges:
             TimeoutError: It was not committed in time.
             RaftregError: The change is not allowed, or leadership was lost.
         """
+        tracker = self._node.configuration_tracker
         async with self._commit_lock, asyncio.timeout(_COMMIT_S):
             while True:
                 future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
                 try:
                     after = change(self._node.configuration)
+                    if self._node.leads and after == tracker.current and tracker.committed:
+                        return  # by an earlier attempt of the request
                     self._node.change_configuration(after, partial(_settle, future))
                     break
                 except NotProposed:
@@ -356,6 +359,9 @@ class MembershipChanges:
 
     async def remove_server(self, server_id: str, timeout_s: float) -> None:
         """See `ReplicaAPI.remove_server`."""
+        # The leader can't tell an unknown server from one that the first attempt has removed.
+        if self._node.configuration.get(server_id) is None:
+            raise NotFound(f"no server with id {server_id!r} in the configuration")
         await self._request(_Request(operation="remove", server_id=server_id), timeout_s)
 
     async def transfer_leadership(self, server_id: str | None) -> str:
@@ -407,8 +413,8 @@ class MembershipChanges:
             is_repeated = request.former not in {None, me}
             return (me if is_repeated else await self._transfer(request.server_id)).encode()
         if request.operation == "remove":
-            self._node.configuration.without(request.server_id)  # raises if it can't be removed
             if request.server_id == self._node.server.id:
+                self._node.configuration.without(request.server_id)  # raises for the last voter
                 await self._transfer(None)
                 raise NoLeader("leadership was handed over; the new leader removes this server")
             await self._remove(request.server_id)
