@@ -7,6 +7,7 @@ from tests.e2e.cluster import Cluster
 from tests.e2e.conftest import NewCluster
 from tests.e2e.dump import same_everywhere
 from tests.e2e.network import relayed
+from tests.support.waiting import until
 
 
 async def test_a_leader_that_is_cut_off_steps_down_and_answers_no_reads(
@@ -28,6 +29,8 @@ async def test_a_leader_that_is_cut_off_steps_down_and_answers_no_reads(
         assert stale.headers["X-Consul-KnownLeader"] == "false"
         await network.mend(old)
         await api.leader(cluster)
-        assert (await api.get(old, "/v1/kv/cut/value?raw")).body == b"new"
+        # It refuses reads until its disk has the entries that it missed.
+        first = await until("an answered read", lambda: api.kv_tree(old, "cut/"))
+        assert first == {"cut/value": b"new"}
         await same_everywhere(api, cluster)
         cluster.kill()
