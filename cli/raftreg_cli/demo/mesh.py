@@ -10,9 +10,10 @@ import aiohttp
 import msgspec
 
 from raftreg.config import join_host_port
+from raftreg.schema.catalog.proxies import SIDECAR_SUFFIX
 from raftreg_cli.demo.calls import CALLER, START_S_MAX, Called, Caller
 from raftreg_cli.demo.cluster import Cluster, DemoFailure
-from raftreg_cli.demo.plan import API, SAMPLES, STOCK, WEB, Host, Sample, instance_id
+from raftreg_cli.demo.plan import API, SAMPLES, STOCK, WEB, Host, Sample, instance_id, sample_counts
 from raftreg_cli.demo.probe import Probe, raftreg
 from raftreg_cli.demo.report import Report
 
@@ -24,15 +25,24 @@ _SLOW_MS = 800
 
 
 async def wait_chained(cluster: Cluster, probe: Probe, caller: Caller) -> None:
-    """Wait until a call passes through all services.
+    """Wait until all sidecars are in discovery, and a call passes through all services.
 
     Raises:
         DemoFailure: A process has ended, or the time limit has passed.
     """
 
+    async def discovered() -> bool:
+        for host in cluster.plan.agents:
+            for name, count in sample_counts(cluster.plan).items():
+                found = await probe.at(host).health.service(name + SIDECAR_SUFFIX, passing=True)
+                if len(found) != count:
+                    return False
+        return True
+
     async def chained() -> bool:
         return bool(caller.last) and _names(caller.last[-1]) == [sample.name for sample in SAMPLES]
 
+    await probe.until("all sidecars to be healthy", discovered, START_S_MAX, watch=cluster.check)
     await probe.until("a call through all sidecars", chained, START_S_MAX, watch=cluster.check)
 
 

@@ -162,7 +162,7 @@ class Scenario:
 
         async def caught_up() -> bool | None:
             # A stale read returns the state of this server.
-            return await self._probe.at(dead).kv.get("demo/after", read=STALE) is not None
+            return await self._probe.impatient(dead).kv.get("demo/after", read=STALE) is not None
 
         await self._probe.until(
             f"{dead.name} to catch up", caught_up, RECOVER_S_MAX, watch=self._cluster.check

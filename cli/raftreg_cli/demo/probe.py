@@ -63,6 +63,9 @@ class Probe:
         self.clock = clock
         self._stack = AsyncExitStack()
         self._clients = {
+            host.name: RegistryClient([f"http://{host.http}"], rng=rng) for host in layout.hosts
+        }
+        self._impatient = {
             host.name: RegistryClient(
                 [f"http://{host.http}"], timeout_s=_QUESTION_TIMEOUT_S, rng=rng
             )
@@ -70,7 +73,7 @@ class Probe:
         }
 
     async def __aenter__(self) -> Self:
-        for client in self._clients.values():
+        for client in (*self._clients.values(), *self._impatient.values()):
             await self._stack.enter_async_context(client)
         return self
 
@@ -86,11 +89,15 @@ class Probe:
         """Return the client that sends requests only to this host."""
         return self._clients[host.name]
 
+    def impatient(self, host: Host) -> RegistryClient:
+        """Return a client like `at` that gives up after a second, to ask again or elsewhere."""
+        return self._impatient[host.name]
+
     async def leader(self, hosts: tuple[Host, ...]) -> str:
         """Return the leader's Raft address from the first host that knows it; "" when none does."""
         for host in hosts:
             try:
-                if found := await self.at(host).status.leader():
+                if found := await self.impatient(host).status.leader():
                     return found
             except RaftregError:
                 continue
@@ -105,7 +112,7 @@ class Probe:
         failure: RaftregError = DemoFailure("no host was asked")
         for host in hosts:
             try:
-                return await self._view_of(self.at(host))
+                return await self._view_of(self.impatient(host))
             except RaftregError as error:
                 failure = error
         raise failure
