@@ -29,7 +29,7 @@ async def test_a_leader_that_is_cut_off_steps_down_and_answers_no_reads(
         assert stale.headers["X-Consul-KnownLeader"] == "false"
         await network.mend(old)
         await api.leader(cluster)
-        # It refuses reads until its disk has the entries that it missed.
+        # The old leader refuses reads until its disk has the entries that it missed.
         first = await until("an answered read", lambda: api.kv_tree(old, "cut/"))
         assert first == {"cut/value": b"new"}
         await same_everywhere(api, cluster)

@@ -136,7 +136,7 @@ class LeaderChannel:
     ) -> _Response:
         """Send a request to the leader, which may be this server.
 
-        It is sent again if the response is late, so its handler must accept repetitions.
+        The request is sent again if the response is late, so its handler must accept repetitions.
 
         Raises:
             NoLeader: There is no leader, or it did not answer in time. It may have handled the

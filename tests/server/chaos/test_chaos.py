@@ -506,7 +506,7 @@ async def test_a_start_that_reaches_the_leader_twice_succeeds(stage, monkeypatch
 
 
 async def test_a_client_that_repeats_a_start_gets_its_experiment(stage):
-    """One that was stopped meanwhile does not begin again."""
+    """An experiment that was stopped meanwhile does not begin again."""
 
     async def start(request_id):
         wanted = {"Service": "api", "Fault": "maintenance"}
