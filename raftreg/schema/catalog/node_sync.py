@@ -26,6 +26,18 @@ from raftreg.schema.fields import meta_of, name_of, refuse_long_list
 FAILURE: Final = "failure"
 
 
+class RowCause(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Reason for the change of a row, as the agent reports it for the history.
+
+    Attributes:
+        accessor: Token of the request that made the change; "" if there was none.
+        cause: A few words for any other reason, such as "shutdown".
+    """
+
+    accessor: str = ""
+    cause: str = ""
+
+
 class NodeSyncRequest(NodeSync, frozen=True, kw_only=True, omit_defaults=True, tag="node-sync"):
     """A sync with the tokens of its rows. Only `command` may be written to the log.
 
@@ -34,10 +46,13 @@ class NodeSyncRequest(NodeSync, frozen=True, kw_only=True, omit_defaults=True, t
             which expects an error if a row is refused.
         whole: With a row, refuse all changes of its instance and of that instance's checks. The
             agent then sends their health by itself.
+        causes: Reasons by `service_key` or `check_key`. A check that comes or goes with its
+            instance needs none. The key "" stands for all other rows.
     """
 
     tokens: Mapping[str, str] | None = None
     whole: bool = False
+    causes: Mapping[str, RowCause] = {}
 
     def __repr__(self) -> str:
         """Return no token: a traceback with local variables may be logged."""
