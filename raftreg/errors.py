@@ -91,6 +91,14 @@ class Conflict(RaftregError):
     exit_code = 5
 
 
+class Gone(RaftregError):
+    """The history does not reach back to the requested time, or no longer has a former value."""
+
+    code = "gone"
+    http_status = 410
+    exit_code = 4
+
+
 class TooLarge(RaftregError):
     """A body, value or frame exceeds its limit."""
 

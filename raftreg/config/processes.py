@@ -24,6 +24,7 @@ from raftreg.config.backup import BackupSettings
 from raftreg.config.chaos import ChaosDevSettings, ChaosHostSettings
 from raftreg.config.dns import DnsSettings
 from raftreg.config.fields import Count, Flag, Label, NodeId, NodeMeta, OptionalPort, Port, Seconds
+from raftreg.config.history import HistorySettings
 from raftreg.config.http import HttpLimits
 from raftreg.config.interfaces import is_local_only
 from raftreg.config.tls import TlsSettings
@@ -431,6 +432,7 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
     external_checks: ExternalCheckSettings = ExternalCheckSettings()
     consul: ConsulSettings = ConsulSettings()
     backup: BackupSettings = BackupSettings()
+    history: HistorySettings = HistorySettings()
 
     def __post_init__(self) -> None:
         super().__post_init__()

@@ -6,7 +6,7 @@ fails: if the rules forbid a command, the result is `Refused` and only the index
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import msgspec
@@ -33,7 +33,7 @@ from raftreg.core.access.invitations import (
     PersonAdmit,
 )
 from raftreg.core.catalog import registration
-from raftreg.core.changes import ALL, Changes, Topic
+from raftreg.core.changes import ALL, Changes, Replaced, Topic
 from raftreg.core.commands import (
     Command,
     ConfigBatch,
@@ -62,6 +62,8 @@ from raftreg.core.commands import (
 )
 from raftreg.core.config import entry_writes, intention_writes
 from raftreg.core.coordinates import operations as coordinates
+from raftreg.core.history import rules as history
+from raftreg.core.history.rules import HistoryConfigure, HistoryErase
 from raftreg.core.kv import writes as kv
 from raftreg.core.limits import rules as limits
 from raftreg.core.mesh import connect_ca
@@ -88,12 +90,14 @@ class Applied(msgspec.Struct, frozen=True):
         topics: Topics to publish to watchers.
         deltas: Changed catalog rows, for the views of agents. Empty after a restore (`topics` holds
             `ALL`): views then load the whole catalog again.
+        replaced: Changes for the history.
     """
 
     result: Result
     index: int
     topics: tuple[Topic, ...] = ()
     deltas: tuple[CatalogDelta, ...] = ()
+    replaced: Sequence[Replaced] = ()
 
 
 def apply(state: State, command: Command, time_ms: int) -> Applied:
@@ -118,7 +122,9 @@ def apply(state: State, command: Command, time_ms: int) -> Applied:
     _delete_dependents(state, changes)
     if kind is KVOp and result is True and not changes.topics:
         index = kv.index_of_write(state, command)  # type: ignore[arg-type]
-    return Applied(result, index, tuple(changes.topics), tuple(changes.deltas))
+    return Applied(
+        result, index, tuple(changes.topics), tuple(changes.deltas), changes.replaced or ()
+    )
 
 
 def _delete_dependents(state: State, changes: Changes) -> None:
@@ -155,6 +161,11 @@ def _authority_set(state: State, command: AuthoritySet, changes: Changes) -> boo
         state.connect, command, changes, index=state.index, time_ms=state.time_ms
     )
     return result
+
+
+def _history(state: State, command: HistoryErase | HistoryConfigure, changes: Changes) -> bool:
+    state.history = history.change(state.history, command, state.index, changes)
+    return True
 
 
 _HANDLERS: dict[type[Any], Callable[[State, Any, Changes], Result]] = {
@@ -196,4 +207,6 @@ _HANDLERS: dict[type[Any], Callable[[State, Any, Changes], Result]] = {
     PersonAdmit: invitation_writes.admit_person,
     GrantSet: host_writes.grant,
     HostForget: host_writes.forget,
+    HistoryErase: _history,
+    HistoryConfigure: _history,
 }

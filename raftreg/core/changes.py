@@ -1,4 +1,4 @@
-"""Changes made by a command: topics for watchers, rows for agents, and steps for a rollback.
+"""Changes made by a command: topics for watchers, rows for agents and history, rollback steps.
 
 A topic is a pair (kind, name):
 
@@ -41,11 +41,16 @@ each query.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from typing import Any, Literal
+
+import msgspec
 
 from raftreg.core.view.delta import CatalogDelta
+from raftreg.model import KVEntry
 
 Topic = tuple[str, str]
+Action = Literal["created", "changed", "deleted"]
 
 ALL: Topic = ("all", "")
 ACL: Topic = ("acl", "")
@@ -54,6 +59,32 @@ ACL: Topic = ("acl", "")
 def fold(name: str) -> str:
     """Return the form in which names of services and nodes are compared: lower case."""
     return name.lower()
+
+
+def action_of(old: object, new: object) -> Action:
+    """Return what happened to a row; None stands for a missing row."""
+    return "created" if old is None else "deleted" if new is None else "changed"
+
+
+class Note(msgspec.Struct, frozen=True):
+    """A change of which the history keeps only names, since its row may have secrets."""
+
+    kind: str
+    action: Action
+    name: str = ""
+    detail: str = ""
+    service: str = ""
+
+
+class DeletedTree(msgspec.Struct, frozen=True):
+    """The deleted keys with a prefix. Later writes do not change `entries`."""
+
+    prefix: str
+    entries: Iterable[KVEntry]
+
+
+#: A pair is the old and the new row of a key, node, instance, check or session; None if missing.
+Replaced = tuple[Any, Any] | DeletedTree | Note
 
 
 class Changes:
@@ -65,16 +96,18 @@ class Changes:
     Attributes:
         topics: Topics to publish, in order, without duplicates.
         deltas: Written and deleted catalog rows, in order.
+        replaced: Changes for the history, in order.
         undo: Steps that revert the changes, to run in reverse order; None if not reversible.
         swept: Pairs ("node" or "check", node) for which `topics` has the topics of all instances on
             the node. Further writes of the node, or of its own checks, need not add them again.
     """
 
-    __slots__ = ("deltas", "swept", "topics", "undo")
+    __slots__ = ("deltas", "replaced", "swept", "topics", "undo")
 
     def __init__(self, *, reversible: bool = False) -> None:
         self.topics: dict[Topic, None] = {}
         self.deltas: list[CatalogDelta] = []
+        self.replaced: list[Replaced] = []
         self.swept: set[tuple[str, str]] = set()
         self.undo: list[Callable[[], object]] | None = [] if reversible else None
 
@@ -91,4 +124,5 @@ class Changes:
         self.undo.clear()
         self.topics.clear()
         self.deltas.clear()
+        self.replaced.clear()
         self.swept.clear()

@@ -33,6 +33,7 @@ from raftreg.core.access.invitations import (
 )
 from raftreg.core.config.entry_history import UNSIGNED, Stamp
 from raftreg.core.events import Event
+from raftreg.core.history.rules import HistoryConfigure, HistoryErase
 from raftreg.core.mesh.connect_ca import AuthoritySet
 from raftreg.core.migration.shared_keys import KeyCopies, SharedKeys
 from raftreg.decoding import MsgpackDecoder
@@ -452,6 +453,8 @@ Command = (
     | PersonAdmit
     | GrantSet
     | HostForget
+    | HistoryErase
+    | HistoryConfigure
 )
 
 

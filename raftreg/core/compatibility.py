@@ -29,7 +29,8 @@ from raftreg.core.access.invitations import (
 )
 from raftreg.core.access.records import AclToken
 from raftreg.core.commands import KeysCopy, KVOp, RequestClaim, RestoreChunk, SharedKeysSet
-from raftreg.core.levels import FIRST, GRANTS, INVITATIONS, READABLE_TREES
+from raftreg.core.history.rules import HistoryConfigure, HistoryErase
+from raftreg.core.levels import FIRST, GRANTS, HISTORY, INVITATIONS, READABLE_TREES
 from raftreg.core.mesh.connect_ca import AuthoritySet
 
 _T = TypeVar("_T")
@@ -46,6 +47,8 @@ COMMANDS: Final[Mapping[type[msgspec.Struct], int]] = {
     AclTokenDelete: 1,
     AclTokenSet: 1,
     GrantSet: GRANTS,
+    HistoryConfigure: HISTORY,
+    HistoryErase: HISTORY,
     HostAdmit: INVITATIONS,
     HostForget: GRANTS,
     InvitationCreate: INVITATIONS,

@@ -14,13 +14,23 @@ from raftreg.model import ConfigEntry
 IDENTITY = ("raftreg-registry", "identity")
 
 
-def identity_entry(name: str) -> ConfigEntry:
+def identity_entry(name: str, *, is_first: bool = False) -> ConfigEntry:
     """Return the configuration entry that stores the identity."""
     kind, entry_name = IDENTITY
-    return ConfigEntry(kind=kind, name=entry_name, body={"id": name})
+    body = {"id": name, "first": True} if is_first else {"id": name}
+    return ConfigEntry(kind=kind, name=entry_name, body=body)
 
 
 def identity_of(state: State) -> str:
     """Return the identity of a registry; "" if it has none yet."""
     entry = state.config.get(IDENTITY)
     return "" if entry is None else str(entry.body.get("id", ""))
+
+
+def is_new(state: State) -> bool:
+    """Return whether a cluster at the first feature level was founded by version 0.4 or later.
+
+    A new cluster may apply a few commands before its leader raises the level.
+    """
+    entry = state.config.get(IDENTITY)
+    return entry is None or "first" in entry.body

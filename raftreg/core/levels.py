@@ -31,7 +31,7 @@ NEWEST: Final = 3
 FEATURES: Final = {
     1: "access control",
     2: "invitations, limits of rows, request ids by token",
-    3: "grants, access for people, lock delays for semaphores and after a restore",
+    3: "grants, access for people, undo, lock delays for semaphores and after a restore",
 }
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.
 SAME_ENTRY: Final = 1
@@ -65,3 +65,5 @@ PERMIT_DELAYS: Final = 3
 CA_ROTATION: Final = 3
 #: Hosts give tokens to their users, people join, and `forget_after_s` also ends a host's tokens.
 GRANTS: Final = 3
+#: Former values of keys can be kept and erased, and every command has its actor.
+HISTORY: Final = 3

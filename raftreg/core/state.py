@@ -13,6 +13,7 @@ from raftreg.core.config.entry_history import History
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.coordinates.distances import Coordinates
 from raftreg.core.events import EventRing
+from raftreg.core.history.rules import HistoryRules
 from raftreg.core.kv.table import KVStore
 from raftreg.core.levels import ENTRIES_IN_ANY_CASE, FIRST
 from raftreg.core.mesh.connect_ca import Authority
@@ -48,6 +49,7 @@ class State:
         coordinates: Network coordinates of nodes.
         acl: Settings, tokens, policies and roles of access control.
         invitations: Invitations by id. A restore keeps them: it must not make an ended one valid.
+        history: Rules for the history. A restore keeps them: they are about this cluster's files.
         staging: Parts of a snapshot that is being restored through the log; None if there is none.
     """
 
@@ -61,6 +63,7 @@ class State:
         "connect",
         "coordinates",
         "events",
+        "history",
         "index",
         "invitations",
         "kv",
@@ -95,6 +98,7 @@ class State:
         self.coordinates = Coordinates()
         self.acl = AclTable()
         self.invitations: dict[str, Invitation] = {}
+        self.history = HistoryRules()
         self.staging: Staging | None = None
 
     @property

@@ -7,6 +7,7 @@ import errno
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
+from pathlib import Path
 from random import Random
 from typing import Final
 
@@ -21,6 +22,7 @@ from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import hash_secret
 from raftreg.core.access.rights import EVERYTHING
 from raftreg.core.commands import Command
+from raftreg.core.history.origin import Actor
 from raftreg.core.results import Outcome
 from raftreg.errors import ConfigurationError, NotProposed
 from raftreg.http.access.authorizer import AUTHORIZER, Authorizer
@@ -76,6 +78,11 @@ from raftreg.server.expiry.silence import SILENCE
 from raftreg.server.expiry.time_records import record_time
 from raftreg.server.fastpath.router import MoreEndpoints, server_router
 from raftreg.server.handlers import Context
+from raftreg.server.history.exchange import Exchange
+from raftreg.server.history.past_routes import PastRoutes
+from raftreg.server.history.recorder import Recorder
+from raftreg.server.history.routes import HistoryRoutes
+from raftreg.server.history.why_routes import WhyRoutes
 from raftreg.server.kv.routes import KV
 from raftreg.server.limits.quota import Quota
 from raftreg.server.machine import RegistryMachine
@@ -85,7 +92,13 @@ from raftreg.server.mesh.certificate_issuer import CertificateIssuer
 from raftreg.server.mesh.gateway_routes import Gateways
 from raftreg.server.mesh.routes import CallRecordRoutes
 from raftreg.server.mesh.service_history import ServiceHistory
-from raftreg.server.metrics import BackupCollector, QuotaCollector, ServerCollector, counters_of
+from raftreg.server.metrics import (
+    BackupCollector,
+    HistoryCollector,
+    QuotaCollector,
+    ServerCollector,
+    counters_of,
+)
 from raftreg.server.migration.consul import Consul
 from raftreg.server.migration.routes import SharedKeyRoutes
 from raftreg.server.migration.shared_keys import SharedStore
@@ -126,6 +139,7 @@ class RegistryServer:
         default_token: Returns the secret for requests without a token; "" for none. Call
             `authorizer.default_token_changed` after each change.
         recovery: Returns the principal of the recovery token of this process; None for others.
+        history_dir: Directory for the history of changes; None for no history.
 
     Attributes:
         authorizer: Finds the rights of callers.
@@ -137,6 +151,7 @@ class RegistryServer:
         queries: Executes prepared queries.
         quota: Quota of the store.
         readiness: Answers readiness probes.
+        recorder: Writes and reads the history of changes.
         renew_certificates: Makes the ports use changed CAs; the owner of the replica sets it.
         port: The HTTP port, once started. The settings may ask for any free port.
     """
@@ -154,6 +169,7 @@ class RegistryServer:
         own_token: str = "",
         default_token: Callable[[], str] = lambda: "",
         recovery: Callable[[str], Principal | None] = lambda _: None,
+        history_dir: Path | None = None,
     ) -> None:
         self.settings = settings
         own_hash = hash_secret(own_token)
@@ -203,15 +219,19 @@ class RegistryServer:
             delay_s=self.leases.delay_s,
         )
         self.records = CallRecords(replica, leader, machine, clock)
-
-        def log_syncs() -> Distribution | None:
-            counters = counters_of(replica)
-            return None if counters is None else counters.fsync_s
-
+        self.recorder = Recorder(history_dir, settings.history, machine, clock)
+        self._exchange = Exchange(replica, leader, self.recorder)
         self.quota = Quota(machine, settings.quota_bytes)
         self.backups = Backups(settings, replica, machine, clock)
         self._disks = Disks(
-            replica, leader, clock, settings.data_dir, log_syncs, self.quota, self.backups.report
+            replica,
+            leader,
+            clock,
+            settings.data_dir,
+            partial(_log_syncs, replica),
+            self.quota,
+            self.backups.report,
+            lambda: self.recorder.coverage().size_bytes,
         )
         self.history = ServiceHistory(
             replica, leader, machine, self.records, clock, self.reads.rendered
@@ -221,7 +241,7 @@ class RegistryServer:
         leader.handle(SILENCE, self.leases.silence.report)
         self.rollouts = RolloutLeader(replica, machine, self.records, clock)
         self.dates = DateKeeper(replica, machine, clock)
-        writes = Writes(replica, machine, settings.http.write_timeout_s, self.quota)
+        writes = Writes(replica, machine, settings.http.write_timeout_s, self.quota, clock)
         self._issuer = CertificateIssuer(
             replica,
             machine,
@@ -307,6 +327,7 @@ class RegistryServer:
             self._views,
             QuotaCollector(self.quota),
             BackupCollector(self.backups),
+            HistoryCollector(self.recorder),
             CertificateCollector(settings),
             ServerCollector(
                 replica, machine, self.hub, self.leases, self.expiry, self.authorizer.url_tokens
@@ -344,6 +365,7 @@ class RegistryServer:
             await self.stop()
             raise
         self.port = self._http.port
+        self.recorder.start(self._context.replica.status().id)
         self.overload.watch_loop()
 
     async def connect(self) -> socket.socket:
@@ -353,8 +375,8 @@ class RegistryServer:
         return await self._http.connect()
 
     async def write(self, command: Command) -> Outcome:
-        """Propose a command for another part of this process; see `Writes.propose`."""
-        return await self._context.writes.propose(command)
+        """Propose the result of an external check; see `Writes.propose`."""
+        return await self._context.writes.propose(command, Actor(cause="external check"))
 
     async def stop(self) -> None:
         """End blocking queries, close the HTTP port and cancel the background tasks."""
@@ -368,6 +390,7 @@ class RegistryServer:
             await asyncio.wait((self._work,))
             self._work = None
         self.records.close()
+        await self.recorder.stop()
         await self._store.close()
 
     async def _run(self) -> None:
@@ -377,6 +400,7 @@ class RegistryServer:
             "maintenance": self._upkeep.run,
             "call records": self.records.run,
             "service history": self.history.run,
+            "history exchange": self._exchange.run,
             "disks": self._disks.run,
             "backups": self.backups.run,
             "access reports": self.access_reports.run,
@@ -403,10 +427,13 @@ class RegistryServer:
         app[AUTHORIZER] = self.authorizer
         context = self._context
         # During a migration, Consul answers for the keys and sessions that it owns.
-        app.router.add_routes(
-            map(self._store.wrap, KV(context).routes() + Sessions(context).routes())
-        )
+        stored = map(self._store.wrap, KV(context).routes() + Sessions(context).routes())
+        past = PastRoutes(context, self.recorder)
+        app.router.add_routes(map(past.wrap, stored))
         for part in (
+            past,
+            HistoryRoutes(context, self.recorder),
+            WhyRoutes(context, self.recorder),
             Catalog(context, self.external_ttls),
             Renewals(context),
             SharedKeyRoutes(context),
@@ -441,8 +468,13 @@ class RegistryServer:
             app.router.add_routes(part.routes())
         follow = catalog_follower(context.streams, self.reads)
         near = NearSorter(context.machine, self.settings.node)
-        app.router.add_routes(discovery_routes(self.reads, follow, near))
+        app.router.add_routes(map(past.wrap, discovery_routes(self.reads, follow, near)))
         app.router.add_routes(service_pages_routes(self.reads, context.streams))
         app.router.add_routes(page_routes())
         app.router.add_routes(self._extra_routes)
         return app
+
+
+def _log_syncs(replica: ReplicaAPI) -> Distribution | None:
+    counters = counters_of(replica)
+    return None if counters is None else counters.fsync_s

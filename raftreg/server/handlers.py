@@ -168,7 +168,7 @@ class ReadRequest:
             return await self._reads.find(self.options, topics, query)
 
         def allowed(state: State) -> Found[_T]:
-            self._check()
+            self.check()
             found = query(visible_state(state, self.access))
             index = self._caller.index(found.index, state.index)
             return found if index == found.index else Found(index, found.value)
@@ -197,7 +197,7 @@ class ReadRequest:
         self.access.require(resource, name, Level.READ)
         self._required.append((resource, name))
 
-    def _check(self) -> None:
+    def check(self) -> None:
         """Check the permissions again if they have changed during a wait."""
         before, access = self.access, self._caller.check()
         if access is not before:
@@ -210,7 +210,7 @@ class ReadRequest:
         For reads without an index of their own, which can't block.
         """
         await self._reads.ready(self.options)
-        self._check()
+        self.check()
         return self._reads.state.index
 
     def reply(self, index: int, body: Any) -> Reply:

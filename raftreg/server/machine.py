@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import msgspec
 import structlog
 
 from raftreg.core import commands, compatibility, levels
 from raftreg.core.apply import apply
-from raftreg.core.changes import ALL, Topic
+from raftreg.core.changes import ALL, Replaced, Topic
+from raftreg.core.history.rules import HistoryRules
+from raftreg.core.identity import is_new
 from raftreg.core.results import Outcome, Refused, decode_outcome
 from raftreg.core.snapshots import decoding, encoding
 from raftreg.core.state import State
@@ -41,12 +43,14 @@ class RegistryMachine:
     Attributes:
         newest_level: Highest feature level that this version knows.
         state: The current state. A restore replaces the object.
+        on_apply: Gets the index before each command, its bytes and its changes. It must not fail.
     """
 
     newest_level = levels.NEWEST
 
     def __init__(self) -> None:
         self.state = State()
+        self.on_apply: Callable[[int, bytes, Sequence[Replaced]], None] = lambda *_: None
         self._listeners: list[Listener] = []
         self._topics: dict[Topic, None] = {}
         self._deltas: list[CatalogDelta] = []
@@ -67,7 +71,13 @@ class RegistryMachine:
         self._listeners.append(listener)
 
     def raise_level(self, level: int) -> None:
-        """Set the feature level for the following commands."""
+        """Set the feature level for the following commands.
+
+        Only a new cluster keeps former values by itself: the users of an upgraded cluster believe
+        that a deleted secret is gone.
+        """
+        if self.state.level == levels.FIRST and level >= levels.HISTORY and is_new(self.state):
+            self.state.history = HistoryRules(keeps_values=True)
         self.state.level = level
 
     def apply(self, command: bytes, time_ms: int) -> Outcome:
@@ -82,7 +92,9 @@ class RegistryMachine:
             return self._refuse_undecodable(command, error)
         if self.state.level < compatibility.ALL_FIELDS:
             decoded = compatibility.at_level(decoded, self.state.level)
+        before = self.state.index
         applied = apply(self.state, decoded, time_ms)
+        self.on_apply(before, command, applied.replaced)
         if applied.topics:
             self._topics.update(dict.fromkeys(applied.topics))
         if applied.deltas:
@@ -98,6 +110,7 @@ class RegistryMachine:
                 "that the other servers run and start this server again; its data is intact"
             ) from error
         self.state.index += 1
+        self.on_apply(self.state.index - 1, command, ())
         _log.error("undecodable_command", index=self.state.index, reason=str(error))
         refused = Refused("undecodable", f"the command can't be decoded: {error}", 400)
         return Outcome(self.state.index, refused)

@@ -24,6 +24,7 @@ from raftreg.raft.metrics import Distribution, NodeMetrics
 from raftreg.server.cluster.autopilot import health_json, settings_of
 from raftreg.server.expiry.keys import KeyExpiry
 from raftreg.server.expiry.leases import Leases
+from raftreg.server.history.recorder import Recorder
 from raftreg.server.limits.quota import Quota
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.snapshots.backups import Backups
@@ -217,6 +218,24 @@ class QuotaCollector(Collector):
         usage = self._quota.usage()
         yield _gauge("store_bytes", "Size of the store, as its quota counts it", usage.size_bytes)
         yield _gauge("store_quota_bytes", "Size up to which the store may grow", usage.quota_bytes)
+
+
+class HistoryCollector(Collector):
+    """Collects how far the history of changes reaches, unless it is off."""
+
+    def __init__(self, recorder: Recorder) -> None:
+        self._recorder = recorder
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the metrics."""
+        if not self._recorder.is_on:
+            return
+        found = self._recorder.coverage()
+        begin_s, gaps = found.begin_ms / 1000 or math.nan, {gap for _, gap in found.gaps}
+        yield _gauge("history_begin_timestamp_seconds", "Start of this server's history", begin_s)
+        yield _gauge("history_gaps", "Stretches since then without records", len(gaps))
+        yield _gauge("history_size_bytes", "Size of the history's files", found.size_bytes)
+        yield _gauge("history_failing", "1 while no history is recorded", bool(found.problem))
 
 
 class BackupCollector(Collector):

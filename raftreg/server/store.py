@@ -10,13 +10,13 @@ from raftreg.core import reads as core_reads
 from raftreg.core import txn
 from raftreg.core.changes import Changes, Topic
 from raftreg.core.commands import KVOp, SessionCreate, SessionDestroy, Txn
+from raftreg.core.kv.reserved_keys import users_ranges
 from raftreg.core.kv.sorted_entries import Selection
 from raftreg.core.reads import Found
 from raftreg.core.results import Outcome, Refused
 from raftreg.core.state import State
 from raftreg.http.access.permissions import Authorization
 from raftreg.model import KVEntry, Session
-from raftreg.server.kv.reserved_keys import users_ranges
 from raftreg.server.reads import Reads
 from raftreg.server.writes import RefusedByRules, Writes
 

@@ -25,6 +25,7 @@ from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.schema.servers import HTTP_META
 from raftreg.server.access.upkeep import AccessUpkeep
 from raftreg.server.config.bootstrap_entries import BootstrapEntries
+from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import propose_in_term
 
@@ -138,7 +139,7 @@ class Upkeep:
 
     async def _write_identity(self, term: int) -> None:
         if not self.epoch():
-            entry = identity_entry(self._new_id())
+            entry = identity_entry(self._new_id(), is_first=True)
             await self._propose(ConfigSet(entry=entry, cas=0), term)
 
     async def _write_first_entries(self, term: int) -> None:
@@ -167,7 +168,9 @@ class Upkeep:
             await self._propose(ReapTombstones(up_to_index=up_to), term)
 
     async def _propose(self, command: Command, term: int) -> Outcome:
-        return await propose_in_term(self._replica, command, term)
+        return await propose_in_term(
+            self._replica, command, term, by_servers(self._clock, "upkeep")
+        )
 
     def _role_changed(self, role: Role, term: int) -> None:
         self._term = term if role is Role.LEADER else None

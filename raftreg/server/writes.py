@@ -8,9 +8,11 @@ import math
 from aiohttp import web
 from msgspec.structs import replace
 
+from raftreg.clock import Clock
 from raftreg.core import commands, levels
 from raftreg.core.commands import Command
 from raftreg.core.compatibility import level_of
+from raftreg.core.history.origin import Actor, Origin, RowActors, signed
 from raftreg.core.limits import rules as limits
 from raftreg.core.limits.effort import ENTRY_MAX, effort
 from raftreg.core.results import Outcome, Refused
@@ -22,6 +24,7 @@ from raftreg.http.params import parse_uint
 from raftreg.raft.api import ReplicaAPI, RequestId
 from raftreg.raft.dedup import owned
 from raftreg.raft.entries import BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX
+from raftreg.server.history.actors import actor_of
 from raftreg.server.limits.quota import Quota
 from raftreg.server.machine import RegistryMachine
 
@@ -91,11 +94,18 @@ class Writes:
         machine: Gives the feature level of the cluster.
         timeout_s: Longest wait for an outcome, in seconds.
         quota: Refuses commands that would grow the store too far.
+        clock: Dates the commands, for the history.
     """
 
     def __init__(
-        self, replica: ReplicaAPI, machine: RegistryMachine, timeout_s: float, quota: Quota
+        self,
+        replica: ReplicaAPI,
+        machine: RegistryMachine,
+        timeout_s: float,
+        quota: Quota,
+        clock: Clock,
     ) -> None:
+        self._wall = clock.wall
         self._quota = quota
         self._in_flight = WritesInFlight()
         self._replica = replica
@@ -103,7 +113,13 @@ class Writes:
         self._timeout_s = timeout_s
 
     async def run(
-        self, request: web.Request, command: Command, attempt: int = 0, *, urgent: bool = False
+        self,
+        request: web.Request,
+        command: Command,
+        attempt: int = 0,
+        *,
+        urgent: bool = False,
+        rows: RowActors = (),
     ) -> Outcome:
         """Propose the command of a request, under the request's id if it has one.
 
@@ -113,6 +129,7 @@ class Writes:
             attempt: Number of commands of this request that were refused before. Each attempt has
                 an id of its own: under the same id, the first refusal would be the outcome of all.
             urgent: See `propose`.
+            rows: See `propose`.
 
         Raises:
             InvalidRequest: The request id is malformed.
@@ -123,7 +140,7 @@ class Writes:
         text = request.headers.get(REQUEST_ID_HEADER)
         access = authorization_of(request)
         request_id = None if text is None else await self.request_id(text, access, attempt)
-        return await self.propose(command, request_id, urgent=urgent)
+        return await self.propose(command, actor_of(request), request_id, urgent=urgent, rows=rows)
 
     async def request_id(self, text: str, access: Authorization, attempt: int = 0) -> RequestId:
         """Return the id for `propose`, from the header of a request; see `run`.
@@ -142,14 +159,22 @@ class Writes:
         return replace(request_id, proposer=proposer)
 
     async def propose(
-        self, command: Command, request_id: RequestId | None = None, *, urgent: bool = False
+        self,
+        command: Command,
+        actor: Actor,
+        request_id: RequestId | None = None,
+        *,
+        urgent: bool = False,
+        rows: RowActors = (),
     ) -> Outcome:
         """Propose a command; see `run` for more errors.
 
         Args:
             command: The command.
+            actor: The token or the cause behind it, for the history.
             request_id: Makes a repeated request take effect only once; None if nobody repeats it.
             urgent: Propose it even if too many writes wait for the log.
+            rows: Actors of single rows.
 
         Raises:
             Rejected: Some server of the cluster is too old for this command; nothing was proposed.
@@ -164,7 +189,8 @@ class Writes:
         refused = limits.refusal(state, command)
         if refused is not None:
             raise RefusedByRules(refused)
-        data, load = commands.encode(command), effort(state, command) / ENTRY_MAX
+        data = signed(commands.encode(command), Origin(int(self._wall() * 1000), actor, rows))
+        load = effort(state, command) / ENTRY_MAX
         entries = max(load, len(data) / BATCH_BYTES_MAX, 1 / BATCH_PROPOSALS_MAX)
         self._in_flight.add(entries, urgent=urgent)
         reserved_bytes = 0
@@ -190,6 +216,7 @@ async def propose_in_term(
     replica: ReplicaAPI,
     command: Command,
     term: int,
+    origin: Origin,
     work: int = 1,
     timeout_s: float = PROPOSAL_TIMEOUT_S,
 ) -> Outcome:
@@ -200,8 +227,9 @@ async def propose_in_term(
     Raises:
         RaftregError: The command was perhaps not applied.
     """
+    data = signed(commands.encode(command), origin)
     outcome: Outcome = await replica.propose(
-        commands.encode(command), timeout_s=timeout_s, in_term=term, load=work / ENTRY_MAX
+        data, timeout_s=timeout_s, in_term=term, load=work / ENTRY_MAX
     )
     return outcome
 

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -84,7 +85,9 @@ class Running:
 
 
 @asynccontextmanager
-async def running(clock: Clock, **given: Any) -> AsyncIterator[Running]:
+async def running(
+    clock: Clock, history_dir: Path | None = None, **given: Any
+) -> AsyncIterator[Running]:
     """Starts a server with these settings, its own and those of HTTP, and ends it.
 
     On the system's clock leases last an hour: nobody renews those of the hosts that tests make up.
@@ -102,7 +105,7 @@ async def running(clock: Clock, **given: Any) -> AsyncIterator[Running]:
     replica = InMemoryReplica(
         Server(id="6a3f", name="s1", address="127.0.0.1:8300"), machine, clock
     )
-    server = RegistryServer(settings, replica, machine, clock, Random(7))
+    server = RegistryServer(settings, replica, machine, clock, Random(7), history_dir=history_dir)
     async with asyncio.TaskGroup() as tasks:
         await server.start(tasks)
         server.overload.stop()  # a busy machine must not change the responses

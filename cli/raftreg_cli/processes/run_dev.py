@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+from pathlib import Path
 from random import SystemRandom
 
 import click
@@ -48,6 +49,7 @@ async def run_dev(settings: DevSettings, *, reloader: SettingsReloader | None = 
                 machine=machine,
                 clock=clock,
                 rng=rng,
+                history_dir=Path(directory, "history"),
                 reloader=reloader,
                 ready=ready,
             )

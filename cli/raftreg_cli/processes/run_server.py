@@ -18,6 +18,7 @@ from raftreg.server.machine import RegistryMachine
 from raftreg.tls.own_certificates import OwnCertificates
 from raftreg_agent.process.reloading import SettingsReloader
 from raftreg_cli.processes.collector import ShortCollections
+from raftreg_cli.processes.founding import raft_directory
 from raftreg_cli.processes.recovery import restore_once
 from raftreg_cli.processes.replica_settings import replica_settings
 from raftreg_cli.processes.server_process import ServerParts, run_server_process
@@ -61,6 +62,7 @@ async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | N
         machine=machine,
         clock=clock,
         rng=rng,
+        history_dir=raft_directory(settings.data_dir) / "history",
         reload=reload,
         renew_certificates=lambda: certificates.renew(replica.reload),
         problems=lambda: [_ROTATING] if certificates.is_rotating else [],

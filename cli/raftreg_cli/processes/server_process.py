@@ -9,6 +9,7 @@ import socket
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack, suppress
 from functools import partial
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -84,6 +85,7 @@ class ServerParts:
         machine: The state machine of the replica.
         clock: Source of time.
         rng: Source of randomness.
+        history_dir: Directory for the history of changes; None for no history.
         reload: Called first in each reload. It may raise `ConfigurationError`.
         renew_certificates: Makes the ports use changed CAs.
         problems: Returns further problems of this host.
@@ -98,6 +100,7 @@ class ServerParts:
     machine: RegistryMachine
     clock: Clock
     rng: Random
+    history_dir: Path | None = None
     reload: Callable[[], None] = _nothing
     renew_certificates: Callable[[], Awaitable[None]] | None = None
     problems: Callable[[], Iterable[Problem]] = tuple
@@ -208,6 +211,7 @@ async def _start(
         own_token=own_token,
         default_token=lambda: agent.tokens.default,
         recovery=agent.tokens.own_principal,
+        history_dir=parts.history_dir,
     )
     server.renew_certificates = parts.renew_certificates or server.renew_certificates
     agent.problems.add_source(parts.problems)

@@ -18,7 +18,7 @@ from raftreg.core.access.invitations import (
     Standing,
     invitation_id,
 )
-from raftreg.core.changes import Changes
+from raftreg.core.changes import Changes, Note
 from raftreg.core.results import Refused, quoted
 from raftreg.core.state import State
 from raftreg.model import SERF_HEALTH, Status
@@ -37,7 +37,6 @@ _ENDED: Final = {
 
 def create(state: State, command: InvitationCreate, changes: Changes) -> str | Refused:
     """Add an invitation, in a full table in place of the oldest one that has ended."""
-    del changes
     rows, new = state.invitations, command.invitation
     if new.id in rows:
         return Refused("conflict", f"invitation {new.id} exists already", 409)
@@ -50,6 +49,7 @@ def create(state: State, command: InvitationCreate, changes: Changes) -> str | R
             return Refused("too_many", f"{text}, and revoke some", 400)
         del rows[oldest]
     rows[new.id] = new
+    changes.replaced.append(Note("invitation", "created", new.id))
     return new.id
 
 
@@ -58,6 +58,7 @@ def revoke(state: State, command: InvitationRevoke, changes: Changes) -> bool:
     row = state.invitations.get(command.id)
     if row is not None:
         state.invitations[row.id] = replace(row, revoked=True)
+        changes.replaced.append(Note("invitation", "deleted", row.id, "revoked"))
         if row.user:
             writes.delete_tokens(
                 state, AclTokenDelete(accessors=(person_accessor(row.id),)), changes
@@ -88,7 +89,7 @@ def admit(state: State, command: HostAdmit, changes: Changes) -> bool | Refused:
     writes.delete_tokens(state, former, changes)
     for token in tokens:
         writes.write_token(state, AclTokenSet(token=token), changes, is_limited=False)
-    _count_use(state, command.secret_hash)
+    _count_use(state, command.secret_hash, changes)
     return True
 
 
@@ -102,13 +103,14 @@ def admit_person(state: State, command: PersonAdmit, changes: Changes) -> bool |
     )
     if isinstance(written, Refused):
         return written
-    _count_use(state, command.secret_hash)
+    _count_use(state, command.secret_hash, changes)
     return True
 
 
-def _count_use(state: State, secret_hash: bytes) -> None:
+def _count_use(state: State, secret_hash: bytes, changes: Changes) -> None:
     row = state.invitations[invitation_id(secret_hash)]
     state.invitations[row.id] = replace(row, uses=row.uses + 1)
+    changes.replaced.append(Note("invitation", "changed", row.id, "used"))
 
 
 def admit_refusal(state: State, command: HostAdmit | PersonAdmit) -> Refused | None:

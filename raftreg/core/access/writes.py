@@ -29,7 +29,7 @@ from raftreg.core.access.records import (
     AclToken,
     row_topic,
 )
-from raftreg.core.changes import ACL, Changes
+from raftreg.core.changes import ACL, Changes, Note, action_of
 from raftreg.core.results import Refused, quoted
 from raftreg.core.state import State
 
@@ -54,7 +54,7 @@ def configure(state: State, command: AclConfigure, changes: Changes) -> bool:
         modify_index=state.index,
     )
     state.acl.put_settings(new)
-    _publish("settings", "", changes)
+    _publish(Note("acl", "changed", detail=new.mode.name.lower()), changes)
     return True
 
 
@@ -75,7 +75,7 @@ def bootstrap(state: State, command: AclBootstrap, changes: Changes) -> str | Re
             modify_index=index,
         )
         state.acl.put_settings(new)
-        _publish("settings", "", changes)
+        _publish(Note("acl", "changed", detail="bootstrapped"), changes)
     return result
 
 
@@ -122,8 +122,9 @@ def write_token(
 
 def put_token(state: State, token: AclToken, changes: Changes) -> None:
     """Create or replace a token without any check."""
-    state.acl.put_token(_indexed(token, state.acl.tokens.get(token.accessor), state.index))
-    _publish("token", token.accessor, changes)
+    old = state.acl.tokens.get(token.accessor)
+    state.acl.put_token(_indexed(token, old, state.index))
+    _publish(Note("token", action_of(old, token), token.accessor, token.description), changes)
 
 
 def delete_tokens(state: State, command: AclTokenDelete, changes: Changes) -> bool | Refused:
@@ -133,8 +134,9 @@ def delete_tokens(state: State, command: AclTokenDelete, changes: Changes) -> bo
     found = [accessor for accessor in command.accessors if accessor in state.acl.tokens]
     found += [child.accessor for accessor in found for child in state.acl.children(accessor)]
     for accessor in dict.fromkeys(found):
+        description = state.acl.tokens[accessor].description
         state.acl.remove_token(accessor)
-        _publish("token", accessor, changes)
+        _publish(Note("token", "deleted", accessor, description), changes)
     return bool(found)
 
 
@@ -152,7 +154,7 @@ def write_policy(state: State, command: AclPolicySet, changes: Changes) -> str |
     if old is None and len(table.policies) >= POLICIES_MAX:
         return _too_many(POLICIES_MAX, "policies")
     table.put_policy(_indexed(policy, old, state.index))
-    _publish("policy", policy.id, changes)
+    _publish(Note("policy", action_of(old, policy), policy.id, policy.name), changes)
     return policy.id
 
 
@@ -163,8 +165,8 @@ def delete_policy(state: State, command: AclPolicyDelete, changes: Changes) -> b
         return _invalid(f"Delete operation not permitted on the builtin {name} policy")
     if command.id not in state.acl.policies:
         return False
+    _publish(Note("policy", "deleted", command.id, state.acl.policies[command.id].name), changes)
     state.acl.remove_policy(command.id, state.index)
-    _publish("policy", command.id, changes)
     return True
 
 
@@ -179,7 +181,7 @@ def write_role(state: State, command: AclRoleSet, changes: Changes) -> str | Ref
     if old is None and len(table.roles) >= ROLES_MAX:
         return _too_many(ROLES_MAX, "roles")
     table.put_role(_indexed(role, old, state.index))
-    _publish("role", role.id, changes)
+    _publish(Note("role", action_of(old, role), role.id, role.name), changes)
     return role.id
 
 
@@ -187,14 +189,15 @@ def delete_role(state: State, command: AclRoleDelete, changes: Changes) -> bool:
     """Delete a role. Tokens that link to it lose its rights."""
     if command.id not in state.acl.roles:
         return False
+    _publish(Note("role", "deleted", command.id, state.acl.roles[command.id].name), changes)
     state.acl.remove_role(command.id, state.index)
-    _publish("role", command.id, changes)
     return True
 
 
-def _publish(kind: str, row_id: str, changes: Changes) -> None:
+def _publish(note: Note, changes: Changes) -> None:
+    changes.replaced.append(note)
     changes.topics[ACL] = None
-    changes.topics[row_topic(kind, row_id)] = None
+    changes.topics[row_topic("settings" if note.kind == "acl" else note.kind, note.name)] = None
 
 
 def _indexed(row: _Row, old: _Row | None, index: int) -> _Row:

@@ -285,6 +285,7 @@ class Catalog(CatalogRows):
                 topics["connect", served] = None
         if changes.undo is not None:
             changes.undo.append(partial(self._set_node, name, old))
+        changes.replaced.append((old, row))
         changes.deltas.append(_delta("node", name, "", row, index))
 
     def _write_service(
@@ -310,6 +311,7 @@ class Catalog(CatalogRows):
             topics["services", ""] = None
         if changes.undo is not None:
             changes.undo.append(partial(self._set_service, node, service_id, old))
+        changes.replaced.append((old, row))
         changes.deltas.append(_delta("service", node, service_id, row, index))
 
     def _write_check(
@@ -326,6 +328,7 @@ class Catalog(CatalogRows):
                 self._publish_health(version, changes)
         if changes.undo is not None:
             changes.undo.append(partial(self._set_check, node, check_id, old))
+        changes.replaced.append((old, row))
         changes.deltas.append(_delta("check", node, check_id, row, index))
 
     def _publish_health(self, check: Check, changes: Changes) -> None:

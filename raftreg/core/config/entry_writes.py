@@ -13,7 +13,7 @@ import msgspec
 
 from raftreg.core import levels
 from raftreg.core.catalog.registration import nesting_refusal
-from raftreg.core.changes import Changes
+from raftreg.core.changes import Changes, Note, action_of
 from raftreg.core.commands import ConfigBatch, ConfigDelete, ConfigSet
 from raftreg.core.config import intentions
 from raftreg.core.config.entries import KINDS, SERVICE_INTENTIONS
@@ -190,6 +190,9 @@ def _write_all(
             state.config_history.deleted(change.old, index, stamp, change.restored)
         kind, name = change.key
         changes.topics["config", kind] = changes.topics["config-entry", f"{kind}/{name}"] = None
+        if kind in KINDS:  # the others are the servers' own
+            action = action_of(change.old, row)
+            changes.replaced.append(Note("config", action, f"{kind}/{name}", service=name))
     return True
 
 

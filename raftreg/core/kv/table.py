@@ -7,8 +7,8 @@ the highest index among them; it then applies to all missing keys.
 A key with a TTL has a deadline in cluster time. Deadlines are stored outside of the rows: a renewal
 keeps the ModifyIndex and wakes no watcher.
 
-Methods that write take a list `undo`, to which they append the steps that revert the change; None
-if no rollback is needed.
+Methods that write a row record it in a `Changes`. The others take its list `undo`, to which they
+append the steps that revert the change; None if no rollback is needed.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from functools import partial
 
 from sortedcontainers import SortedList
 
+from raftreg.core.changes import Changes, DeletedTree
 from raftreg.core.kv.key_ranges import KeyRange, prefix_range
 from raftreg.core.kv.sorted_entries import Selection, SortedEntries
 from raftreg.model import KVEntry
@@ -113,25 +114,32 @@ class KVStore:
 
     # -- writes ------------------------------------------------------------------------------
 
-    def put(self, entry: KVEntry, undo: Undo | None, ends_ms: int | None = None) -> None:
+    def put(self, entry: KVEntry, changes: Changes, ends_ms: int | None = None) -> None:
         """Write an entry and drop the key's tombstone.
 
         Args:
             entry: The entry.
-            undo: See the module.
+            changes: See the module.
             ends_ms: Deadline in cluster time; None keeps the present one, if the entry has a TTL.
         """
         key = entry.key
         old = self.rows.get(key)
-        self._record(key, undo)
+        changes.topics["kv", key] = None
+        changes.replaced.append((old, entry))
+        self._record(key, changes.undo)
         self._place(key, old, entry)
         if ends_ms is not None or not entry.ttl_ms:
             self._set_deadline(key, ends_ms)
         if old is None and key in self.tombstones:
             self._set_tombstone(key, None)
 
-    def delete(self, entry: KVEntry, index: int, undo: Undo | None) -> None:
+    def delete(self, entry: KVEntry, index: int, changes: Changes) -> None:
         """Delete an entry and add a tombstone."""
+        changes.topics["kv", entry.key] = None
+        changes.replaced.append((entry, None))
+        self._delete(entry, index, changes.undo)
+
+    def _delete(self, entry: KVEntry, index: int, undo: Undo | None) -> None:
         self._record(entry.key, undo)
         self._place(entry.key, entry, None)
         self._set_deadline(entry.key, None)
@@ -139,16 +147,19 @@ class KVStore:
             self.forget_tombstones(index, undo)
         self._set_tombstone(entry.key, index)
 
-    def delete_tree(self, prefix: str, index: int, undo: Undo | None) -> int:
-        """Delete all entries with a prefix and return their number.
+    def delete_tree(self, prefix: str, index: int, changes: Changes) -> None:
+        """Delete all entries with a prefix.
 
         Above `TREE_TOMBSTONES_MAX` entries the floor rises instead of a tombstone for each.
         """
-        entries = self.under(prefix)
+        entries, undo = self.under(prefix), changes.undo
+        if entries:
+            changes.topics["kv-tree", prefix] = None
+            changes.replaced.append(DeletedTree(prefix, entries))
         if len(entries) <= TREE_TOMBSTONES_MAX:
             for entry in entries:
-                self.delete(entry, index, undo)
-            return len(entries)
+                self._delete(entry, index, undo)
+            return
         self._raise_floor(index, undo)
         self._forget_locks_and_deadlines(prefix, entries, undo)
         if undo is not None:
@@ -159,7 +170,6 @@ class KVStore:
         rows = self.rows
         for key in entries.names():
             del rows[key]
-        return len(entries)
 
     def renew(self, key: str, ends_ms: int, undo: Undo | None) -> None:
         """Set a new deadline for a key with a TTL; its entry stays the same."""

@@ -60,8 +60,7 @@ def expire(state: State, command: KVExpire, changes: Changes) -> bool:
     count_max = min(max(command.keys_max, 1), EXPIRED_TOGETHER_MAX)
     keys = state.kv.expired(state.time_ms, count_max)
     for key in keys:
-        state.kv.delete(state.kv.rows[key], state.index, changes.undo)
-        changes.topics["kv", key] = None
+        state.kv.delete(state.kv.rows[key], state.index, changes)
     return bool(keys)
 
 
@@ -101,8 +100,7 @@ def store(
         modify_index=index,
         ttl_ms=op.ttl_ms,
     )
-    state.kv.put(entry, changes.undo, state.time_ms + op.ttl_ms if op.ttl_ms else None)
-    changes.topics["kv", op.key] = None
+    state.kv.put(entry, changes, state.time_ms + op.ttl_ms if op.ttl_ms else None)
     return True
 
 
@@ -192,8 +190,7 @@ def _renew(state: State, op: KVOp, changes: Changes) -> WriteResult:
         state.kv.renew(op.key, ends_ms, changes.undo)
         return True
     entry = msgspec.structs.replace(old, ttl_ms=ttl_ms, modify_index=state.index)
-    state.kv.put(entry, changes.undo, ends_ms)
-    changes.topics["kv", op.key] = None
+    state.kv.put(entry, changes, ends_ms)
     return True
 
 
@@ -201,8 +198,7 @@ def _delete(state: State, op: KVOp, changes: Changes) -> WriteResult:
     """Delete a key, even a locked one. A missing key is no error."""
     old = state.kv.rows.get(op.key)
     if old is not None:
-        state.kv.delete(old, state.index, changes.undo)
-        changes.topics["kv", op.key] = None
+        state.kv.delete(old, state.index, changes)
     return True
 
 
@@ -216,8 +212,7 @@ def _delete_cas(state: State, op: KVOp, changes: Changes) -> WriteResult:
 
 def _delete_tree(state: State, op: KVOp, changes: Changes) -> WriteResult:
     """Delete all keys with a prefix. It is no error if there are none."""
-    if state.kv.delete_tree(op.key, state.index, changes.undo):
-        changes.topics["kv-tree", op.key] = None
+    state.kv.delete_tree(op.key, state.index, changes)
     return True
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import msgspec
 
-from raftreg.core.changes import Changes
+from raftreg.core.changes import Changes, Note, action_of
 from raftreg.core.mesh.spiffe import trust_domain
 from raftreg.core.results import Refused
 
@@ -153,6 +153,7 @@ def change(
         changed=index,
     )
     changes.topics[TOPIC] = None
+    changes.replaced.append(Note("ca", action_of(active, changed)))
     return changed, True
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 import msgspec
 
 from raftreg.core.catalog.table import Catalog
-from raftreg.core.changes import Changes, Topic, fold
+from raftreg.core.changes import Changes, Note, Topic, action_of, fold
 from raftreg.core.commands import QueryDelete, QuerySet
 from raftreg.core.prepared_queries.table import PreparedQueryTable
 from raftreg.core.reads import Found, ServiceEntry, has_meta, has_tags
@@ -53,6 +53,7 @@ def write(state: State, command: QuerySet, changes: Changes) -> str | Refused:
     table.put(msgspec.structs.replace(query, create_index=created, modify_index=index))
     table.changed = index
     _publish(query.id, changes)
+    changes.replaced.append(Note("query", action_of(old, query), query.name))
     return query.id
 
 
@@ -79,6 +80,7 @@ def missing_query(query_id: str) -> Refused:
 def _delete(state: State, query_id: str, changes: Changes) -> None:
     """Delete an existing query and publish its topics."""
     table = state.queries
+    changes.replaced.append(Note("query", "deleted", table.rows[query_id].name))
     table.remove(query_id)
     table.changed = table.deleted = state.index
     _publish(query_id, changes)

@@ -60,8 +60,7 @@ def start_delay(state: State, key: str, delay_ms: int, changes: Changes) -> None
             modify_index=state.index,
             ttl_ms=delay_ms,
         )
-        state.kv.put(entry, changes.undo, state.time_ms + delay_ms)
-        changes.topics["kv", key] = None
+        state.kv.put(entry, changes, state.time_ms + delay_ms)
 
 
 def running_delays(state: State) -> Iterator[tuple[str, int]]:

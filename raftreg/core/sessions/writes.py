@@ -34,6 +34,7 @@ def create(state: State, command: SessionCreate, changes: Changes) -> str | Refu
     session = msgspec.structs.replace(session, create_index=index, modify_index=index)
     _add(state, session, index, state.sessions_ended)
     _publish(session, changes)
+    changes.replaced.append((None, session))
     return session.id
 
 
@@ -57,6 +58,7 @@ def end(state: State, session: Session, changes: Changes) -> None:
     state.sessions.remove(session, len(state.kv.held.get(session.id, ())))
     state.sessions_changed = state.sessions_ended = state.index
     _publish(session, changes)
+    changes.replaced.append((session, None))
     # Sorted, because the order of tombstones is part of the replicated state.
     for key in sorted(state.kv.held.get(session.id, ())):
         _free_key(state, session, key, changes)
@@ -146,11 +148,10 @@ def _free_key(state: State, session: Session, key: str, changes: Changes) -> Non
     if delay_key := permits.delay_key(state, key):
         permits.start_delay(state, delay_key, delay_ms, changes)
     if session.behavior is SessionBehavior.DELETE:
-        state.kv.delete(entry, state.index, changes.undo)
+        state.kv.delete(entry, state.index, changes)
     else:
         freed = msgspec.structs.replace(entry, session=None, modify_index=state.index)
-        state.kv.put(freed, changes.undo)
-    changes.topics["kv", key] = None
+        state.kv.put(freed, changes)
     if delay_ms:
         _start_lock_delay(state, key, state.time_ms + delay_ms, changes)
 

@@ -15,6 +15,7 @@ from raftreg.core.config.entry_history import History, Version
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.coordinates.distances import CoordinateRow
 from raftreg.core.events import Event, EventRing
+from raftreg.core.history.rules import HistoryRules
 from raftreg.core.kv.table import KVStore
 from raftreg.core.levels import FIRST, LIMITS, NEWEST
 from raftreg.core.limits.sizes import without_tags
@@ -91,6 +92,7 @@ _decoders: dict[Table, MsgpackDecoder[_Rows]] = {
     Table.ACL_TOKENS: MsgpackDecoder(list[AclToken]),
     Table.TAGS_OMITTED: MsgpackDecoder(list[bool]),
     Table.INVITATIONS: MsgpackDecoder(list[Invitation]),
+    Table.HISTORY: MsgpackDecoder(list[HistoryRules]),
 }
 
 
@@ -294,6 +296,7 @@ def _build(header: Header, level: int, tables: dict[Table, _Rows]) -> Generator[
         tables[Table.ACL_ROLES],
     )
     state.invitations = {row.id: row for row in tables[Table.INVITATIONS]}
+    state.history = tables[Table.HISTORY][-1] if tables[Table.HISTORY] else HistoryRules()
     if header.staging is not None:
         state.staging = Staging(*header.staging, tables[Table.STAGED])
     return state

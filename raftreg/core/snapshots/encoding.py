@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from raftreg.core.history.rules import HistoryRules
 from raftreg.core.levels import FIRST, LIMITS
 from raftreg.core.limits.sizes import encoded_bytes, without_tags
 from raftreg.core.snapshots.layout import CHUNK_BYTES, FORMAT, FRAME, MAGIC, Header, KVRow, Table
@@ -72,6 +73,7 @@ def snapshot(state: State) -> Iterator[bytes]:
         (Table.ACL_ROLES, list(state.acl.roles.values())),
         (Table.ACL_TOKENS, state.acl.written_tokens()),
         (Table.INVITATIONS, list(state.invitations.values())),
+        (Table.HISTORY, [] if state.history == HistoryRules() else [state.history]),
         (Table.STAGED, [] if staging is None else list(staging.parts)),
     ]
     return _encode_tables(tables, state.level)

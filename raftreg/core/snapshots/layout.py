@@ -57,6 +57,7 @@ class Table(enum.IntEnum):
     #: not add them again refuse the snapshot.
     TAGS_OMITTED = 27
     INVITATIONS = 28
+    HISTORY = 29
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):

@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from raftreg.core.apply import apply
+from raftreg.core.changes import Changes
 from raftreg.core.commands import SessionDestroy
 from raftreg.core.identity import IDENTITY, identity_entry
 from raftreg.core.kv.writes import ALL_KEYS
@@ -72,4 +73,4 @@ def _void_locks(state: State) -> None:
     state.lock_delays[ALL_KEYS] = state.time_ms + int(LOCK_DELAY_S_MAX * 1000)
     for entry in [entry for entry in state.kv.rows.values() if entry.lock_index]:
         raised = msgspec.structs.replace(entry, lock_index=state.index, modify_index=state.index)
-        state.kv.put(raised, None)
+        state.kv.put(raised, Changes())

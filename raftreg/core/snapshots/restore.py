@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from raftreg.core.changes import ALL, Changes
+from raftreg.core.changes import ALL, Changes, Note
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.identity import IDENTITY, identity_entry
 from raftreg.core.levels import PERMIT_DELAYS, RECOVERY, RESTORE_DELAYS
@@ -98,6 +98,7 @@ def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes
     state.config[IDENTITY] = msgspec.structs.replace(
         entry, create_index=state.index, modify_index=state.index
     )
+    changes.replaced.append(Note("restore", "changed"))
     changes.topics[ALL] = None
     return True
 
@@ -137,7 +138,7 @@ def _delay_locks(state: State, delays: dict[str, int]) -> None:
         entry = state.kv.rows.get(key)
         if entry is not None and entry.session is not None:
             freed = msgspec.structs.replace(entry, session=None, modify_index=state.index)
-            state.kv.put(freed, None)
+            state.kv.put(freed, Changes())
 
 
 def _refused(message: str) -> Refused:

@@ -30,6 +30,7 @@ from raftreg.schema.access.joining import (
 from raftreg.server.access.base import MISSING, OFF, READ, WRITE, AclEndpoints, while_on
 from raftreg.server.cluster.server_list import listed_servers
 from raftreg.server.handlers import Context, read_body
+from raftreg.server.history.actors import actor_of
 from raftreg.tls.authority import issuer_sha256
 
 AGENT_TTL_S: Final = 24 * 3600.0
@@ -78,7 +79,7 @@ class Invitations(AclEndpoints):
             word, is_exclusive=bool(body.addresses), user=body.user or ""
         )
         row = new_invitation(body, secret, self._now_ms())
-        await self._context.writes.propose(InvitationCreate(invitation=row))
+        await self._context.writes.propose(InvitationCreate(invitation=row), actor_of(request))
         return Reply(msgspec.json.encode(invitation_json(row, row.created_ms, word.text())))
 
     @operation(

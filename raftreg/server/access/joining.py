@@ -21,6 +21,7 @@ from raftreg.core.access.invitations import Invitation, invitation_id
 from raftreg.core.access.records import MANAGEMENT_ID, AclToken, hash_secret
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import fold
+from raftreg.core.history.origin import Actor
 from raftreg.core.results import quoted
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import Conflict, RaftregError
@@ -186,7 +187,8 @@ class Joining(AclEndpoints):
             raise Conflict(f"{quoted(node)} is a server's name: choose another with --node")
         check_can_admit(context.settings, server=invitation.server)
         if not body.dry_run:
-            await context.writes.propose(command)
+            actor = Actor(token=f"invitation {invitation.id}", address=client)
+            await context.writes.propose(command, actor)
             log = _log.bind(client=client, invitation=invitation.id)
             if node:
                 log.info("host_admitted", node=node)

@@ -54,6 +54,7 @@ from raftreg.server.access.json import (
 )
 from raftreg.server.access.recent_secrets import KEPT_S, RecentSecrets
 from raftreg.server.handlers import Context
+from raftreg.server.history.actors import actor_of
 from raftreg.server.writes import RefusedByRules, write_head
 
 _FILTERS = (
@@ -125,7 +126,7 @@ class Tokens(AclEndpoints):
         if refused is not None:  # before it is proposed: everybody can call this
             raise RefusedByRules(refused)
         command = AclBootstrap(token=token, reset_index=reset_index)
-        outcome = await self._context.writes.propose(command)
+        outcome = await self._context.writes.propose(command, actor_of(request))
         token = msgspec.structs.replace(
             token, create_index=outcome.index, modify_index=outcome.index
         )

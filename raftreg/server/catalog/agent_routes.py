@@ -39,6 +39,7 @@ from raftreg.server.access.sync_permissions import FindDenial, permitted
 from raftreg.server.expiry.routes import MSGPACK
 from raftreg.server.fastpath.pings import identity_body
 from raftreg.server.handlers import Context, Endpoints, read_body
+from raftreg.server.history.actors import reported_actors
 from raftreg.server.view.pieces import Coding
 from raftreg.server.view.stream import ViewStream
 from raftreg.server.view.writer import ViewWriter
@@ -84,8 +85,9 @@ class Internal(Endpoints):
         agent = authorization_of(request)
         self._require_node(agent, sync.node)
         command, urgent = sync.command(), FAILURE in request.query
+        rows = reported_actors(sync, self._context.machine.state.acl.tokens)
         if agent.principal is None:
-            await self._context.writes.run(request, command, urgent=urgent)
+            await self._context.writes.run(request, command, urgent=urgent, rows=rows)
             return Reply(TRUE)
         authorizer = request.app[AUTHORIZER]
         denial = await _service_denial(authorizer, agent, sync.tokens or {})
@@ -93,7 +95,7 @@ class Internal(Endpoints):
         command, refused = permitted(command, catalog, denial, whole=sync.whole)
         if refused and sync.tokens is None:
             raise PermissionDenied(refused[0].reason)
-        await self._context.writes.run(request, command, urgent=urgent)
+        await self._context.writes.run(request, command, urgent=urgent, rows=rows)
         return Reply(msgspec.json.encode(NodeSyncReply(refused)) if refused else TRUE)
 
     def _require_node(self, agent: Authorization, node: Node) -> None:

@@ -11,6 +11,7 @@ from raftreg.clock import Clock
 from raftreg.core.dates import next_date
 from raftreg.errors import RaftregError
 from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import propose_in_term
 
@@ -56,4 +57,6 @@ class DateKeeper:
         """
         command = next_date(self._machine.state, int(self._clock.wall() * 1000))
         if self._term is not None and command is not None:
-            await propose_in_term(self._replica, command, self._term)
+            await propose_in_term(
+                self._replica, command, self._term, by_servers(self._clock, "upkeep")
+            )

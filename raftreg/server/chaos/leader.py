@@ -51,6 +51,7 @@ from raftreg.server.chaos.plan import REFUSALS, START, Planner, Start, Started
 from raftreg.server.cluster.leader_channel import LeaderChannel
 from raftreg.server.expiry.leases import Leases
 from raftreg.server.expiry.renewals import Batch, RenewalResponse
+from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.mesh.call_records import CallRecords
 from raftreg.server.writes import propose_in_term
@@ -414,7 +415,9 @@ class ChaosLeader:
     # -- proposals -------------------------------------------------------------------------------
 
     async def _propose(self, command: Command, term: int) -> Outcome:
-        return await propose_in_term(self._replica, command, term)
+        return await propose_in_term(
+            self._replica, command, term, by_servers(self._clock, "chaos experiment")
+        )
 
 
 def _at(experiment: Experiment, place: Place) -> Experiment:

@@ -46,6 +46,7 @@ from raftreg.schema.json import dumps
 from raftreg.server.chaos.leader import stopped, write_experiment
 from raftreg.server.chaos.plan import START, Start
 from raftreg.server.handlers import Endpoints, ReadRequest
+from raftreg.server.history.actors import actor_of
 from raftreg.server.writes import stored_request_id, write_head
 
 PREFIX: Final = "/v1/mesh/chaos"
@@ -303,7 +304,7 @@ class ChaosExperiments(Endpoints):
             command = write_experiment(number, new, entry.modify_index)
             # Not under the id of the request: one request may end several experiments.
             outcome = await self._context.writes.propose(
-                msgspec.structs.replace(command, stamp=stamp)
+                msgspec.structs.replace(command, stamp=stamp), actor_of(request)
             )
             if outcome.result is True:
                 return new

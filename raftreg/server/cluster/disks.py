@@ -24,6 +24,7 @@ from raftreg.errors import RaftregError
 from raftreg.quota import StoreUsage
 from raftreg.raft.api import ReplicaAPI
 from raftreg.raft.metrics import Distribution
+from raftreg.raft.snapshots.compaction import STATE_SHARE
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
 from raftreg.server.limits.quota import Quota
 from raftreg.server.snapshots.backups import BackupReport
@@ -82,6 +83,7 @@ class Disks:
             to report.
         quota: Learns how large a store the disks can hold.
         backup: Returns the state of the scheduled backups.
+        history_bytes: Returns the size of the history, which gives way to the store.
     """
 
     def __init__(
@@ -93,7 +95,9 @@ class Disks:
         syncs: Callable[[], Distribution | None],
         quota: Quota,
         backup: Callable[[], BackupReport | None],
+        history_bytes: Callable[[], int],
     ) -> None:
+        self._history_bytes = history_bytes
         self._quota = quota
         self._backup = backup
         self._replica = replica
@@ -160,10 +164,10 @@ class Disks:
         report, syncs = DiskReport(server=self._replica.status().id), self._syncs()
         if syncs is None:
             return report
+        if (room_bytes := await self._replica.measure_disk()) is not None:
+            room_bytes += int(self._history_bytes() * STATE_SHARE)
         report = msgspec.structs.replace(
-            report,
-            fsync_ms=self._times.turn(syncs),
-            store_bytes_max=await self._replica.measure_disk(),
+            report, fsync_ms=self._times.turn(syncs), store_bytes_max=room_bytes
         )
         try:
             usage = await asyncio.to_thread(shutil.disk_usage, self._directory)

@@ -18,6 +18,7 @@ from raftreg.raft.api import ReplicaAPI
 from raftreg.schema.config.body import config_entry
 from raftreg.schema.config.files import FiledEntry, read_entries
 from raftreg.schema.config.ignored_limits import in_entry, refuse_ignored
+from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import propose_in_term
 
@@ -79,7 +80,9 @@ class BootstrapEntries:
             author=BOOTSTRAP_AUTHOR, message=f"from {self._folder}", written_ms=written_ms
         )
         batch = ConfigBatch(operations=tuple(missing), stamp=stamp)
-        outcome = await propose_in_term(self._replica, batch, term)
+        outcome = await propose_in_term(
+            self._replica, batch, term, by_servers(self._clock, "config_entries_dir")
+        )
         if isinstance(outcome.result, Refused):
             # They contradict the present entries, which an operator has to resolve.
             _log.error("first_entries_refused", reason=outcome.result.message)

@@ -19,6 +19,7 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.commands import CoordinateUpdate
 from raftreg.core.coordinates.distances import NEAR_AGENT, NEAR_IP, nearest_first, source_node
+from raftreg.core.history.origin import Actor
 from raftreg.errors import NotProposed, RaftregError
 from raftreg.http.access.permissions import authorization_of
 from raftreg.http.params import ReadOptions
@@ -87,7 +88,7 @@ class CoordinateQueue:
         if not rows:
             return
         try:
-            await self._writes.propose(CoordinateUpdate(rows=rows))
+            await self._writes.propose(CoordinateUpdate(rows=rows), Actor())
         except RaftregError as error:
             self.dropped += len(rows)
             _log.debug("coordinates_not_written", count=len(rows), reason=error.message)

@@ -16,11 +16,10 @@ import msgspec
 import structlog
 
 from raftreg.clock import Clock
-from raftreg.core import commands
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import CatalogVerb, CheckOp, ServiceOp, Txn
 from raftreg.core.expiry.lease import LeaseTable
-from raftreg.core.results import Outcome, TxnResult
+from raftreg.core.results import TxnResult
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.errors import InvalidRequest, NoLeader, NotFound, RaftregError, UnknownOutcome
 from raftreg.model import Check, ServiceInstance, Status
@@ -29,7 +28,9 @@ from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg.schema.catalog.external_checks import external_definition, is_external
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest, Refusable
 from raftreg.server.expiry.timer import EXPIRY_TIMEOUT_S, ExpiryTimer, PendingExpiries
+from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
+from raftreg.server.writes import propose_in_term
 
 TTL_EXPIRED: Final = "TTL expired"
 PROPOSAL_TIMEOUT_S = 5.0
@@ -136,7 +137,7 @@ class ExternalTtls:
                 return b""
             changed = msgspec.structs.replace(row, status=heartbeat.status, output=heartbeat.output)
             try:
-                if await self._write((_cas(changed),), term):
+                if await self._write((_cas(changed),), term, "heartbeat"):
                     return b""
             except UnknownOutcome:
                 continue  # a heartbeat may be written twice
@@ -258,7 +259,7 @@ class ExternalTtls:
                         row, status=Status.CRITICAL, output=TTL_EXPIRED
                     )
                     try:
-                        if await self._write((_cas(expired),), term, EXPIRY_TIMEOUT_S):
+                        if await self._write((_cas(expired),), term, "timeout", EXPIRY_TIMEOUT_S):
                             _log.warning("external_ttl_expired", node=row.node, check=row.check_id)
                         break
                     except UnknownOutcome:
@@ -291,7 +292,7 @@ class ExternalTtls:
         delete = ServiceOp(verb=CatalogVerb.DELETE, service=instance)
         with self._pending.proposing(key):
             try:
-                if await self._write((_cas(row), delete), term):
+                if await self._write((_cas(row), delete), term, "timeout"):
                     _log.warning(
                         "external_service_deregistered", node=row.node, service=instance.id
                     )
@@ -302,14 +303,13 @@ class ExternalTtls:
         self,
         operations: tuple[CheckOp | ServiceOp, ...],
         term: int,
+        cause: str,
         timeout_s: float = PROPOSAL_TIMEOUT_S,
     ) -> bool:
         """Propose a transaction in this term; False when its condition did not hold."""
-        outcome = await self._replica.propose(
-            commands.encode(Txn(operations=operations)), timeout_s=timeout_s, in_term=term
-        )
-        result = outcome.result if isinstance(outcome, Outcome) else None
-        return isinstance(result, TxnResult) and result.ok
+        command, origin = Txn(operations=operations), by_servers(self._clock, cause)
+        outcome = await propose_in_term(self._replica, command, term, origin, timeout_s=timeout_s)
+        return isinstance(outcome.result, TxnResult) and outcome.result.ok
 
 
 def _cas(row: Check) -> CheckOp:

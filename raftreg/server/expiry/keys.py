@@ -14,15 +14,15 @@ from __future__ import annotations
 import structlog
 
 from raftreg.clock import Clock
-from raftreg.core import commands
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import KVExpire
 from raftreg.core.kv.table import EXPIRED_TOGETHER_MAX
-from raftreg.core.results import Outcome
 from raftreg.errors import RaftregError
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.expiry.timer import ExpiryTimer
+from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
+from raftreg.server.writes import propose_in_term
 
 NEW_LEADER_GRACE_S = 2.0
 PROPOSAL_TIMEOUT_S = 5.0
@@ -50,6 +50,7 @@ class KeyExpiry:
     def __init__(self, replica: ReplicaAPI, machine: RegistryMachine, clock: Clock) -> None:
         self._replica = replica
         self._machine = machine
+        self._clock = clock
         self._term: int | None = None
         self._next_ms: int | None = None
         self.timer = ExpiryTimer(clock)
@@ -96,16 +97,15 @@ class KeyExpiry:
     async def _expire(self, term: int) -> None:
         """Propose to delete one batch of expired keys; `run` continues with the rest."""
         before = len(self._machine.state.kv)
-        command = commands.encode(KVExpire(keys_max=EXPIRED_TOGETHER_MAX))
+        command = KVExpire(keys_max=EXPIRED_TOGETHER_MAX)
+        origin = by_servers(self._clock, "TTL expired")
         try:
-            outcome = await self._replica.propose(
-                command, timeout_s=PROPOSAL_TIMEOUT_S, in_term=term
-            )
+            outcome = await propose_in_term(self._replica, command, term, origin)
         except RaftregError as error:
             _log.info("keys_expire_later", reason=error.message)
             self.timer.block(RETRY_S)
             return
-        if isinstance(outcome, Outcome) and outcome.result is not True:
+        if outcome.result is not True:
             self.timer.block(TOO_EARLY_S)
             return
         deleted = max(before - len(self._machine.state.kv), 0)

@@ -54,6 +54,7 @@ from raftreg.server.expiry.host_log import HostLog
 from raftreg.server.expiry.renewals import Batch, LeaseStatus, NodeRenewal, Renewal, RenewalResponse
 from raftreg.server.expiry.silence import CENSUS_EVERY_S, SilenceWatch
 from raftreg.server.expiry.timer import EXPIRY_TIMEOUT_S, OUTCOME_TIMEOUT_S, ExpiryTimer
+from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import propose_in_term
 
@@ -568,7 +569,9 @@ class Leases:
     async def _propose(self, command: Command, term: int) -> None:
         """Propose a command, but only as the leader of this term."""
         work = effort(self._machine.state, command)
-        await propose_in_term(self._replica, command, term, work, EXPIRY_TIMEOUT_S)
+        is_back = isinstance(command, SetLiveness) and command.alive
+        origin = by_servers(self._clock, "lease renewed" if is_back else "lease expired")
+        await propose_in_term(self._replica, command, term, origin, work, EXPIRY_TIMEOUT_S)
 
 
 def _is_owner(node: Node | None, renewal: NodeRenewal) -> bool:

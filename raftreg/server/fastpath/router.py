@@ -10,6 +10,7 @@ from typing import Final
 from raftreg.core import reads as core_reads
 from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.core.changes import ACL, ALL, Topic
+from raftreg.core.kv.reserved_keys import is_reserved
 from raftreg.errors import NotProposed
 from raftreg.http.access.permissions import Authorization
 from raftreg.http.fastpath.access import FastAuthorizer
@@ -34,7 +35,6 @@ from raftreg.server.fastpath.pings import ping_endpoints
 from raftreg.server.fastpath.writes import RegisterInstance, WriteKey
 from raftreg.server.handlers import Context
 from raftreg.server.kv.json import kv_json
-from raftreg.server.kv.reserved_keys import is_reserved
 from raftreg.server.kv.routes import NOSNIFF, PREFIX, ROUTE, expires_in_header
 
 #: Responses with larger values are not cached.

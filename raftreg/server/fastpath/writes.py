@@ -32,6 +32,7 @@ from raftreg.server.catalog.json import catalog_registration
 from raftreg.server.catalog.routes import REGISTER_PATH
 from raftreg.server.catalog.spelling import as_stored, respelled
 from raftreg.server.handlers import Context
+from raftreg.server.history.actors import caller_actor
 from raftreg.server.kv.routes import ROUTE as KEY_ROUTE
 from raftreg.server.writes import write_head
 
@@ -135,7 +136,8 @@ class WriteKey(_Write):
             self._present_access(caller).require(_KEYS, self._key, _WRITE)
         command = KVOp(verb=KVVerb.SET, key=self._key, value=caller.body)
         request_id = await writes.request_id(id_text, access) if id_text else None
-        return await writes.propose(command, request_id)
+        actor = caller_actor(access.principal, caller.client, caller.fields.forwarded_for)
+        return await writes.propose(command, actor, request_id)
 
 
 class RegisterInstance(_Write):
@@ -179,10 +181,11 @@ class RegisterInstance(_Write):
     async def _write(self, caller: Caller, command: Register, access: Authorization) -> Outcome:
         """Check the permissions by confirmed rows, and propose; as `Catalog.register` does."""
         reads, writes = self._context.reads, self._context.writes
+        actor = caller_actor(access.principal, caller.client, caller.fields.forwarded_for)
         if access is not UNCHECKED:
             await reads.ready(DEFAULT_READ)
             permissions = CatalogPermissions(self._present_access(caller), reads.catalog())
             permissions.require_registration(command)
         elif self._context.authorizer.lags():
-            return await writes.propose(await as_stored(reads, command))
-        return await writes.propose(respelled(reads.catalog(), command))
+            return await writes.propose(await as_stored(reads, command), actor)
+        return await writes.propose(respelled(reads.catalog(), command), actor)

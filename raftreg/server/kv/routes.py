@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from raftreg.core import reads
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import KVOp, KVVerb
+from raftreg.core.kv.reserved_keys import check_not_reserved
 from raftreg.core.kv.sorted_entries import Selection
 from raftreg.core.reads import Found
 from raftreg.core.results import Outcome
@@ -31,7 +32,6 @@ from raftreg.schema.fields import Duration, key_ttl_ms_of
 from raftreg.schema.json import dumps, pieces
 from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.kv.json import KVJson, kv_json
-from raftreg.server.kv.reserved_keys import check_not_reserved
 from raftreg.server.writes import write_head
 from raftreg.slices import awaited, then
 

@@ -29,6 +29,7 @@ from raftreg.schema.certificate_json import LeafJson, RootJson, RootsJson
 from raftreg.schema.config.body import typed
 from raftreg.schema.json import dumps
 from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
+from raftreg.server.history.actors import actor_of
 from raftreg.server.mesh.certificate_issuer import CertificateIssuer
 from raftreg.server.mesh.certificates import PEM_BYTES_MAX, import_root, new_root, requested_service
 
@@ -198,7 +199,11 @@ class ConnectAuthority(Endpoints):
         if "ForceWithoutCrossSigning" in body:
             passive["ForceWithoutCrossSigning"] = body["ForceWithoutCrossSigning"]
         await self._issuer.change(
-            next_root, leaf_ttl_s=leaf_ttl_s, root_ttl_s=root_ttl_s, passive=passive
+            next_root,
+            actor_of(request),
+            leaf_ttl_s=leaf_ttl_s,
+            root_ttl_s=root_ttl_s,
+            passive=passive,
         )
         return Reply(b"", kind=TEXT)
 

@@ -9,6 +9,7 @@ from typing import Final
 import structlog
 
 from raftreg.clock import Clock
+from raftreg.core.history.origin import Actor
 from raftreg.core.mesh.connect_ca import Authority, AuthoritySet, PassiveValue, Root
 from raftreg.errors import Conflict, NotProposed, RaftregError
 from raftreg.raft.api import ReplicaAPI
@@ -82,7 +83,8 @@ class CertificateIssuer:
             cluster_id = self.state.cluster_id or self._new_id()
             root = new_root(cluster_id, now_s=self._clock.wall(), ttl_s=self.state.root_ttl_s)
             # If another server was faster, its root is used and this one is dropped.
-            await self._writes.propose(AuthoritySet(previous="", cluster_id=cluster_id, root=root))
+            command = AuthoritySet(previous="", cluster_id=cluster_id, root=root)
+            await self._writes.propose(command, Actor(cause="first use"))
             if self.state.active is None:
                 raise NotProposed("there is no certificate authority yet")
             _log.info("authority_founded", trust_domain=self.state.trust_domain)
@@ -151,7 +153,7 @@ class CertificateIssuer:
             if self.state.active is not due:
                 return
             try:
-                await self.change(next_root, leaf_ttl_s=0.0, root_ttl_s=0.0)
+                await self.change(next_root, Actor(cause="renewal"), leaf_ttl_s=0.0, root_ttl_s=0.0)
             except RaftregError as error:  # the old root still works; retried later
                 _log.warning("root_not_renewed", reason=error.message)
 
@@ -169,6 +171,7 @@ class CertificateIssuer:
     async def change(
         self,
         choose_root: Callable[[Root], Root | None],
+        actor: Actor,
         *,
         leaf_ttl_s: float,
         root_ttl_s: float,
@@ -178,6 +181,7 @@ class CertificateIssuer:
 
         Args:
             choose_root: Gets the active root and returns the next one; None keeps the active one.
+            actor: The caller, for the history.
             leaf_ttl_s: Lifetime of leaf certificates in seconds; 0 keeps the present one.
             root_ttl_s: Lifetime of root certificates in seconds; 0 keeps the present one.
             passive: Settings that are stored without effect; None keeps the present ones.
@@ -197,7 +201,8 @@ class CertificateIssuer:
                 leaf_ttl_s=leaf_ttl_s,
                 root_ttl_s=root_ttl_s,
                 passive=passive,
-            )
+            ),
+            actor,
         )
         if outcome.result is not True:
             raise Conflict("the active root was changed by another request: check it and try again")

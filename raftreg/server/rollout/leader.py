@@ -22,6 +22,7 @@ from raftreg.core.commands import Command, KVOp, KVVerb
 from raftreg.core.config.entries.chaos import ObjectiveSettings
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.kv.reserved_keys import ROLLOUTS
 from raftreg.core.results import Outcome, Refused
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, RaftregError
@@ -35,7 +36,7 @@ from raftreg.mesh.rollout.record import StepRecord, decode_record
 from raftreg.mesh.rollout.watch import Settling
 from raftreg.mesh.stats.traffic_json import TrafficJson
 from raftreg.raft.api import ReplicaAPI, Role
-from raftreg.server.kv.reserved_keys import ROLLOUTS
+from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.mesh.call_records import CallRecords
 from raftreg.server.rollout.instances import Instances, InstanceTable
@@ -267,7 +268,9 @@ class RolloutLeader:
         return f"{kind} was changed by {author or 'somebody else'}"
 
     async def _propose(self, command: Command, term: int) -> Outcome:
-        return await propose_in_term(self._replica, command, term)
+        return await propose_in_term(
+            self._replica, command, term, by_servers(self._clock, "rollout")
+        )
 
 
 def stored_record(state: State, service: str) -> StepRecord | None:

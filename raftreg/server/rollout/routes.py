@@ -14,6 +14,7 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.config.entries import SERVICE_RESOLVER
 from raftreg.core.config.entries.rollout import ROLLOUT, Rollout, RolloutState
 from raftreg.core.config.entry_history import Stamp
+from raftreg.core.kv.reserved_keys import ROLLOUTS
 from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import Conflict, NotFound
@@ -46,7 +47,6 @@ from raftreg.schema.fields import name_of
 from raftreg.schema.json import dumps
 from raftreg.server.access.permissions import require_destinations
 from raftreg.server.handlers import Context, Endpoints, ReadRequest
-from raftreg.server.kv.reserved_keys import ROLLOUTS
 from raftreg.server.mesh.call_records import CallRecords
 from raftreg.server.rollout.instances import has_instances
 from raftreg.server.rollout.json import (

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from raftreg.config.authority import read_authority
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import RestoreChunk
+from raftreg.core.history.origin import Actor
 from raftreg.core.snapshots.restore import wants_empty_part
 from raftreg.errors import NotProposed, TooLarge
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
@@ -23,6 +24,7 @@ from raftreg.http.reads.discovery import read_head_bytes
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_options import options_of, query_of
 from raftreg.server.handlers import Context, Endpoints
+from raftreg.server.history.actors import actor_of
 from raftreg.server.snapshots.archive import Meta, check_format, extract_state, write_archive
 
 PART_BYTES = 512 * 1024
@@ -96,10 +98,12 @@ class Snapshots(Endpoints):
                 await _receive(request, archive, limit)
                 sha256 = await asyncio.to_thread(extract_state, archive, state, limit)
                 await asyncio.to_thread(check_format, state)
-                await self._replicate(state, sha256, keep_acl=keep_acl)
+                await self._replicate(state, sha256, actor_of(request), keep_acl=keep_acl)
         return Reply(b"", 200, TEXT)
 
-    async def _replicate(self, state: IO[bytes], sha256: str, *, keep_acl: bool) -> None:
+    async def _replicate(
+        self, state: IO[bytes], sha256: str, actor: Actor, *, keep_acl: bool
+    ) -> None:
         """Propose state.bin in parts; see `raftreg.core.snapshots.restore`."""
         restore_id, sequence = self._context.new_id(), count()
 
@@ -107,17 +111,17 @@ class Snapshots(Endpoints):
             return RestoreChunk(restore_id=restore_id, sequence=next(sequence), data=data)
 
         while data := await asyncio.to_thread(state.read, PART_BYTES):
-            await self._propose(part(data))
+            await self._propose(part(data), actor)
         while wants_empty_part(self._context.machine.state, restore_id):
-            await self._propose(part())
-        await self._propose(replace(part(), last=True, sha256=sha256, keep_acl=keep_acl))
+            await self._propose(part(), actor)
+        await self._propose(replace(part(), last=True, sha256=sha256, keep_acl=keep_acl), actor)
 
-    async def _propose(self, chunk: RestoreChunk) -> None:
+    async def _propose(self, chunk: RestoreChunk, actor: Actor) -> None:
         for _ in range(PART_ATTEMPTS - 1):
             with suppress(NotProposed):
-                await self._context.writes.propose(chunk)
+                await self._context.writes.propose(chunk, actor)
                 return
-        await self._context.writes.propose(chunk)
+        await self._context.writes.propose(chunk, actor)
 
 
 async def _send(

@@ -9,13 +9,13 @@ from typing import TypeVar
 from raftreg.core.access.rights import EVERYTHING, Level, Resource, Rights
 from raftreg.core.catalog.registration import MISSING_NODE
 from raftreg.core.commands import CatalogVerb, CheckOp, KVOp, KVVerb, NodeOp, ServiceOp, Txn
+from raftreg.core.kv.reserved_keys import check_not_reserved
 from raftreg.core.results import TxnResult, quoted
 from raftreg.core.txn import Operation
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, Node
 from raftreg.schema.fields import Fields, key_ttl_ms_of
 from raftreg.server.catalog.json import check_row, node_row, service_row
-from raftreg.server.kv.reserved_keys import check_not_reserved
 
 _Verb = TypeVar("_Verb", KVVerb, CatalogVerb)
 _READ_VERBS = frozenset(

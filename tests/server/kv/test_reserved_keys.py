@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from raftreg.core.kv.reserved_keys import ROLLOUTS, users_ranges
 from raftreg.core.kv.table import KVStore
 from raftreg.model import KVEntry
-from raftreg.server.kv.reserved_keys import ROLLOUTS, users_ranges
 
 
 def listed(prefix):

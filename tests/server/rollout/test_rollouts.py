@@ -12,11 +12,12 @@ from msgspec.structs import replace
 from raftreg.background import keep_running
 from raftreg.clock import ManualClock
 from raftreg.core.commands import KVOp, KVVerb
+from raftreg.core.history.origin import Actor
+from raftreg.core.kv.reserved_keys import ROLLOUTS
 from raftreg.mesh.rollout.legs import BAD
 from raftreg.mesh.rollout.watch import SETTLE_S
 from raftreg.mesh.stats.report import ReportBuffer
 from raftreg.raft.api import Role
-from raftreg.server.kv.reserved_keys import ROLLOUTS
 from raftreg.server.rollout.leader import SAVE_EVERY_S
 from tests.mesh.rollout.leg_rows import new, old
 from tests.support.waiting import eventually
@@ -333,7 +334,7 @@ async def test_a_leader_survives_any_record(service, value):
     await service.add_instance()
     await service.ask("PUT", json=START)
     writes = service.server.server._context.writes
-    await writes.propose(KVOp(verb=KVVerb.SET, key=f"{ROLLOUTS}api", value=value))
+    await writes.propose(KVOp(verb=KVVerb.SET, key=f"{ROLLOUTS}api", value=value), Actor())
     assert (await service.ask("GET"))["Comparison"] is None
     await service.report(old(80), new(20), times=40)
     assert (await service.ask("GET"))["Share"] == 5

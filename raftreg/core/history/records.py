@@ -1,0 +1,204 @@
+"""Records of the history: one for each row that a command has replaced.
+
+All servers derive the same records from a command, in the same order. So an index and a position
+name a record on every server.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, Literal, get_args
+
+import msgspec
+from msgspec.structs import asdict, replace
+
+from raftreg.core.catalog.reserved_checks import is_maintenance
+from raftreg.core.catalog.rows import mesh_service
+from raftreg.core.changes import Action, DeletedTree, Note, Replaced, action_of
+from raftreg.core.history.origin import Actor, Origin
+from raftreg.core.history.why import check_text
+from raftreg.core.kv.reserved_keys import is_reserved
+from raftreg.core.limits.sizes import without_tags
+from raftreg.model import Check, KVEntry, Node, ServiceInstance, Session, Status
+
+#: Each part has a file, so that busy keys can't displace the other records.
+Part = Literal["keys", "catalog", "other"]
+PARTS: Final[tuple[Part, ...]] = get_args(Part)
+#: Index and position of a record.
+Place = tuple[int, int]
+#: A position after all records of a command.
+END: Final = 1 << 40
+
+_Pair = tuple[Any, Any]
+_Row = Node | ServiceInstance | Check | Session
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+class Record(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
+    """The change of a row. A record has no value of a key and no secret.
+
+    Attributes:
+        kind: "key", "node", "instance", "check", "session", or the kind of a `Note`. A hidden
+            record of the kind "proxy" lets a service find its former sidecars.
+        name: Key or id of the row. For "proxy", the sidecar's own service.
+        born: ModifyIndex of the replaced row, which was present from then until before `index`.
+            0 if there is no row that a read of the past needs.
+        detail: For a key "locked", "unlocked", "held", "ttl" or ""; else a part of the summary.
+        tree: For a key of a deleted tree: length of the prefix, first position, number of keys.
+        fails: The check got a new status, which is not passing.
+    """
+
+    index: int
+    position: int
+    time_ms: int
+    actor: Actor
+    kind: str
+    action: Action
+    name: str
+    born: int = 0
+    detail: str = ""
+    tree: tuple[int, int, int] | None = None
+    service: str = ""
+    node: str = ""
+    fails: bool = False
+
+    @property
+    def place(self) -> Place:
+        """Index and position, which order the records."""
+        return self.index, self.position
+
+
+#: A record and the replaced row as msgpack. The row is b"" if it was not kept, and None if it was
+#: erased or has expired.
+Stored = tuple[Record, bytes | None]
+
+
+def records_of(
+    index: int, origin: Origin, replaced: Sequence[Replaced], keeps_values: bool
+) -> Iterator[tuple[Part, Record, bytes]]:
+    """Yield the records of a command, each with its part and its replaced row."""
+    keys, trees, others = _net_changes(replaced)
+    position = 0
+    for part, record, former in _other_records(origin, others) if others else ():
+        record.index, record.position, record.time_ms = index, position, origin.time_ms
+        yield part, record, former
+        position += 1
+    for prefix, entries in trees.items():
+        tree = (len(prefix), position, len(entries))
+        for key, entry in entries.items():
+            record = _key_record(index, position, origin, key, entry, None)
+            record.tree = tree
+            yield "keys", record, _encode(entry) if keeps_values else b""
+            position += 1
+    for key, (old, new) in keys.items():
+        if old is not new:
+            former = _encode(old) if keeps_values and old else b""
+            yield "keys", _key_record(index, position, origin, key, old, new), former
+            position += 1
+
+
+def _net_changes(
+    replaced: Sequence[Replaced],
+) -> tuple[dict[str, _Pair], dict[str, dict[str, KVEntry]], list[_Pair | Note]]:
+    """Return the first and last entry of each key, deleted trees by prefix, and other changes.
+
+    A key occurs once, however often a transaction has written it.
+    """
+    keys: dict[str, _Pair] = {}
+    trees: dict[str, dict[str, KVEntry]] = {}
+    others: list[_Pair | Note] = []
+    for each in replaced:
+        if isinstance(each, DeletedTree):
+            entries = {row.key: row for row in each.entries if not is_reserved(row.key)}
+            keys |= {key: (old, None) for key, (old, _) in keys.items() if entries.pop(key, None)}
+            trees.setdefault(each.prefix, entries)  # a second deletion finds only written keys
+        elif isinstance(each, Note) or not isinstance(row := each[0] or each[1], KVEntry):
+            others.append(each)
+        elif not is_reserved(row.key):
+            first = keys.get(row.key, each)[0]
+            for entries in trees.values():
+                first = entries.pop(row.key, first)
+            keys[row.key] = (first, each[1])
+    return keys, trees, others
+
+
+def _key_record(
+    index: int, position: int, origin: Origin, key: str, old: KVEntry | None, new: KVEntry | None
+) -> Record:
+    before, after = old and old.session, new and new.session
+    if before or after:
+        detail = "held" if before == after or not new else "locked" if after else "unlocked"
+    else:
+        detail = "ttl" if (old and old.ttl_ms) or (new and new.ttl_ms) else ""
+    born, action = old.modify_index if old else 0, action_of(old, new)
+    return Record(index, position, origin.time_ms, origin.actor, "key", action, key, born, detail)
+
+
+def _other_records(
+    origin: Origin, changes: list[_Pair | Note]
+) -> Iterator[tuple[Part, Record, bytes]]:
+    """Yield the records that are not about keys, without place and time."""
+    actors = {key: replace(origin.actor, reported=by) for by, keys in origin.rows for key in keys}
+    for each in changes:
+        if isinstance(each, Note):
+            yield "other", Record(0, 0, 0, origin.actor, **asdict(each)), b""
+        else:
+            for record, former in _catalog_records(origin.actor, actors, *each):
+                yield "catalog", record, former
+
+
+def _catalog_records(
+    actor: Actor, actors: dict[str, Actor], old: _Row | None, new: _Row | None
+) -> Iterator[tuple[Record, bytes]]:
+    """Yield the records of a row of the catalog, or of a session.
+
+    A row that moves to another service is deleted and created, since other callers may read it.
+    """
+    if old and new and _owner(old) != _owner(new):
+        yield from _catalog_records(actor, actors, old, None)
+        old = None
+    row, action = new or old, action_of(old, new)
+    record = Record(0, 0, 0, actors.get("", actor), "", action, "", old.modify_index if old else 0)
+    match row:
+        case Session():
+            record.kind, record.name, record.node = "session", row.id, row.node
+            record.detail, record.born, old = row.name, 0, None
+        case Node():
+            record.kind, record.name, record.node = "node", row.name, row.name
+            record.detail = _differences(old, new)
+        case ServiceInstance():
+            record.kind, record.name, record.node = "instance", row.id, row.node
+            record.service, record.detail = row.name, _differences(old, new)
+            record.actor = actors.get(f"service {row.id}", record.actor)
+        case Check():
+            record.kind, record.name, record.node = "check", row.check_id, row.node
+            has_turned = not isinstance(old, Check) or old.status is not row.status
+            record.service, record.detail = row.service_name, _check_detail(row, action, has_turned)
+            record.fails = has_turned and row.status is not Status.PASSING
+            if action != "changed":
+                record.actor = actors.get(f"service {row.service_id}", record.actor)
+            record.actor = actors.get(f"check {row.check_id}", record.actor)
+    if isinstance(old, ServiceInstance) and (served := mesh_service(old)):
+        yield replace(record, kind="proxy", name=old.name, service=served), b""
+    yield record, _encode(without_tags(old) if isinstance(old, Check) else old) if old else b""
+
+
+def _owner(row: _Row) -> object:
+    return (row.service_name, row.service_id) if isinstance(row, Check) else row.name
+
+
+def _differences(old: _Row | None, new: _Row | None) -> str:
+    """Return the names of the fields that have changed; "" for a new or a deleted row."""
+    names = old.__struct_fields__ if old and new else ()
+    changed = (name for name in names if getattr(old, name) != getattr(new, name))
+    return ", ".join(name.replace("_", " ") for name in changed if name != "modify_index")
+
+
+def _check_detail(check: Check, action: Action, has_turned: bool) -> str:
+    """Return the whole summary of a change of a check."""
+    if action == "deleted":
+        is_mode = is_maintenance(check.check_id)
+        text = "maintenance ended" if is_mode else f'check "{check.name or check.check_id}" removed'
+    else:
+        text = check_text(check, f" is {'' if has_turned else 'still '}{check.status.value}")
+    return f"{check.service_id}{' on ' if check.service_id else ''}{check.node}: {text}"

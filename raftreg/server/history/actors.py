@@ -1,0 +1,73 @@
+"""Actors of commands, for the history."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Final
+from urllib.parse import unquote
+
+from aiohttp import web
+
+from raftreg.clock import Clock
+from raftreg.core.access.principals import Principal
+from raftreg.core.access.records import AclToken
+from raftreg.core.history.origin import Actor, Origin, RowActors
+from raftreg.http.access.permissions import authorization_of
+from raftreg.http.request_origin import FORWARDED_HEADER, first_address
+from raftreg.schema.catalog.node_sync import NodeSyncRequest, RowCause
+from raftreg.schema.config.author import AUTHOR_HEADER
+
+_TEXT_CHARS_MAX: Final = 128
+#: A sync with longer causes is recorded without them, so that its command fits the log.
+_CAUSES_CHARS_MAX: Final = 64 * 1024
+
+
+def by_servers(clock: Clock, cause: str) -> Origin:
+    """Return the origin of a change that a leader makes now, without a request."""
+    return Origin(int(clock.wall() * 1000), Actor(cause=cause))
+
+
+def actor_of(request: web.Request) -> Actor:
+    """Return the actor of a request."""
+    return caller_actor(
+        authorization_of(request).principal,
+        request.remote or "",
+        first_address(request.headers.get(FORWARDED_HEADER, "")),
+        unquote(request.headers.get(AUTHOR_HEADER, "")),
+    )
+
+
+@lru_cache(maxsize=256)
+def caller_actor(
+    principal: Principal | None, address: str, forwarded: str = "", author: str = ""
+) -> Actor:
+    """Return the actor for a token and a peer, with the client and author that the peer reports."""
+    reported = None
+    if forwarded or author:
+        reported = Actor(address=_text(forwarded), author=_text(author))
+    if principal is None or principal.is_anonymous:
+        return Actor(address=address, reported=reported)
+    return Actor(principal.accessor, _text(principal.description), address, reported)
+
+
+def reported_actors(sync: NodeSyncRequest, tokens: Mapping[str, AclToken]) -> RowActors:
+    """Return `Origin.rows` for the causes that an agent reports; `tokens` are by accessor."""
+    rows: dict[RowCause, list[str]] = {}
+    chars = 0
+    for key, cause in sync.causes.items():
+        chars += len(key) + 1 + (0 if cause in rows else 4 * _TEXT_CHARS_MAX)
+        if chars > _CAUSES_CHARS_MAX:
+            return ()
+        rows.setdefault(cause, []).append(key)
+
+    def actor(of: RowCause) -> Actor:
+        token = _text(tokens[of.accessor].description) if of.accessor in tokens else ""
+        return Actor(_text(of.accessor), token, cause=_text(of.cause), node=_text(sync.node.name))
+
+    return tuple((actor(cause), tuple(keys)) for cause, keys in rows.items())
+
+
+def _text(text: str) -> str:
+    """Shorten a text, and replace the bytes of a header that are not UTF-8."""
+    return text[:_TEXT_CHARS_MAX].encode(errors="replace").decode()

@@ -1,0 +1,200 @@
+"""A history file: the spans that it covers, its size, and the erasure and expiry of its content."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from raftreg.core.history import spans
+from raftreg.core.history.records import Record
+from raftreg.core.history.rules import Erasure, HistoryRules
+from raftreg.core.history.spans import Span, Spans
+from raftreg.core.kv.key_ranges import prefix_range
+from raftreg.decoding import MsgpackDecoder
+from raftreg.server.history.table import PAGE_BYTES, Damaged, Table, Where, of_keys
+
+RECORDS_MS: Final = 30 * 86_400_000
+VALUES_MS: Final = 72 * 3_600_000
+SPANS_MAX: Final = 256
+_WAL_BYTES_MAX: Final = 4 << 20
+#: Records that one statement deletes or changes.
+_STEP_RECORDS: Final = 4096
+
+
+class Head(msgspec.Struct):
+    """Description of a file, which is committed together with its records.
+
+    Attributes:
+        owner: Id of the server. The indexes of another server's file may mean other commands.
+        floor: Records up to this index were dropped on purpose, and are not fetched again.
+        erased_index, expired_index: Erasures, and the expiry of values, are done up to these.
+        skipped: Prefixes of the keys of which the file has no values.
+    """
+
+    owner: str
+    spans: Spans = ()
+    floor: int = 1
+    erased_index: int = 0
+    expired_index: int = 0
+    skipped: tuple[str, ...] = ()
+
+
+_head_decoder: Final = MsgpackDecoder[Head](Head)
+
+
+class HistoryFile:
+    """The file of one part of the history; see `Table` for the errors.
+
+    Attributes:
+        partial: For commands that are being fetched, the position from which all records are here.
+    """
+
+    def __init__(self, path: Path, owner: str) -> None:
+        self.path = path
+        self.table = Table(path)
+        self.head = Head(owner)
+        self.partial: dict[int, int] = {}
+        self._pages_max = self._wal_bytes = 0
+        self._erasures: list[Erasure] = []
+        self._expired_ms = 0
+
+    def open(self) -> None:
+        """Read the head of the file."""
+        if data := self.table.open():
+            try:
+                head = _head_decoder.decode(data)
+            except (msgspec.DecodeError, TypeError) as error:
+                raise Damaged(self.path, "its head can't be decoded") from error
+            if head.owner != self.head.owner:
+                raise Damaged(self.path, "it belongs to another server")
+            self.head = head
+
+    def gaps(self, after: int, last: int, now_ms: int) -> list[Span]:
+        """Return the gaps that have a command after one index, up to and with another."""
+        return list(spans.missing(self.head.spans, after, last, now_ms))
+
+    # -- new records ---------------------------------------------------------------------------
+
+    def begin(self, rules: HistoryRules, erased_index: int, now_ms: int) -> None:
+        """Prepare for records to which the erasures up to an index were applied."""
+        self._erasures = rules.after(erased_index)
+        if self.head.erased_index > rules.erased_index:  # the log's replay has not reached it
+            self._erasures.append(Erasure(self.head.erased_index, prefix_range("")))
+        self._expired_ms = now_ms - VALUES_MS
+
+    def add(self, record: Record, former: bytes | None) -> None:
+        """Add a record, without a value that must not be kept."""
+        if record.index <= self.head.floor:
+            return
+        if former and record.kind == "key":
+            if record.name.startswith(self.head.skipped):
+                former = b""
+            elif record.time_ms < self._expired_ms or (self._erasures and self._is_erased(record)):
+                former = None
+        self.table.add(record, former)
+        if self.table.uncommitted_bytes > self._wal_bytes // 4:
+            self._commit()
+
+    def _is_erased(self, record: Record) -> bool:
+        return any(
+            record.index < each.index
+            and each.keys[0] <= record.name
+            and (not each.keys[1] or record.name < each.keys[1])
+            for each in self._erasures
+        )
+
+    def cover(self, span: Span) -> None:
+        """Commit the added records, which are all that a span has."""
+        head = self.head
+        for new in spans.cut((span,), head.floor, span.to_ms):
+            head.spans = spans.joined(head.spans, new)
+        head.expired_index = min(head.expired_index, span.after)
+        if len(head.spans) > SPANS_MAX:
+            self.drop(head.spans[1].after, head.spans[1].from_ms)
+        self._commit()
+
+    def _commit(self) -> None:
+        has_grown = self.table.uncommitted_bytes > 0
+        self._save()
+        if has_grown:
+            self._trim()
+
+    def _save(self) -> None:
+        self.table.commit(msgspec.msgpack.encode(self.head))
+
+    # -- old records ---------------------------------------------------------------------------
+
+    def limit(self, size_bytes: int) -> None:
+        """Set the size of the file with its WAL. A larger file loses its oldest records."""
+        wal_bytes = min(size_bytes // 4, _WAL_BYTES_MAX)
+        pages_max = (size_bytes - wal_bytes * 3 // 2) // PAGE_BYTES
+        if pages_max == self._pages_max:
+            return
+        self._pages_max, self._wal_bytes = pages_max, wal_bytes
+        run, step = self.table.run, wal_bytes // PAGE_BYTES
+        run(f"PRAGMA wal_autocheckpoint = {step}")
+        run(f"PRAGMA journal_size_limit = {wal_bytes}")
+        self._trim()
+        for _ in range(pages_max, run("PRAGMA page_count")[0], step):
+            run(f"PRAGMA incremental_vacuum({step})", is_script=True)
+
+    def _trim(self) -> None:
+        """Drop the oldest records until the file has room."""
+        run = self.table.run
+        used = "SELECT page_count - freelist_count FROM pragma_page_count, pragma_freelist_count"
+        while run(used)[0] > self._pages_max:
+            oldest, _ = self.table.select(
+                Where(), "by_place", "idx, pos", _STEP_RECORDS, self._wal_bytes // 8
+            )
+            if not oldest:
+                return
+            self.drop(oldest[-1][0].index, oldest[-1][0].time_ms)
+
+    def drop(self, index: int, time_ms: int) -> None:
+        """Drop the records up to an index, which had this time."""
+        if index > self.head.floor:
+            self.head.floor, self.head.spans = index, spans.cut(self.head.spans, index, time_ms)
+            self._save()
+        oldest = f"SELECT rowid FROM records WHERE idx <= ? LIMIT {_STEP_RECORDS}"
+        while self.table.run(oldest, (index,)):
+            self.table.run(f"DELETE FROM records WHERE rowid IN ({oldest})", (index,))
+
+    def expire_records(self, now_ms: int) -> None:
+        """Drop the records, and the gaps, that are older than `RECORDS_MS`."""
+        time_ms = now_ms - RECORDS_MS
+        starts = (span.after for span in self.head.spans if span.from_ms < time_ms)
+        self.drop(max((self._last_before(time_ms, 0), *starts)), time_ms)
+
+    def expire_values(self, now_ms: int) -> None:
+        """Erase the values that were replaced more than `VALUES_MS` ago."""
+        done = self.head.expired_index
+        if (last := self._last_before(now_ms - VALUES_MS, done)) > done:
+            self.table.blank(Where("idx > ? AND idx <= ?", (done, last)))
+            self.head.expired_index = last
+            self._save()
+
+    def _last_before(self, time_ms: int, after: int) -> int:
+        """Return the index up to which all records after another index are older than a time.
+
+        A single record from a server whose clock is years behind does not count.
+        """
+        (last,) = self.table.run(
+            "SELECT max(idx) FROM records WHERE idx < coalesce((SELECT idx FROM records "
+            "WHERE idx > ? AND time >= ? ORDER BY idx LIMIT 1), 1 << 62)",
+            (after, time_ms),
+        )
+        return last or 0
+
+    def erase(self, rules: HistoryRules, skipped: tuple[str, ...]) -> None:
+        """Erase the values that new erasures, or new prefixes to skip, name."""
+        head = self.head
+        if rules.erased_index <= head.erased_index and skipped == head.skipped:
+            return
+        due = [of_keys(prefix_range(each)) for each in skipped if each not in head.skipped]
+        erasures = rules.after(head.erased_index)
+        due += (of_keys(each.keys) & Where("+idx < ?", (each.index,)) for each in erasures)
+        self.table.blank(*(block & where for block in self.table.blocks() for where in due))
+        head.erased_index, head.skipped = max(head.erased_index, rules.erased_index), skipped
+        self._save()

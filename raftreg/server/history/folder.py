@@ -1,0 +1,125 @@
+"""The three files of the history, and their share of the disk. Only its thread uses them."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from raftreg.config.history import HistorySettings
+from raftreg.core.changes import Replaced
+from raftreg.core.history.origin import Actor, Origin, origin_of
+from raftreg.core.history.records import Part, records_of
+from raftreg.core.history.rules import HistoryRules
+from raftreg.core.history.spans import Span
+from raftreg.server.history.file import HistoryFile
+
+BYTES_DEFAULT: Final = 1 << 30
+BYTES_MIN: Final = 2 << 20
+#: With less free space the files are deleted at once: to shrink, they would need some.
+FREE_BYTES_MIN: Final = 16 << 20
+_SIXTEENTHS: Final[dict[Part, int]] = {"keys": 8, "catalog": 7, "other": 1}
+_EXPIRE_EVERY_MS: Final = 60_000
+
+#: An applied command: the indexes before and after, its bytes, its changes, and whether former
+#: values were kept.
+Captured = tuple[int, int, bytes, Sequence[Replaced], bool]
+
+
+class Folder:
+    """The directory of the history; see `Table` for the errors.
+
+    Attributes:
+        files: The open files. There are none while `bytes_max` is 0.
+        size_bytes, bytes_max: Size of all files, and its limit, as of the last `measure`.
+        rules, now_ms: The arguments of the last `prepare`.
+    """
+
+    def __init__(self, path: Path, settings: HistorySettings, owner: str) -> None:
+        self._path, self._settings, self._owner = path, settings, owner
+        self.files: dict[Part, HistoryFile] = {}
+        self.size_bytes = self.bytes_max = self.now_ms = self._expired_ms = 0
+        self.rules = HistoryRules()
+
+    def measure(self, state_bytes: int) -> None:
+        """Set the limit, so that the log and two snapshots of a state always have room."""
+        usage = shutil.disk_usage(self._path.parent)
+        self.size_bytes = sum(path.stat().st_size for path in self._path.glob("*.db*"))
+        wanted = self._settings.bytes_max
+        if wanted is None:
+            wanted = min(BYTES_DEFAULT, (usage.used + usage.free) // 10)
+        room = (usage.free + self.size_bytes) // 2 - 2 * state_bytes
+        has_room = wanted > 0 and room >= BYTES_MIN and usage.free >= FREE_BYTES_MIN
+        self.bytes_max = max(min(wanted, room) >> 20 << 20, BYTES_MIN) if has_room else 0
+        if self.size_bytes and not has_room:
+            self.close(delete="*.db")
+            self.size_bytes = 0
+
+    def prepare(self, rules: HistoryRules, floor: int, now_ms: int) -> None:
+        """Open the files, and remove all that they must not have, such as records up to `floor`."""
+        self.rules, self.now_ms = rules, now_ms
+        for part, sixteenths in _SIXTEENTHS.items():
+            if part not in self.files:
+                self._path.mkdir(0o700, exist_ok=True)
+                self.files[part] = HistoryFile(self._path / f"{part}.db", self._owner)
+                self.files[part].open()
+            self.files[part].limit(self.bytes_max * sixteenths // 16)
+            if floor > self.files[part].head.floor:
+                self.files[part].drop(floor, now_ms)
+        self.files["keys"].erase(rules, self._settings.skip_values)
+        if abs(now_ms - self._expired_ms) >= _EXPIRE_EVERY_MS:
+            for file in self.files.values():
+                file.expire_records(now_ms)
+            self.files["keys"].expire_values(now_ms)
+            self._expired_ms = now_ms
+
+    def close(self, delete: str = "") -> None:
+        """Close all files, and delete those whose name has a pattern, with their WAL."""
+        while self.files:
+            self.files.popitem()[1].table.close()
+        for path in sorted(self._path.glob(f"{delete}*"), reverse=True) if delete else ():
+            with suppress(OSError):
+                path.unlink()
+
+    def write(self, commands: list[Captured]) -> None:
+        """Record commands, except those that the log repeats after a restart."""
+        files, unknown = self.files, Origin(self.now_ms, Actor())
+        for run in self._runs(commands):
+            files["keys"].begin(self.rules, run[0][0], self.now_ms)
+            for _, index, command, replaced, keeps_values in run:
+                origin = origin_of(command) or unknown
+                for part, record, former in records_of(index, origin, replaced, keeps_values):
+                    files[part].add(record, former)
+            first = origin_of(run[0][2]) or unknown
+            for file in files.values():
+                file.cover(Span(run[0][0], run[-1][1], first.time_ms, origin.time_ms))
+
+    def _runs(self, commands: list[Captured]) -> Iterator[list[Captured]]:
+        """Yield the commands that some file lacks, in lists without a gap."""
+        lacking = [
+            max(gap.after, file.head.floor)
+            for file in (self.files.values() if commands else ())
+            for gap in file.gaps(max(commands[0][0], file.head.floor), commands[-1][1], 0)
+        ]
+        known, run = min(lacking, default=1 << 63), list[Captured]()
+        for command in commands:
+            if run and run[-1][1] != command[0]:
+                yield run
+                run = []
+            if command[1] > known:
+                run.append(command)
+        if run:
+            yield run
+
+    def gaps(self, newest: int) -> list[tuple[Part, Span]]:
+        """Return the gaps of all files up to an index."""
+        files = self.files.items()
+        return [(part, gap) for part, file in files for gap in file.gaps(0, newest, self.now_ms)]
+
+    def index_at(self, time_ms: int) -> int:
+        """Return the last index that is known to have existed at a time; 0 if there is none."""
+        files = self.files.values()
+        starts = (each.after for f in files for each in f.head.spans if each.from_ms <= time_ms)
+        return max(*(file.table.index_at(time_ms) for file in files), *starts)

@@ -1,0 +1,212 @@
+"""JSON objects of the history, with their texts for people. Times are by RFC 3339."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, TypedDict
+
+from raftreg.core.access.rights import Level, Resource
+from raftreg.core.changes import Action
+from raftreg.core.history.origin import Actor
+from raftreg.core.history.records import Part, Record
+from raftreg.core.history.spans import Span
+from raftreg.core.history.why import Standing
+from raftreg.durations import timestamp
+from raftreg.http.access.permissions import Authorization
+
+_REGISTERED: Final = {"created": "registered", "changed": "changed", "deleted": "deregistered"}
+
+
+class ActorJson(TypedDict):
+    """The token or the cause behind a change. No server has verified `Reported`."""
+
+    Text: str
+    Accessor: str
+    Token: str
+    Address: str
+    Cause: str
+    Author: str
+    Node: str
+    Reported: ActorJson | None
+
+
+class GapJson(TypedDict):
+    """Changes without records. If `FromTime` is null, the history begins at `ToTime`."""
+
+    Of: list[Part]
+    AfterIndex: int
+    LastIndex: int
+    FromTime: str | None
+    ToTime: str
+
+
+class HistoryChangeJson(TypedDict):
+    """A change. For the `Kind` "tree", `Name` is a prefix. `By` is null without `acl` read."""
+
+    Index: int
+    Time: str
+    Kind: str
+    Action: Action
+    Name: str
+    Service: str
+    Node: str
+    Count: int
+    Text: str
+    By: ActorJson | None
+
+
+class TimelineJson(TypedDict):
+    """A page of changes, and the gaps among them. `Cursor` is "" on the last page."""
+
+    Changes: list[HistoryChangeJson]
+    Cursor: str
+    Gaps: list[GapJson]
+
+
+class WhyReasonJson(TypedDict):
+    """A reason, and the change since which it holds; null if that is unknown."""
+
+    CheckID: str
+    Text: str
+    Index: int | None
+    Time: str | None
+    By: ActorJson | None
+
+
+class WhyInstanceJson(TypedDict):
+    """An instance. "warning" is left out by `?passing` only, and "no-mesh" by the mesh only."""
+
+    Node: str
+    ID: str
+    State: Standing
+    Reasons: list[WhyReasonJson]
+
+
+class WhyJson(TypedDict):
+    """Present instances, and those removed in the last day. With a `Problem`, no history."""
+
+    Service: str
+    Instances: list[WhyInstanceJson]
+    MoreRemoved: bool
+    Gaps: list[GapJson]
+    Problem: str
+
+
+class UndoKeyJson(TypedDict):
+    """A changed key with its former value in base64. `Skip` tells why it can't be restored."""
+
+    Key: str
+    Action: Action
+    Value: str | None
+    Flags: int
+    Skip: str
+
+
+class UndoJson(TypedDict):
+    """A page of the keys that a command has changed. `Cursor` is "" on the last page."""
+
+    Keys: list[UndoKeyJson]
+    Cursor: str
+
+
+class HistorySettingsJson(TypedDict):
+    """Settings of the history that all servers share."""
+
+    KeepsValues: bool
+
+
+class HistoryStatusJson(HistorySettingsJson):
+    """The history of a server. It is off if `BytesMax` is 0 without a `Problem`."""
+
+    Node: str
+    Problem: str
+    BeginTime: str | None
+    Gaps: list[GapJson]
+    SizeBytes: int
+    BytesMax: int
+
+
+def gaps_json(gaps: Iterable[tuple[Part, Span]]) -> list[GapJson]:
+    """Return gaps in their order; a gap of several parts once."""
+    parts: dict[Span, list[Part]] = {}
+    for part, gap in gaps:
+        parts.setdefault(gap, []).append(part)
+    return [
+        {
+            "Of": parts[gap],
+            "AfterIndex": gap.after,
+            "LastIndex": gap.last,
+            "FromTime": timestamp(gap.from_ms) if gap.from_ms else None,
+            "ToTime": timestamp(gap.to_ms),
+        }
+        for gap in sorted(parts)
+    ]
+
+
+def change_json(record: Record, access: Authorization) -> HistoryChangeJson:
+    """Return a record of `Scan.found`."""
+    return {
+        "Index": record.index,
+        "Time": timestamp(record.time_ms),
+        "Kind": "tree" if record.tree else record.kind,
+        "Action": record.action,
+        "Name": record.name,
+        "Service": record.service,
+        "Node": record.node,
+        "Count": record.tree[2] if record.tree else 1,
+        "Text": _summary(record),
+        "By": by_json(record.actor, access),
+    }
+
+
+def by_json(actor: Actor, access: Authorization) -> ActorJson | None:
+    """Return an actor; None if the caller may not read tokens."""
+    return _actor_json(actor) if access.rights.allows(Resource.ACL, "", Level.READ) else None
+
+
+def _actor_json(actor: Actor) -> ActorJson:
+    return {
+        "Text": _actor_text(actor),
+        "Accessor": actor.accessor,
+        "Token": actor.token,
+        "Address": actor.address,
+        "Cause": actor.cause,
+        "Author": actor.author,
+        "Node": actor.node,
+        "Reported": _actor_json(actor.reported) if actor.reported else None,
+    }
+
+
+def _actor_text(actor: Actor) -> str:
+    if actor.reported and actor.reported.node:
+        return f"{_actor_text(actor.reported)} (reported by {actor.reported.node})"
+    who = actor.token or actor.author or actor.cause
+    if actor.accessor:
+        who = f'token "{actor.token}"' if actor.token else f"token {actor.accessor}"
+    elif actor.cause and not actor.node:
+        who = f"the servers ({actor.cause})"
+    text = " from ".join(filter(None, (who, actor.address))) or "unknown"
+    return f"{text} (reported: {_actor_text(actor.reported)})" if actor.reported else text
+
+
+def _summary(record: Record) -> str:
+    action, name, detail = record.action, record.name, record.detail
+    if record.tree:
+        count = record.tree[2]
+        return f"deleted {count:,} key{'s' * (count != 1)}{name and ' below '}{name}"
+    if record.kind == "key":
+        return f"{detail if detail.endswith('locked') else action} key {name}"
+    erased = f"the keys below {name}" if name else "all keys"
+    return {
+        "node": f"{_REGISTERED[action]} host {name}{detail and ': '}{detail}",
+        "instance": f"{_REGISTERED[action]} {name} on {record.node}{detail and ': '}{detail}",
+        "check": detail,
+        "session": f'{action} session "{detail or name}" on {record.node}',
+        "config": f"{action} {name}, revision {record.index}",
+        "acl": f"changed access control: {detail}",
+        "invitation": f"{detail or action} invitation {name}",
+        "ca": f"{action} the CA of the mesh",
+        "restore": "restored a snapshot",
+        "erasure": f"erased the former values of {erased if detail else name}",
+        "history": f"turned the keeping of former values {detail}",
+    }.get(record.kind, f'{action} {record.kind} "{detail or name}"')

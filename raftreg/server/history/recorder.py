@@ -1,0 +1,215 @@
+"""Passes applied commands and queries to the thread that owns the history's files.
+
+The event loop only appends to a queue, and never waits for that thread. If the thread is slow or
+fails, commands are dropped, which leaves a gap in the spans of the files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from pathlib import Path
+from queue import Empty, SimpleQueue
+from typing import Any, Final, TypeVar
+
+import msgspec
+import structlog
+
+from raftreg.clock import Clock
+from raftreg.config.history import HistorySettings
+from raftreg.core import levels
+from raftreg.core.changes import Replaced
+from raftreg.core.history.origin import origin_of
+from raftreg.core.history.records import Part
+from raftreg.core.history.spans import Span
+from raftreg.errors import Gone, RaftregError
+from raftreg.server.history.folder import Captured, Folder
+from raftreg.server.history.table import Damaged
+from raftreg.server.machine import RegistryMachine
+from raftreg.slices import Busy
+
+_T = TypeVar("_T")
+
+COMMIT_EVERY_S: Final = 0.2
+#: Replaced rows do not count: the state held them before, or a command in the queue wrote them.
+QUEUE_BYTES_MAX: Final = 32 << 20
+QUERIES_MAX: Final = 8
+QUERY_S: Final = 2.0
+_COMMAND_BYTES: Final = 512
+_STUCK_S: Final = 10.0
+_OFF: Final = "history is off: see the setting history.bytes_max"
+
+_log = structlog.get_logger(__name__)
+
+
+class Coverage(msgspec.Struct, frozen=True):
+    """State of the files.
+
+    Attributes:
+        index: Commands up to this index are recorded, or lie in a gap.
+        begin_ms: Time from which all parts have records; 0: unknown.
+        end_ms: Time of the last command that is recorded and applied; 0: unknown.
+        problem: Reason for which nothing is recorded; "" if all is well, or the history is off.
+    """
+
+    index: int = 0
+    begin_ms: int = 0
+    end_ms: int = 0
+    gaps: Sequence[tuple[Part, Span]] = ()
+    size_bytes: int = 0
+    bytes_max: int = 0
+    problem: str = ""
+
+
+class Recorder:
+    """Records what a machine applies, and runs queries of the records.
+
+    Args:
+        directory: Directory of the files, whose parent exists; None for no history.
+    """
+
+    def __init__(
+        self,
+        directory: Path | None,
+        settings: HistorySettings,
+        machine: RegistryMachine,
+        clock: Clock,
+    ) -> None:
+        self.is_on = directory is not None and settings.bytes_max != 0
+        self._directory, self._settings = directory, settings
+        self._machine, self._clock = machine, clock
+        self._lock = threading.Lock()
+        self._queue: list[Captured] = []
+        self._queued_bytes = self._floor = self._index = 0
+        self._jobs: SimpleQueue[tuple[Callable[[Folder], Any], Future[Any]] | None] = SimpleQueue()
+        self._thread: threading.Thread | None = None
+        self._coverage, self._alive_s = Coverage(), clock.monotonic()
+        if self.is_on:
+            machine.on_apply = self._capture
+            machine.on_change(lambda _topics, _deltas, index: setattr(self, "_index", index))
+
+    def start(self, owner: str) -> None:
+        """Start the thread for the server with this id. A disk that hangs can't delay the exit."""
+        if self._directory is not None:
+            folder = Folder(self._directory, self._settings, owner)
+            self._thread = threading.Thread(None, self._work, "history", (folder,), daemon=True)
+            self._thread.start()
+
+    async def stop(self) -> None:
+        """Write the last records, unless that takes long: the log's replay has them too."""
+        if self._thread is not None:
+            self._jobs.put(None)
+            await asyncio.to_thread(self._thread.join, QUERY_S)
+
+    def coverage(self) -> Coverage:
+        """Return the state of the files, without waiting for them."""
+        silent_s = self._clock.monotonic() - self._alive_s
+        if self.is_on and silent_s > _STUCK_S:
+            problem = f"the history has waited for its disk for {silent_s:.0f} s"
+            return msgspec.structs.replace(self._coverage, problem=problem)
+        return self._coverage
+
+    async def run(self, query: Callable[[Folder], _T]) -> _T:
+        """Run a query in the thread, after all commands that were applied before this call.
+
+        Raises:
+            Busy: Too many queries wait, this one took too long, or a file was damaged.
+            Gone: The history is off, or its files can't be used.
+        """
+        if not self.is_on:
+            raise Gone(_OFF)
+        if self._jobs.qsize() >= QUERIES_MAX:
+            raise Busy(f"{QUERIES_MAX} queries wait for the history already; retry later")
+        result = Future[_T]()
+        self._jobs.put((query, result))
+        try:
+            async with asyncio.timeout(QUERY_S):
+                return await asyncio.wrap_future(result)
+        except TimeoutError:
+            raise Busy(f"the history did not answer within {QUERY_S:g} s; retry later") from None
+
+    def _capture(self, before: int, command: bytes, replaced: Sequence[Replaced]) -> None:
+        state = self._machine.state
+        if state.level < levels.HISTORY and origin_of(command) is None:
+            self._floor = state.index  # the history begins after the last command of an old server
+            return
+        with self._lock:
+            if self._queued_bytes > QUEUE_BYTES_MAX:
+                self._queue, self._queued_bytes = [], 0
+            self._queued_bytes += len(command) + _COMMAND_BYTES
+            self._queue.append((before, state.index, command, replaced, state.history.keeps_values))
+
+    # -- in the thread -------------------------------------------------------------------------
+
+    def _work(self, folder: Folder) -> None:
+        self._catch_up(folder)
+        while self.is_on:
+            try:
+                job = self._jobs.get(timeout=COMMIT_EVERY_S)
+            except Empty:
+                if self._queue or self._clock.monotonic() - self._alive_s >= 1:
+                    self._catch_up(folder)
+                continue
+            self._catch_up(folder)
+            if job is None:
+                break
+            if job[1].set_running_or_notify_cancel():
+                self._answer(folder, *job)
+        with suppress(Exception):
+            folder.close()
+
+    def _catch_up(self, folder: Folder) -> None:
+        """Write the queue, and publish the coverage. Each damaged file costs an attempt."""
+        index, problem = self._index, ""
+        with self._lock:
+            commands, self._queue, self._queued_bytes = self._queue, [], 0
+        state, now_ms = self._machine.state, int(self._clock.wall() * 1000)
+        for _ in range(4):
+            try:
+                folder.measure(state.size_bytes)
+                problem = "" if folder.bytes_max else "the disk has no room for the history"
+                if folder.bytes_max:
+                    folder.prepare(state.history, self._floor, now_ms)
+                    folder.write(commands)
+                break
+            except Exception as error:  # noqa: BLE001 - nothing here may stop the server
+                problem = _recover(folder, error)
+                if not isinstance(error, Damaged):
+                    break
+        if self.is_on:
+            self._publish(folder, index, problem)
+
+    def _publish(self, folder: Folder, index: int, problem: str) -> None:
+        if problem and problem != self._coverage.problem:
+            _log.warning("history_not_recorded", reason=problem)
+        spans = [file.head.spans for file in folder.files.values() if file.head.spans]
+        begin_ms = max((each[0].from_ms for each in spans), default=0)
+        end_ms = max((each[-1].to_ms for each in spans if each[-1].last <= index), default=0)
+        gaps = [(part, gap) for part, gap in folder.gaps(index) if gap.from_ms]
+        sizes = folder.size_bytes, folder.bytes_max
+        self._coverage = Coverage(index, begin_ms, end_ms, gaps, *sizes, problem)
+        self._alive_s = self._clock.monotonic()
+
+    def _answer(self, folder: Folder, query: Callable[[Folder], _T], result: Future[_T]) -> None:
+        if self._coverage.problem:
+            result.set_exception(Gone(self._coverage.problem))
+            return
+        try:
+            result.set_result(query(folder))
+        except RaftregError as error:
+            result.set_exception(error)
+        except Exception as error:  # noqa: BLE001 - as above
+            result.set_exception(Busy(f"{_recover(folder, error)}; retry later"))
+
+
+def _recover(folder: Folder, error: Exception) -> str:
+    """Close the files after an error, delete a damaged one, and return a text for operators."""
+    damaged, reason = error.args if isinstance(error, Damaged) else (Path(), error)
+    with suppress(Exception):
+        folder.close(delete=damaged.name)
+        if not damaged.exists():
+            _log.warning("history_file_deleted", file=str(damaged), reason=reason)
+    return f"the history's files can't be used: {reason}"

@@ -1,0 +1,244 @@
+"""/v1/history: the timeline, the erasure of former values, settings and status."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from typing import Final
+
+from aiohttp import web
+
+from raftreg.core.access.rights import Level, Resource
+from raftreg.core.changes import fold
+from raftreg.core.history.records import END, Part, Place
+from raftreg.core.history.rules import HistoryConfigure, HistoryErase
+from raftreg.core.history.spans import Span
+from raftreg.durations import timestamp
+from raftreg.errors import InvalidRequest
+from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
+from raftreg.http.operation import DATACENTER, Flag, Param, Unsigned, operation
+from raftreg.http.params import Query, parse_uint
+from raftreg.http.reads.discovery import source_topics
+from raftreg.http.reply import TRUE, Reply, value_reply
+from raftreg.model import KV_KEY_BYTES_MAX
+from raftreg.schema.fields import Fields
+from raftreg.server.handlers import Context, ReadRequest
+from raftreg.server.history.endpoints import GONE, MOMENT, HistoryEndpoints, text_of
+from raftreg.server.history.json import (
+    HistorySettingsJson,
+    HistoryStatusJson,
+    TimelineJson,
+    change_json,
+    gaps_json,
+)
+from raftreg.server.history.recorder import COMMIT_EVERY_S, QUERY_S, Recorder
+from raftreg.server.history.timeline import Filter, Scan
+from raftreg.server.kv.routes import split_target
+from raftreg.server.writes import write_head
+from raftreg.slices import Busy
+
+PAGE_RECORDS_MAX: Final = 1000
+BLOCKING_MAX: Final = 128
+_VALUES: Final = "/v1/history/values/"
+_CURSOR: Final = re.compile(r"([0-9]{1,18})-([0-9]{1,18})")
+
+
+class HistoryRoutes(HistoryEndpoints):
+    """Endpoints of the timeline, and for the administration of the history."""
+
+    def __init__(self, context: Context, recorder: Recorder) -> None:
+        super().__init__(context, recorder)
+        self._blocking = asyncio.Semaphore(BLOCKING_MAX)
+        #: Blocking queries wake together, and must leave room for other queries.
+        self._turn = asyncio.Lock()
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        return [
+            web.get("/v1/history", self.timeline),
+            web.get("/v1/history/status", self.status),
+            web.put("/v1/history/settings", self.configure),
+            web.delete(_VALUES + "{key:(?s:.*)}", self.erase),
+        ]
+
+    @operation(
+        "Lists changes with their times and actors, the newest first",
+        tag="history",
+        needs=BY_HANDLER,
+        about="A short or empty page may have a cursor. To follow changes, send `oldest`, and the "
+        "`X-Consul-Index` of the last page as `since` and `index`.",
+        reads=True,
+        query=(
+            Param("since", f"only changes after this: {MOMENT}"),
+            Param("until", "only changes up to this"),
+            Param("service", "only changes of this service and of its present hosts"),
+            Param("node", "only changes on this node"),
+            Param("key", "only changes of this key"),
+            Param("prefix", "only changes of the keys with this prefix"),
+            Param("accessor", "only changes by this token; needs `acl` read"),
+            Param("limit", f"changes on a page; default 100, maximum {PAGE_RECORDS_MAX}", Unsigned),
+            Param("oldest", "the oldest first", Flag),
+            Param("cursor", "`Cursor` of the page before"),
+        ),
+        answer=TimelineJson,
+        also=GONE,
+    )
+    async def timeline(self, request: web.Request) -> Reply:
+        """Return a page of changes. A blocking query first waits for a change that it selects."""
+        params = self._params(request)
+        reading = ReadRequest(self._context, request, cacheable=False)
+        if params.get("accessor"):
+            reading.require(Resource.ACL, "")
+        await reading.ready()
+        if not reading.options.index or params.get("cursor"):
+            return await self._page(reading, params)
+        if self._blocking.locked():
+            raise Busy(f"{BLOCKING_MAX} queries follow the history already; retry later")
+        async with self._blocking:
+            await self._wait(reading, params)
+            async with self._turn:
+                return await self._page(reading, params)
+
+    async def _wait(self, reading: ReadRequest, params: Query) -> None:
+        """Wait until a selected change, or a gap, may follow the index of the request."""
+        context, seen = self._context, reading.options.index
+        until_s = context.clock.monotonic() + reading.options.wait_s
+        while (left_s := until_s - context.clock.monotonic()) > 0:
+            if (newest := context.machine.state.index) > seen:
+                scan = Scan(self._filter(reading, params), (seen, END), (newest, END), True, 0)
+                async with self._turn:
+                    if await self._scan(reading, scan) or not scan.is_done:
+                        return
+                seen = newest
+            topics = source_topics(reading.options)
+            await context.reads.hub.wait(topics, min(left_s, COMMIT_EVERY_S))
+
+    async def _page(self, reading: ReadRequest, params: Query) -> Reply:
+        newest, oldest_first = self._present().index, "oldest" in params
+        limit = parse_uint(params.get("limit", "100"), "Invalid limit")
+        if not 0 < limit <= PAGE_RECORDS_MAX:
+            raise InvalidRequest(f"Invalid limit: a page has 1 to {PAGE_RECORDS_MAX} changes")
+        since, until = self._moment(params, "since"), self._moment(params, "until", newest + 1)
+        first, last = await self._recorder.run(lambda of: (since.index(of), until.index(of)))
+        low, high = (first, END), (min(last, newest), END)
+        if cursor := parse_cursor(params):
+            low, high = (cursor, high) if oldest_first else (low, min(cursor, high))
+        scan = Scan(self._filter(reading, params), low, high, oldest_first, limit)
+        gaps = await self._scan(reading, scan, until.value if until.is_time else 0)
+        gaps += [(part, gap) for gap in self._unknown(until) for part in scan.wanted.parts]
+        index, position = scan.low if oldest_first else scan.high
+        body: TimelineJson = {
+            "Changes": [change_json(record, reading.access) for record in scan.found],
+            "Cursor": "" if scan.is_done else f"{index}-{position}",
+            "Gaps": gaps_json(gaps),
+        }
+        return reading.reply(newest, body)
+
+    async def _scan(
+        self, reading: ReadRequest, scan: Scan, until_ms: int = 0
+    ) -> list[tuple[Part, Span]]:
+        """Run a scan for at most `QUERY_S`, and return the gaps in the stretch that it has read.
+
+        A gap just after the scan counts if it begins before `until_ms`.
+        """
+        now, newest = self._context.clock.monotonic, self._present().index
+        until_s, goes_on = now() + QUERY_S, True
+        found: dict[tuple[Part, int], Span] = {}
+        while goes_on and now() < until_s:
+            after, last = scan.low[0] - (scan.low[1] < END), scan.high[0]
+            step, gaps = await self._recorder.run(lambda of: (scan.read(of), of.gaps(newest)))
+            reading.check()
+            goes_on = scan.take(*step, reading.access)
+            if not scan.is_done:
+                after, last = (
+                    (after, scan.low[0]) if scan.oldest_first else (scan.high[0] - 1, last)
+                )
+            found |= {
+                (part, gap.after): gap
+                for part, gap in gaps
+                if part in scan.wanted.parts and after < gap.last
+                if gap.after < last or gap.from_ms < until_ms
+            }
+        return [(part, gap) for (part, _), gap in found.items()]
+
+    def _filter(self, reading: ReadRequest, params: Query) -> Filter:
+        service, node = fold(text_of(params, "service")), fold(text_of(params, "node"))
+        key = text_of(params, "key")
+        if sum(map(bool, (service or node, key, "prefix" in params))) > 1:
+            raise InvalidRequest("Conflicting flags: give a key, a prefix, or service and node")
+        instances = reading.access.visible(self._context.reads.catalog()).instances(service)
+        return Filter(
+            service=service,
+            hosts=frozenset(row.node for row in instances),
+            node=node,
+            key=key,
+            prefix=text_of(params, "prefix") if "prefix" in params else None,
+            accessor=text_of(params, "accessor"),
+        )
+
+    @operation(
+        "Shows how far the history of this server reaches",
+        tag="history",
+        needs=Need(Resource.OPERATOR, Level.READ),
+        query=(DATACENTER,),
+        answer=HistoryStatusJson,
+    )
+    async def status(self, request: web.Request) -> Reply:
+        """Return the state of the files, without waiting for them or for a leader."""
+        self._check_datacenter(request)
+        coverage = self._recorder.coverage()
+        body: HistoryStatusJson = {
+            "Node": self._context.settings.node,
+            "Problem": coverage.problem,
+            "KeepsValues": self._context.machine.state.history.keeps_values,
+            "BeginTime": timestamp(coverage.begin_ms) if coverage.begin_ms else None,
+            "Gaps": gaps_json(coverage.gaps),
+            "SizeBytes": coverage.size_bytes,
+            "BytesMax": coverage.bytes_max,
+        }
+        return value_reply(request, body)
+
+    @operation(
+        "Turns the keeping of former values on, or turns it off and erases them",
+        tag="history",
+        needs=Need(Resource.OPERATOR, Level.WRITE),
+        query=(DATACENTER,),
+        body=HistorySettingsJson,
+        answer=bool,
+    )
+    async def configure(self, request: web.Request) -> Reply:
+        """Change the settings of all servers."""
+        self._check_datacenter(request)
+        keeps_values = Fields(await self._json_body(request)).get("KeepsValues")
+        if not isinstance(keeps_values, bool):
+            raise InvalidRequest("KeepsValues must be true or false")
+        command = HistoryConfigure(keeps_values=keeps_values)
+        return Reply(TRUE, head=write_head(await self._context.writes.run(request, command)))
+
+    @operation(
+        "Erases the former values of a key on all servers",
+        tag="history",
+        needs=BY_HANDLER,
+        about="The Raft log, its snapshots and backups may still have them.",
+        query=(DATACENTER, Param("recurse", "all keys with this prefix", Flag)),
+        answer=bool,
+    )
+    async def erase(self, request: web.Request) -> Reply:
+        """Replicate an erasure. Each server applies it to its files before its next query."""
+        self._check_datacenter(request)
+        key, params = split_target(request, _VALUES)
+        access, recurse = authorization_of(request), "recurse" in params
+        (access.require_below if recurse else access.require)(Resource.KEY, key, Level.WRITE)
+        if not (key or recurse) or len(key.encode()) > KV_KEY_BYTES_MAX:
+            raise InvalidRequest(f"Invalid key name: it has 1 to {KV_KEY_BYTES_MAX} bytes")
+        outcome = await self._context.writes.run(request, HistoryErase(key=key, recurse=recurse))
+        return Reply(TRUE, head=write_head(outcome))
+
+
+def parse_cursor(params: Query) -> Place | None:
+    """Parse `?cursor`; None without it. Raises `InvalidRequest` for an invalid one."""
+    if not (text := params.get("cursor")):
+        return None
+    if (found := _CURSOR.fullmatch(text)) is None:
+        raise InvalidRequest("Invalid cursor")
+    return int(found[1]), int(found[2])

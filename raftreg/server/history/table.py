@@ -1,0 +1,290 @@
+"""The records of one history file as a table of SQLite. Only the history's thread uses it.
+
+`sqlite3` takes the GIL again for each row of a result, which is slow beside a busy event loop. So
+a statement inserts many records, and returns many records as one value.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import sys
+from collections.abc import Iterator, Sequence
+from hashlib import blake2b
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+from zlib import crc32
+
+import msgspec
+
+from raftreg.core.changes import fold
+from raftreg.core.history.records import Place, Record, Stored
+from raftreg.core.kv.key_ranges import KeyRange
+from raftreg.decoding import MsgpackDecoder
+
+PAGE_BYTES: Final = 4096
+#: The index by name begins with the number of a block of records. So new records change only the
+#: few pages of the last block, which saves seven eighths of the writes to the disk of the log.
+_BLOCK_RECORDS: Final = 8192
+_STATEMENT_BYTES_MAX: Final = 256 * 1024
+_COLUMNS: Final = 10
+#: Numbers of records of the prepared inserts. SQLite before 3.32 allows 999 parameters.
+_INSERTS: Final = (256 if sqlite3.sqlite_version_info >= (3, 32) else 96, 32, 4, 1)
+#: An exclusive lock avoids the memory-mapped file, by which a full disk could kill the process.
+_SCHEMA: Final = f"""
+PRAGMA locking_mode = EXCLUSIVE; PRAGMA page_size = {PAGE_BYTES}; PRAGMA synchronous = NORMAL;
+PRAGMA auto_vacuum = INCREMENTAL; PRAGMA journal_mode = WAL;
+PRAGMA secure_delete = ON; PRAGMA temp_store = MEMORY; PRAGMA cell_size_check = ON;
+CREATE TABLE IF NOT EXISTS head (data);
+CREATE TABLE IF NOT EXISTS records (idx, pos, time, block, name, born, node, mark, body, former);
+CREATE UNIQUE INDEX IF NOT EXISTS by_place ON records (idx, pos);
+CREATE INDEX IF NOT EXISTS by_name ON records (block, name, born, idx, pos, node);
+CREATE INDEX IF NOT EXISTS by_mark ON records (mark, idx) WHERE mark IS NOT NULL;
+"""
+_BLOCKS: Final = """
+WITH RECURSIVE blocks(n) AS (
+    SELECT min(block) FROM records UNION ALL
+    SELECT (SELECT min(block) FROM records WHERE block > n) FROM blocks WHERE n IS NOT NULL
+) SELECT n FROM blocks WHERE n IS NOT NULL"""
+_BISECT: Final = """
+WITH RECURSIVE step(low, size) AS (
+    SELECT 0, 1 << 61 UNION ALL
+    SELECT coalesce((SELECT CASE WHEN time <= ? THEN idx END FROM records
+                     WHERE idx >= low + size ORDER BY idx LIMIT 1), low), size / 2
+    FROM step WHERE size > 0
+) SELECT max(low) FROM step"""
+#: Errors after which a file is kept. Any other one means that it is damaged, or the disk is full.
+_TRANSIENT: Final = frozenset(
+    {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_NOMEM}
+)
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = MsgpackDecoder[list[Any]](list[tuple[Record, tuple[int, bytes] | None]]).decode
+_NOT_KEPT: Final = _encode((0, b""))
+
+
+class Damaged(Exception):
+    """A file must be deleted. The arguments are its path and the reason."""
+
+
+class Where(NamedTuple):
+    """A condition in SQL, with its parameters. `&` combines conditions."""
+
+    sql: str = "1"
+    params: tuple[Any, ...] = ()
+
+    def __and__(self, other: Where) -> Where:
+        return Where(f"({self.sql}) AND ({other.sql})", self.params + other.params)
+
+
+def between(low: Place, high: Place) -> Where:
+    """Select the records between two places, without those."""
+    return Where("(idx, pos) > (?, ?) AND (idx, pos) < (?, ?)", (*low, *high))
+
+
+def present_at(index: int, newest: int) -> Where:
+    """Select the rows that were present at an index, and were replaced up to a newer index."""
+    return Where("born BETWEEN 1 AND ? AND idx > ? AND idx <= ?", (index, index, newest))
+
+
+def of_keys(keys: KeyRange) -> Where:
+    """Select the records of some keys."""
+    if keys[1] == keys[0] + "\0":
+        return Where("name = ?", keys[:1])
+    return Where("name >= ? AND name < ?", keys) if keys[1] else Where("name >= ?", keys[:1])
+
+
+def of_service(name: str) -> Where:
+    """Select the records of a service. "" selects hosts, their checks, erasures and restores."""
+    return Where("name = ?", (fold(name),))
+
+
+def of_nodes(names: Sequence[str]) -> Where:
+    """Select the records on some hosts, and perhaps a few others."""
+    hashes = str([crc32(fold(name).encode()) for name in names])
+    return Where("+node IN (SELECT value FROM json_each(?))", (hashes,))
+
+
+def mark_of(*names: str) -> int:
+    """Return the mark of the failures of a check (node, id), or of removals from a service."""
+    return int.from_bytes(blake2b(_encode(names), digest_size=7).digest())
+
+
+def _search_columns(record: Record) -> tuple[str, int, int | None]:
+    """Return the columns name, node and mark of a record that is not about a key."""
+    name, mark = fold(record.service), None
+    if record.fails:
+        mark = mark_of(record.node, record.name)
+    elif record.kind == "instance" and record.action == "deleted":
+        mark = mark_of(name)
+    elif not name and record.kind not in ("node", "check", "erasure", "restore"):
+        name = "\0"
+    return name, crc32(fold(record.node).encode()), mark
+
+
+class Table:
+    """An open file. All methods raise `Damaged` or `sqlite3.Error`.
+
+    Attributes:
+        uncommitted_bytes: Size of the records since the last `commit`.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        path.touch(0o600)
+        self._db = sqlite3.connect(path, timeout=0, isolation_level=None)
+        self._values: list[Any] = []
+        self._count = 0
+        self.uncommitted_bytes = 0
+
+    def open(self) -> bytes:
+        """Create what is missing, and return the data of `commit`; b"" for a new file."""
+        self.run(_SCHEMA, is_script=True)
+        self._count = self.run("SELECT max(rowid) FROM records")[0] or 0
+        head: bytes = self.run("SELECT max(data) FROM head")[0] or b""
+        return head
+
+    def close(self) -> None:
+        """Close the file, without the records since the last `commit`."""
+        self._db.close()
+
+    def run(self, sql: str, params: Sequence[Any] = (), *, is_script: bool = False) -> Any:
+        """Run a statement, and return the first row of its result; None without a row."""
+        try:
+            cursor = self._db.executescript(sql) if is_script else self._db.execute(sql, params)
+            return cursor.fetchone()
+        except sqlite3.DatabaseError as error:
+            if getattr(error, "sqlite_errorcode", 0) & 0xFF in _TRANSIENT:
+                raise
+            raise Damaged(self._path, str(error)) from error
+
+    # -- writes --------------------------------------------------------------------------------
+
+    def add(self, record: Record, former: bytes | None) -> None:
+        """Add a record, unless the file has it."""
+        name, node, mark = (
+            (record.name, 0, None) if record.kind == "key" else _search_columns(record)
+        )
+        body = _encode(record)
+        row = b"\0" if former is None else _encode((crc32(former), former))
+        self.uncommitted_bytes += len(body) + len(row)
+        self._values += (
+            *(record.index, record.position, record.time_ms, self._count // _BLOCK_RECORDS),
+            *(name, record.born, node, mark, body, row),
+        )
+        if len(self._values) >= _INSERTS[0] * _COLUMNS:
+            self._insert()
+
+    def _insert(self) -> None:
+        values, self._values = self._values, []
+        self._count += len(values) // _COLUMNS
+        if values and not self._db.in_transaction:
+            self.run("BEGIN")
+        for count in _INSERTS:
+            while len(values) >= count * _COLUMNS:
+                rows = ",".join(["(?,?,?,?,?,?,?,?,?,?)"] * count)
+                self.run(f"INSERT OR IGNORE INTO records VALUES {rows}", values[: count * _COLUMNS])
+                del values[: count * _COLUMNS]
+
+    def commit(self, head: bytes) -> None:
+        """Write the added records, together with data that describes the file."""
+        self._insert()
+        self.run("REPLACE INTO head (rowid, data) VALUES (1, ?)", (head,))
+        if self._db.in_transaction:
+            self.run("COMMIT")
+        self.uncommitted_bytes = 0
+
+    def blank(self, *conditions: Where) -> None:
+        """Overwrite the replaced rows of some records with zeros, in the file and in its WAL.
+
+        The length stays: SQLite may leave copies behind when it moves records between pages.
+        """
+        before = self._db.total_changes
+        for where in conditions:
+            self.run(
+                f"UPDATE records SET former = zeroblob(length(former)) WHERE {where.sql} "
+                f"AND length(former) > {len(_NOT_KEPT)} AND substr(former, 1, 1) != x'00'",
+                where.params,
+            )
+        if self._db.total_changes > before:
+            self.run("PRAGMA wal_checkpoint(TRUNCATE)")
+
+    # -- reads ---------------------------------------------------------------------------------
+
+    def blocks(self) -> list[Where]:
+        """Return a condition for each block, by which a long change is split."""
+        numbers = self.run(f"SELECT json_group_array(n) FROM ({_BLOCKS})")[0]
+        return [Where("block = ?", (number,)) for number in msgspec.json.decode(numbers)]
+
+    def index_at(self, time_ms: int) -> int:
+        """Return the index of the last record up to a time; 0 if there is none."""
+        return int(self.run(_BISECT, (time_ms,))[0])
+
+    def place_after(self, where: Where, order: str, count: int) -> Place | None:
+        """Return the place of the record after so many others; None if there is none."""
+        sql = f"SELECT idx, pos FROM records WHERE {where.sql} ORDER BY {order} LIMIT {count}, 1"
+        place: Place | None = self.run(sql, where.params)
+        return place
+
+    def select(
+        self, where: Where, by: str, order: str, limit: int, bytes_max: int = 0
+    ) -> tuple[list[Stored], bool]:
+        """Return some records, and whether a limit may have left out further ones.
+
+        Args:
+            where: The condition.
+            by: The SQL index to use: "by_place", "by_name" or "by_mark".
+            order: The order, in SQL.
+            limit: Largest number of records.
+            bytes_max: No record is added beyond this size. 0 leaves out the replaced rows.
+        """
+        if by == "by_name":
+            where &= Where(f"block IN ({_BLOCKS})")
+        size = "length(body) + length(former)" if bytes_max else "length(body)"
+        found = self.run(
+            f"SELECT json_group_array(id), json_group_array({size}) FROM (SELECT rowid AS id "
+            f"FROM records INDEXED BY {by} WHERE {where.sql} ORDER BY {order} LIMIT {limit}) "
+            "CROSS JOIN records ON records.rowid = id",
+            where.params,
+        )
+        ids, sizes = map(msgspec.json.decode, found)
+        batches = _batches(ids, sizes, bytes_max or sys.maxsize)
+        rows = [row for batch in batches for row in self._load(batch, bool(bytes_max))]
+        return rows, len(rows) < len(ids) or len(ids) == limit
+
+    def last_marked(self, marks: list[int], newest: int) -> list[Record]:
+        """Return the last record with each mark, up to an index."""
+        ids = self.run(
+            "SELECT json_group_array((SELECT rowid FROM records WHERE mark = value AND idx <= ? "
+            "ORDER BY idx DESC LIMIT 1)) FROM json_each(?)",
+            (newest, str(marks)),
+        )
+        return [each for each, _ in self._load([*filter(None, msgspec.json.decode(ids[0]))], False)]
+
+    def _load(self, ids: list[int], with_rows: bool) -> Iterator[Stored]:
+        """Read records as one msgpack array of pairs, and verify the checksums of their rows."""
+        row = "CASE WHEN ? AND substr(former, 1, 1) != x'00' THEN former ELSE x'c0' END"
+        (data,) = self.run(
+            f"SELECT CAST(group_concat(x'92' || body || {row}, '') AS BLOB) "
+            "FROM json_each(?) CROSS JOIN records ON records.rowid = value",
+            (with_rows, str(ids)),
+        )
+        try:
+            pairs = _decode(b"\xdd" + len(ids).to_bytes(4) + (data or b""))
+        except msgspec.DecodeError as error:
+            raise Damaged(self._path, "a record can't be decoded") from error
+        for record, former in pairs:
+            if former and crc32(former[1]) != former[0]:
+                raise Damaged(self._path, "a row has a wrong checksum")
+            yield record, former and former[1]
+
+
+def _batches(ids: list[int], sizes: list[int], bytes_max: int) -> Iterator[list[int]]:
+    """Split ids into lists for one statement each, and stop after a size."""
+    start, batch_bytes = 0, 0
+    for stop, size in enumerate(sizes, 1):
+        batch_bytes += size
+        if batch_bytes >= min(_STATEMENT_BYTES_MAX, bytes_max) or stop == len(ids):
+            yield ids[start:stop]
+            start, batch_bytes, bytes_max = stop, 0, bytes_max - batch_bytes
+            if bytes_max <= 0:
+                return

@@ -1,0 +1,149 @@
+"""/v1/history/why: reasons from the present rows, with times and actors from the history."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from aiohttp import web
+
+from raftreg.core.catalog import sidecars
+from raftreg.core.catalog.reserved_checks import is_maintenance
+from raftreg.core.changes import fold
+from raftreg.core.history.records import Record
+from raftreg.core.history.spans import Span
+from raftreg.core.history.why import reasons_of, standing_of
+from raftreg.core.reads import ServiceEntry
+from raftreg.durations import timestamp
+from raftreg.errors import Gone, InvalidRequest
+from raftreg.http.access.permissions import BY_HANDLER, Authorization
+from raftreg.http.operation import operation
+from raftreg.http.reply import Reply
+from raftreg.model import Status
+from raftreg.server.handlers import ReadRequest
+from raftreg.server.history.endpoints import HistoryEndpoints
+from raftreg.server.history.folder import Folder
+from raftreg.server.history.json import WhyInstanceJson, WhyJson, WhyReasonJson, by_json, gaps_json
+from raftreg.server.history.moments import Present
+from raftreg.server.history.table import Where, mark_of
+from raftreg.server.history.timeline import is_shown
+from raftreg.server.kv.routes import split_target
+from raftreg.slices import Busy, finish, listed
+
+REMOVED_MAX: Final = 100
+_PREFIX: Final = "/v1/history/why/"
+_DAY_MS: Final = 86_400_000
+_REMOVALS_READ_MAX: Final = 1000
+
+
+@dataclass
+class _Recorded:
+    """What the history knows about a service.
+
+    Attributes:
+        failures: By node and id of a check, the change that has given it its present status.
+        removals, gaps: Those of the last day; removals with the newest first.
+        has_more: There may be further removals.
+    """
+
+    failures: dict[tuple[str, str], Record] = field(default_factory=dict)
+    removals: list[Record] = field(default_factory=list)
+    gaps: list[Span] = field(default_factory=list)
+    has_more: bool = False
+
+
+class WhyRoutes(HistoryEndpoints):
+    """The endpoint of `raftreg why`."""
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        return [web.get(_PREFIX + "{name:(?s:.*)}", self.why)]
+
+    @operation(
+        "Tells why instances of a service are not in discovery, since when, and by whom",
+        tag="history",
+        needs=BY_HANDLER,
+        reads=True,
+        answer=WhyJson,
+    )
+    async def why(self, request: web.Request) -> Reply:
+        """Return the reasons; without times and actors if the history does not answer."""
+        name, _ = split_target(request, _PREFIX)
+        if not name:
+            raise InvalidRequest("Missing service name")
+        reading = ReadRequest(self._context, request, cacheable=False)
+        topics = sidecars.topics_health_service(name)
+        found = await reading.find(topics, lambda now: sidecars.health_service(now.catalog, name))
+        access, recorded, problem = reading.access, _Recorded(), ""
+        access.note_topics(self._context.reads.catalog(), topics)
+        try:
+            query = partial(_recorded, name, found.value, self._present())
+            recorded = await self._recorder.run(query)
+        except (Busy, Gone) as error:
+            problem = error.message
+        removals = [each for each in recorded.removals if is_shown(each, access)]
+        removed = _removed(removals, found.value, access)
+        rows = await finish(listed(_instance(each, recorded, access) for each in found.value))
+        body: WhyJson = {
+            "Service": name,
+            "Instances": rows + removed[:REMOVED_MAX],
+            "MoreRemoved": len(removed) > REMOVED_MAX or (recorded.has_more and bool(removals)),
+            "Gaps": gaps_json(("catalog", gap) for gap in recorded.gaps + self._unknown()),
+            "Problem": problem,
+        }
+        return reading.reply(found.index, body)
+
+
+def _recorded(name: str, entries: list[ServiceEntry], now: Present, folder: Folder) -> _Recorded:
+    """Read the history of a service. A time that a gap or a restore makes uncertain is left out."""
+    file, newest, day_ms = folder.files["catalog"], now.index, folder.now_ms - _DAY_MS
+    checks = (row for entry in entries for row in entry.checks)
+    failing = {(row.node, row.check_id): row for row in checks if row.status is not Status.PASSING}
+    failures = {
+        (each.node, each.name): each
+        for each in file.table.last_marked([mark_of(*key) for key in failing], newest)
+        if each.index > now.restored
+        and not file.gaps(each.index, failing[each.node, each.name].modify_index, 0)
+    }
+    where = Where("mark = ? AND idx <= ?", (mark_of(fold(name)), newest))
+    rows, is_cut = file.table.select(where, "by_mark", "idx DESC", _REMOVALS_READ_MAX)
+    removals = [record for record, _ in rows if record.time_ms >= day_ms]
+    gaps = [gap for gap in file.gaps(0, newest, folder.now_ms) if gap.to_ms >= day_ms]
+    return _Recorded(failures, removals, gaps, is_cut and len(removals) == len(rows))
+
+
+def _instance(entry: ServiceEntry, recorded: _Recorded, access: Authorization) -> WhyInstanceJson:
+    reasons = [
+        _reason(check.check_id, text, recorded.failures.get((check.node, check.check_id)), access)
+        for check, text in reasons_of(entry)
+    ]
+    row = entry.service
+    return {"Node": row.node, "ID": row.id, "State": standing_of(entry), "Reasons": reasons}
+
+
+def _removed(
+    removals: Iterable[Record], entries: list[ServiceEntry], access: Authorization
+) -> list[WhyInstanceJson]:
+    """Return the instances that have not returned, each with its last removal."""
+    seen = {(entry.service.node, entry.service.id) for entry in entries}
+    found: list[WhyInstanceJson] = []
+    for each in removals:
+        if (each.node, each.name) not in seen and len(found) <= REMOVED_MAX:
+            seen.add((each.node, each.name))
+            why = [_reason("", "deregistered", each, access)]
+            found.append({"Node": each.node, "ID": each.name, "State": "removed", "Reasons": why})
+    return found
+
+
+def _reason(check_id: str, text: str, since: Record | None, access: Authorization) -> WhyReasonJson:
+    """Return a reason. The agent or server that has only observed a failure is not its actor."""
+    found = WhyReasonJson(CheckID=check_id, Text=text, Index=None, Time=None, By=None)
+    if since is not None:
+        found["Index"], found["Time"] = since.index, timestamp(since.time_ms)
+        reported = since.actor.reported
+        was_set = since.action == "changed" and reported is not None and reported.accessor
+        if not check_id or is_maintenance(check_id) or was_set:
+            found["By"] = by_json(since.actor, access)
+    return found
