@@ -54,7 +54,7 @@ class Message(msgspec.Struct, frozen=True):
     parcel: Parcel | None = None
 
 
-_EXCHANGE: Final = LeaderRequest(b"history\n", Message, Message)
+_EXCHANGE: Final = LeaderRequest(b"history-exchange\n", Message, Message)
 
 
 class Exchange:

@@ -31,6 +31,7 @@ class Head(msgspec.Struct):
         floor: Records up to this index were dropped on purpose, and are not fetched again.
         erased_index, expired_index: Erasures, and the expiry of values, are done up to these.
         skipped: Prefixes of the keys of which the file has no values.
+        has_deleted: Records were deleted since the last `Table.scrub`.
     """
 
     owner: str
@@ -39,6 +40,7 @@ class Head(msgspec.Struct):
     erased_index: int = 0
     expired_index: int = 0
     skipped: tuple[str, ...] = ()
+    has_deleted: bool = False
 
 
 _head_decoder: Final = MsgpackDecoder[Head](Head)
@@ -156,6 +158,7 @@ class HistoryFile:
         """Drop the records up to an index, which had this time."""
         if index > self.head.floor:
             self.head.floor, self.head.spans = index, spans.cut(self.head.spans, index, time_ms)
+            self.head.has_deleted = True
             self._save()
         oldest = f"SELECT rowid FROM records WHERE idx <= ? LIMIT {_STEP_RECORDS}"
         while self.table.run(oldest, (index,)):
@@ -196,5 +199,8 @@ class HistoryFile:
         erasures = rules.after(head.erased_index)
         due += (of_keys(each.keys) & Where("+idx < ?", (each.index,)) for each in erasures)
         self.table.blank(*(block & where for block in self.table.blocks() for where in due))
+        if head.has_deleted:
+            self.table.scrub()
+            head.has_deleted = False
         head.erased_index, head.skipped = max(head.erased_index, rules.erased_index), skipped
         self._save()

@@ -21,6 +21,7 @@ BYTES_MIN: Final = 2 << 20
 #: With less free space the files are deleted at once: to shrink, they would need some.
 FREE_BYTES_MIN: Final = 16 << 20
 _SIXTEENTHS: Final[dict[Part, int]] = {"keys": 8, "catalog": 7, "other": 1}
+_MEASURE_EVERY_MS: Final = 500
 _EXPIRE_EVERY_MS: Final = 60_000
 
 #: An applied command: the indexes before and after, its bytes, its changes, and whether former
@@ -40,11 +41,13 @@ class Folder:
     def __init__(self, path: Path, settings: HistorySettings, owner: str) -> None:
         self._path, self._settings, self._owner = path, settings, owner
         self.files: dict[Part, HistoryFile] = {}
-        self.size_bytes = self.bytes_max = self.now_ms = self._expired_ms = 0
+        self.size_bytes = self.bytes_max = self.now_ms = self._measured_ms = self._expired_ms = 0
         self.rules = HistoryRules()
 
-    def measure(self, state_bytes: int) -> None:
+    def measure(self, state_bytes: int, now_ms: int) -> None:
         """Set the limit, so that the log and two snapshots of a state always have room."""
+        if abs(now_ms - self._measured_ms) < _MEASURE_EVERY_MS:
+            return
         usage = shutil.disk_usage(self._path.parent)
         self.size_bytes = sum(path.stat().st_size for path in self._path.glob("*.db*"))
         wanted = self._settings.bytes_max
@@ -53,6 +56,7 @@ class Folder:
         room = (usage.free + self.size_bytes) // 2 - 2 * state_bytes
         has_room = wanted > 0 and room >= BYTES_MIN and usage.free >= FREE_BYTES_MIN
         self.bytes_max = max(min(wanted, room) >> 20 << 20, BYTES_MIN) if has_room else 0
+        self._measured_ms = now_ms
         if self.size_bytes and not has_room:
             self.close(delete="*.db")
             self.size_bytes = 0

@@ -169,7 +169,7 @@ class Recorder:
         state, now_ms = self._machine.state, int(self._clock.wall() * 1000)
         for _ in range(4):
             try:
-                folder.measure(state.size_bytes)
+                folder.measure(state.size_bytes, now_ms)
                 problem = "" if folder.bytes_max else "the disk has no room for the history"
                 if folder.bytes_max:
                     folder.prepare(state.history, self._floor, now_ms)

@@ -13,6 +13,7 @@ from raftreg.core.changes import fold
 from raftreg.core.history.records import END, Part, Place
 from raftreg.core.history.rules import HistoryConfigure, HistoryErase
 from raftreg.core.history.spans import Span
+from raftreg.core.kv.key_ranges import key_range, prefix_range
 from raftreg.durations import timestamp
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
@@ -166,14 +167,20 @@ class HistoryRoutes(HistoryEndpoints):
         key = text_of(params, "key")
         if sum(map(bool, (service or node, key, "prefix" in params))) > 1:
             raise InvalidRequest("Conflicting flags: give a key, a prefix, or service and node")
-        instances = reading.access.visible(self._context.reads.catalog()).instances(service)
+        access, state, prefix = reading.access, self._context.reads.state, text_of(params, "prefix")
+        for named in ((Resource.SERVICE, service), (Resource.NODE, node), (Resource.KEY, key)):
+            if named[1]:
+                access.shows(*named)  # the response tells that it is empty for lack of a right
+        instances = access.visible(state.catalog).instances(service)
+        keys = [] if service or node else [key_range(key) if key else prefix_range(prefix)]
         return Filter(
             service=service,
             hosts=frozenset(row.node for row in instances),
             node=node,
             key=key,
-            prefix=text_of(params, "prefix") if "prefix" in params else None,
+            prefix=prefix if "prefix" in params else None,
             accessor=text_of(params, "accessor"),
+            readable=access.key_ranges(state.kv, keys),
         )
 
     @operation(

@@ -6,6 +6,7 @@ a statement inserts many records, and returns many records as one value.
 
 from __future__ import annotations
 
+import os
 import sqlite3
 import sys
 from collections.abc import Iterator, Sequence
@@ -20,12 +21,14 @@ from raftreg.core.changes import fold
 from raftreg.core.history.records import Place, Record, Stored
 from raftreg.core.kv.key_ranges import KeyRange
 from raftreg.decoding import MsgpackDecoder
+from raftreg.durable import sync_data
 
 PAGE_BYTES: Final = 4096
 #: The index by name begins with the number of a block of records. So new records change only the
 #: few pages of the last block, which saves seven eighths of the writes to the disk of the log.
 _BLOCK_RECORDS: Final = 8192
 _STATEMENT_BYTES_MAX: Final = 256 * 1024
+_TABLE_LEAF: Final = 0x0D
 _COLUMNS: Final = 10
 #: Numbers of records of the prepared inserts. SQLite before 3.32 allows 999 parameters.
 _INSERTS: Final = (256 if sqlite3.sqlite_version_info >= (3, 32) else 96, 32, 4, 1)
@@ -67,13 +70,16 @@ class Damaged(Exception):
 
 
 class Where(NamedTuple):
-    """A condition in SQL, with its parameters. `&` combines conditions."""
+    """A condition in SQL, with its parameters. `&` and `|` combine conditions."""
 
     sql: str = "1"
     params: tuple[Any, ...] = ()
 
     def __and__(self, other: Where) -> Where:
         return Where(f"({self.sql}) AND ({other.sql})", self.params + other.params)
+
+    def __or__(self, other: Where) -> Where:
+        return Where(f"{self.sql} OR {other.sql}", self.params + other.params)
 
 
 def between(low: Place, high: Place) -> Where:
@@ -196,17 +202,29 @@ class Table:
     def blank(self, *conditions: Where) -> None:
         """Overwrite the replaced rows of some records with zeros, in the file and in its WAL.
 
-        The length stays: SQLite may leave copies behind when it moves records between pages.
+        The length stays, so that no record moves; see `scrub`.
         """
-        before = self._db.total_changes
         for where in conditions:
             self.run(
                 f"UPDATE records SET former = zeroblob(length(former)) WHERE {where.sql} "
                 f"AND length(former) > {len(_NOT_KEPT)} AND substr(former, 1, 1) != x'00'",
                 where.params,
             )
-        if self._db.total_changes > before:
-            self.run("PRAGMA wal_checkpoint(TRUNCATE)")
+        self.run("PRAGMA wal_checkpoint(TRUNCATE)")
+
+    def scrub(self) -> None:
+        """Zero the unused middle of each leaf page. Call it directly after `blank`.
+
+        A deletion moves the neighbouring records, and `secure_delete` leaves their copies there.
+        `VACUUM` would need the file's size again. See https://sqlite.org/fileformat2.html, 1.6.
+        """
+        self.run("PRAGMA shrink_memory")  # or the cache would write the copies back
+        with self._path.open("r+b", buffering=_STATEMENT_BYTES_MAX) as file:
+            for number, page in enumerate(iter(lambda: file.read(PAGE_BYTES), b"")):
+                start, end = 8 + 2 * int.from_bytes(page[3:5]), int.from_bytes(page[5:7])
+                if page[0] == _TABLE_LEAF and page.count(0, start, end) < end - start:
+                    os.pwrite(file.fileno(), bytes(end - start), number * PAGE_BYTES + start)
+            sync_data(file.fileno())
 
     # -- reads ---------------------------------------------------------------------------------
 

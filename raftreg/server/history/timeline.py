@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from operator import attrgetter
+from functools import reduce
+from operator import attrgetter, or_
 from typing import Final
 
 from msgspec.structs import replace
@@ -12,7 +13,7 @@ from msgspec.structs import replace
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import fold
 from raftreg.core.history.records import PARTS, Part, Place, Record
-from raftreg.core.kv.key_ranges import key_range, prefix_range
+from raftreg.core.kv.key_ranges import KeyRange, key_range, prefix_range
 from raftreg.http.access.permissions import Authorization
 from raftreg.server.access.permissions import shows_entry
 from raftreg.server.history.folder import Folder
@@ -21,6 +22,7 @@ from raftreg.server.history.table import Table, Where, between, of_keys, of_node
 #: Records that a step returns from a file, and that it reads there in their order.
 STEP_RECORDS: Final = 256
 WINDOW_RECORDS: Final = 16_384
+_RANGES_MAX: Final = 64
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -31,6 +33,7 @@ class Filter:
         service, node: Names in lower case.
         hosts: Nodes whose own changes count for the service.
         prefix: Prefix of keys; None is no condition.
+        readable: The keys that the caller may read. SQL skips the others much faster.
     """
 
     service: str = ""
@@ -39,6 +42,7 @@ class Filter:
     key: str = ""
     prefix: str | None = None
     accessor: str = ""
+    readable: Sequence[KeyRange]
 
     @property
     def parts(self) -> tuple[Part, ...]:
@@ -50,6 +54,8 @@ class Filter:
     def conditions(self, part: Part) -> tuple[Where, list[Where]]:
         """Return a rough condition for SQL, and alternatives on the name, if there are any."""
         where = Where("instr(body, ?)", (self.accessor.encode(),)) if self.accessor else Where()
+        if part == "keys" and len(self.readable) <= _RANGES_MAX:
+            where &= reduce(or_, map(of_keys, self.readable), Where("0"))
         if self.parts == PARTS:
             return where, []
         if part == "other":

@@ -251,6 +251,7 @@ BODIES: dict[str, Callable[[Draw], Any]] = {
         (
             "PUT /v1/kv/{key}",
             "DELETE /v1/kv/{key}",
+            "DELETE /v1/history/values/{key}",
             "DELETE /v1/acl/hosts/{node}",
             "PUT /v1/acl/hosts/{node}/grants",
             "DELETE /v1/acl/hosts/{node}/grants/{user}",
@@ -305,6 +306,7 @@ _PARAMETERS: dict[str, Callable[[Draw], str]] = {
     r"/state/{name}": lambda d: d.one("any", "passing", "critical"),
     r"/token/{kind}": lambda _: "dns",
     r"{kind}": Draw.kind,
+    r"{change}": lambda _: "2",
     r"{revision}": lambda _: "1",
     r"{address}": lambda _: "OWN-SERVER",
     r"{file}|{path}": lambda _: "app.js",
@@ -313,9 +315,11 @@ _PARAMETERS: dict[str, Callable[[Draw], str]] = {
 }
 #: Query strings, by a pattern for the end of the route.
 _QUERIES: dict[str, Callable[[Draw], str]] = {
-    r"GET /v1/kv/{key}": lambda d: d.one("", "recurse", "keys", "keys&separator=/"),
+    r"GET /v1/kv/{key}": lambda d: d.one(
+        "", "recurse", "keys", "keys&separator=/", "recurse&at=0s"
+    ),
     r"PUT /v1/kv/{key}": lambda d: d.one("", "cas=0", f"acquire={d.session()}"),
-    r"DELETE /v1/kv/{key}": lambda d: d.one("", "recurse"),
+    r"DELETE /v1/(kv|history/values)/{key}": lambda d: d.one("", "recurse"),
     r"/intentions/(exact|check)": Draw.pair,
     r"/intentions/match": lambda d: f"by={d.one('source', 'destination')}&name={d.name()}",
     r"/maintenance(/{id})?": lambda d: f"enable={d.one('true', 'false')}",
@@ -324,8 +328,10 @@ _QUERIES: dict[str, Callable[[Draw], str]] = {
     r"/service-topology/{name}": lambda _: "kind=",
     r"/chaos/orders": lambda d: f"instance={d.instance_id()}",
     r"/chaos/stop": lambda d: f"service={d.name()}",
+    # The order of the agents' records varies; tests/server/history compares whole timelines.
+    r"/history": lambda d: d.one("prefix=", f"key={d.key()}"),
     r"/ping": lambda d: f"node={d.node()}",
-    r"GET /v1/(catalog|health)/.*": lambda d: d.one("", "cached", "stale"),
+    r"GET /v1/(catalog|health)/.*": lambda d: d.one("", "cached", "stale", "at=0s"),
 }
 #: Requests of a round: more for writes, and most for the bodies with most combinations.
 _COUNTS = dict.fromkeys(BODIES, 3) | {

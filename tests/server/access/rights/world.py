@@ -7,10 +7,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
+from pathlib import Path
 from random import Random
+from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
+from unittest.mock import patch
 from uuid import NAMESPACE_OID, uuid5
 
 import aiohttp
@@ -209,7 +212,12 @@ async def _sync(local: LocalAgent) -> None:
 async def world(rules: Rules, *, with_hidden: bool = True) -> AsyncIterator[World]:
     """Run a server and an agent, with or without the rows that the rules hide."""
     acl = AccessSettings(tokens=AclTokens(agent=MANAGEMENT))
-    async with registry(external_checks=ExternalCheckSettings(enabled=True), **LEASES) as found:
+    async with AsyncExitStack() as stack:
+        stack.enter_context(patch("raftreg.server.history.recorder.QUERY_S", 60))
+        history = Path(stack.enter_context(TemporaryDirectory()), "history")
+        found = await stack.enter_async_context(
+            registry(history, external_checks=ExternalCheckSettings(enabled=True), **LEASES)
+        )
         await turn_on(found)
         secret = await token(found, rules.text()) if rules.levels else ""
         async with (
