@@ -19,6 +19,7 @@ from raftreg.core.access.invitations import Invitation, InvitationCreate
 from raftreg.core.access.records import Mode
 from raftreg.core.apply import apply
 from raftreg.core.commands import Command
+from raftreg.core.history.rules import HistoryRules
 from raftreg.core.results import Refused
 from raftreg.core.state import State
 from raftreg.errors import Conflict, Rejected
@@ -76,6 +77,8 @@ async def found(host: Host, backup: Path | None) -> Word | None:
         host.write_keys(welcome)
         OwnCertificates(settings, SystemClock()).issue()
         word = _secure(state, settings, secret)
+        if not saved:
+            state.history = HistoryRules(keeps_values=True, founded_index=state.index)
         found_cluster(settings, state, source=source)
     if layout.has_systemd:
         systemd.give_to_user(layout.data / "raft")

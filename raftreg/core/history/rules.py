@@ -39,11 +39,13 @@ class HistoryRules(msgspec.Struct, frozen=True):
     Attributes:
         erasures: The newest erasures, in order, for servers that were absent.
         dropped_index: Index of the newest erasure that is no longer listed.
+        founded_index: Index with which a new cluster has first started. No gap lies before it.
     """
 
     keeps_values: bool = False
     erasures: tuple[Erasure, ...] = ()
     dropped_index: int = 0
+    founded_index: int = 0
 
     @property
     def erased_index(self) -> int:

@@ -15,7 +15,7 @@ from raftreg.core.access.records import AclToken
 from raftreg.core.history.origin import Actor, Origin, RowActors
 from raftreg.http.access.permissions import authorization_of
 from raftreg.http.request_origin import FORWARDED_HEADER, first_address
-from raftreg.schema.catalog.node_sync import NodeSyncRequest, RowCause
+from raftreg.schema.catalog.node_sync import CAUSE_HEADER, NodeSyncRequest, RowCause
 from raftreg.schema.config.author import AUTHOR_HEADER
 
 _TEXT_CHARS_MAX: Final = 128
@@ -35,17 +35,22 @@ def actor_of(request: web.Request) -> Actor:
         request.remote or "",
         first_address(request.headers.get(FORWARDED_HEADER, "")),
         unquote(request.headers.get(AUTHOR_HEADER, "")),
+        request.headers.get(CAUSE_HEADER, ""),
     )
 
 
 @lru_cache(maxsize=256)
 def caller_actor(
-    principal: Principal | None, address: str, forwarded: str = "", author: str = ""
+    principal: Principal | None,
+    address: str,
+    forwarded: str = "",
+    author: str = "",
+    cause: str = "",
 ) -> Actor:
-    """Return the actor for a token and a peer, with the client and author that the peer reports."""
+    """Return the actor for a token and a peer, with what the peer reports."""
     reported = None
-    if forwarded or author:
-        reported = Actor(address=_text(forwarded), author=_text(author))
+    if forwarded or author or cause:
+        reported = Actor(address=_text(forwarded), author=_text(author), cause=_text(cause))
     if principal is None or principal.is_anonymous:
         return Actor(address=address, reported=reported)
     return Actor(principal.accessor, _text(principal.description), address, reported)
@@ -55,7 +60,7 @@ def reported_actors(sync: NodeSyncRequest, tokens: Mapping[str, AclToken]) -> Ro
     """Return `Origin.rows` for the causes that an agent reports; `tokens` are by accessor."""
     rows: dict[RowCause, list[str]] = {}
     chars = 0
-    for key, cause in sync.causes.items():
+    for key, cause in {"": RowCause(), **sync.causes}.items():
         chars += len(key) + 1 + (0 if cause in rows else 4 * _TEXT_CHARS_MAX)
         if chars > _CAUSES_CHARS_MAX:
             return ()

@@ -119,8 +119,11 @@ class Folder:
 
     def gaps(self, newest: int) -> list[tuple[Part, Span]]:
         """Return the gaps of all files up to an index."""
-        files = self.files.items()
-        return [(part, gap) for part, file in files for gap in file.gaps(0, newest, self.now_ms)]
+        return [
+            (part, gap)
+            for part, file in self.files.items()
+            for gap in file.gaps(self.rules.founded_index, newest, self.now_ms)
+        ]
 
     def index_at(self, time_ms: int) -> int:
         """Return the last index that is known to have existed at a time; 0 if there is none."""

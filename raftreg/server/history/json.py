@@ -178,15 +178,20 @@ def _actor_json(actor: Actor) -> ActorJson:
 
 
 def _actor_text(actor: Actor) -> str:
-    if actor.reported and actor.reported.node:
-        return f"{_actor_text(actor.reported)} (reported by {actor.reported.node})"
+    own = f"the servers ({actor.cause})" if actor.cause else _name(actor) or "a local client"
+    if actor.reported is None:
+        return own
+    node, name = actor.reported.node, _name(actor.reported)
+    if node:
+        return f"{name} (reported by {node})" if name else f"the agent on {node}"
+    return f"{own} (reported: {name})"
+
+
+def _name(actor: Actor) -> str:
     who = actor.token or actor.author or actor.cause
     if actor.accessor:
         who = f'token "{actor.token}"' if actor.token else f"token {actor.accessor}"
-    elif actor.cause and not actor.node:
-        who = f"the servers ({actor.cause})"
-    text = " from ".join(filter(None, (who, actor.address))) or "unknown"
-    return f"{text} (reported: {_actor_text(actor.reported)})" if actor.reported else text
+    return " from ".join(filter(None, (who, actor.address)))
 
 
 def _summary(record: Record) -> str:

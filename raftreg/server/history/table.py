@@ -7,7 +7,6 @@ a statement inserts many records, and returns many records as one value.
 from __future__ import annotations
 
 import os
-import sqlite3
 import sys
 from collections.abc import Iterator, Sequence
 from hashlib import blake2b
@@ -30,8 +29,6 @@ _BLOCK_RECORDS: Final = 8192
 _STATEMENT_BYTES_MAX: Final = 256 * 1024
 _TABLE_LEAF: Final = 0x0D
 _COLUMNS: Final = 10
-#: Numbers of records of the prepared inserts. SQLite before 3.32 allows 999 parameters.
-_INSERTS: Final = (256 if sqlite3.sqlite_version_info >= (3, 32) else 96, 32, 4, 1)
 #: An exclusive lock avoids the memory-mapped file, by which a full disk could kill the process.
 _SCHEMA: Final = f"""
 PRAGMA locking_mode = EXCLUSIVE; PRAGMA page_size = {PAGE_BYTES}; PRAGMA synchronous = NORMAL;
@@ -56,9 +53,7 @@ WITH RECURSIVE step(low, size) AS (
     FROM step WHERE size > 0
 ) SELECT max(low) FROM step"""
 #: Errors after which a file is kept. Any other one means that it is damaged, or the disk is full.
-_TRANSIENT: Final = frozenset(
-    {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_NOMEM}
-)
+_TRANSIENT: Final = ("SQLITE_BUSY", "SQLITE_CANTOPEN", "SQLITE_IOERR", "SQLITE_NOMEM")
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = MsgpackDecoder[list[Any]](list[tuple[Record, tuple[int, bytes] | None]]).decode
@@ -135,6 +130,10 @@ class Table:
     """
 
     def __init__(self, path: Path) -> None:
+        import sqlite3  # noqa: PLC0415 - a server also runs on a Python that was built without it
+
+        #: Numbers of records of the prepared inserts. SQLite before 3.32 allows 999 parameters.
+        self._inserts = (256 if sqlite3.sqlite_version_info >= (3, 32) else 96, 32, 4, 1)
         self._path = path
         path.touch(0o600)
         self._db = sqlite3.connect(path, timeout=0, isolation_level=None)
@@ -158,8 +157,8 @@ class Table:
         try:
             cursor = self._db.executescript(sql) if is_script else self._db.execute(sql, params)
             return cursor.fetchone()
-        except sqlite3.DatabaseError as error:
-            if getattr(error, "sqlite_errorcode", 0) & 0xFF in _TRANSIENT:
+        except self._db.DatabaseError as error:
+            if getattr(error, "sqlite_errorname", "").startswith(_TRANSIENT):
                 raise
             raise Damaged(self._path, str(error)) from error
 
@@ -177,7 +176,7 @@ class Table:
             *(record.index, record.position, record.time_ms, self._count // _BLOCK_RECORDS),
             *(name, record.born, node, mark, body, row),
         )
-        if len(self._values) >= _INSERTS[0] * _COLUMNS:
+        if len(self._values) >= self._inserts[0] * _COLUMNS:
             self._insert()
 
     def _insert(self) -> None:
@@ -185,7 +184,7 @@ class Table:
         self._count += len(values) // _COLUMNS
         if values and not self._db.in_transaction:
             self.run("BEGIN")
-        for count in _INSERTS:
+        for count in self._inserts:
             while len(values) >= count * _COLUMNS:
                 rows = ",".join(["(?,?,?,?,?,?,?,?,?,?)"] * count)
                 self.run(f"INSERT OR IGNORE INTO records VALUES {rows}", values[: count * _COLUMNS])
@@ -222,7 +221,8 @@ class Table:
         with self._path.open("r+b", buffering=_STATEMENT_BYTES_MAX) as file:
             for number, page in enumerate(iter(lambda: file.read(PAGE_BYTES), b"")):
                 start, end = 8 + 2 * int.from_bytes(page[3:5]), int.from_bytes(page[5:7])
-                if page[0] == _TABLE_LEAF and page.count(0, start, end) < end - start:
+                is_leaf = page[0] == _TABLE_LEAF and end <= PAGE_BYTES
+                if is_leaf and page.count(0, start, end) < end - start:
                     os.pwrite(file.fileno(), bytes(end - start), number * PAGE_BYTES + start)
             sync_data(file.fileno())
 

@@ -110,7 +110,7 @@ def _recorded(name: str, entries: list[ServiceEntry], now: Present, folder: Fold
     where = Where("mark = ? AND idx <= ?", (mark_of(fold(name)), newest))
     rows, is_cut = file.table.select(where, "by_mark", "idx DESC", _REMOVALS_READ_MAX)
     removals = [record for record, _ in rows if record.time_ms >= day_ms]
-    gaps = [gap for gap in file.gaps(0, newest, folder.now_ms) if gap.to_ms >= day_ms]
+    gaps = [gap for part, gap in folder.gaps(newest) if part == "catalog" and gap.to_ms >= day_ms]
     return _Recorded(failures, removals, gaps, is_cut and len(removals) == len(rows))
 
 
