@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from functools import cached_property
 from random import Random, SystemRandom
 from ssl import SSLContext
 from types import TracebackType
@@ -28,6 +29,8 @@ from raftreg.clock import Clock, SystemClock
 
 if TYPE_CHECKING:
     import aiohttp
+
+    from raftreg.client.history.api import HistoryAPI
 
 
 class RegistryClient(Requester):
@@ -129,6 +132,13 @@ class RegistryClient(Requester):
         self.operator = OperatorAPI(self)
         self.snapshot = SnapshotAPI(self)
         self.acl = AclAPI(self)
+
+    @cached_property
+    def history(self) -> HistoryAPI:
+        """Changes and former states of the registry."""
+        from raftreg.client.history.api import HistoryAPI  # noqa: PLC0415  # not for agents
+
+        return HistoryAPI(self)
 
     async def __aenter__(self) -> Self:
         self._transport.reopen()

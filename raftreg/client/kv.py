@@ -67,7 +67,7 @@ class KVAPI:
         response = await self._client.request(
             "GET", key_path(prefix), params=query, accept=_FOUND_OR_NOT
         )
-        return [] if response.status == 404 else _texts(response)
+        return records.kv_keys(response)
 
     async def put(
         self, key: str, value: Value, *, flags: int = 0, ttl_s: float | None = None
@@ -190,8 +190,3 @@ def _ttl(ttl_s: float | None) -> str | None:
 def _first(response: Response) -> KVEntry | None:
     entries = records.kv_entries(response)
     return entries[0] if entries else None
-
-
-def _texts(response: Response) -> list[str]:
-    found: list[str] | None = response.json(list[str] | None)
-    return found or []

@@ -400,6 +400,11 @@ def kv_entries(response: Response) -> list[KVEntry]:
     return [one.row() for one in response.json(list[_Kv])]
 
 
+def kv_keys(response: Response) -> list[str]:
+    """Read the response of /v1/kv with `keys`. Status 404 means that there are no keys."""
+    return [] if response.status == 404 else response.json(list[str] | None) or []
+
+
 def service_page(response: Response) -> ServicePage:
     """Read the response of /v1/health/services."""
     page: ServicePage = response.json(ServicePage)

@@ -33,6 +33,7 @@ from raftreg.client.agent import AgentAPI
 from raftreg.client.api import RegistryClient as AsyncClient
 from raftreg.client.cluster import OperatorAPI, SnapshotAPI, StatusAPI, TxnAPI
 from raftreg.client.discovery import CatalogAPI, CoordinateAPI, HealthAPI
+from raftreg.client.history.api import HistoryAPI
 from raftreg.client.kv import KVAPI
 from raftreg.client.liveness import own_health
 from raftreg.client.lock import Lock, LockOptions
@@ -129,6 +130,22 @@ class Health(_BlockingAPI[HealthAPI]):
     state = _call(HealthAPI.state)
     watch = _iterate(HealthAPI.watch)
     watch_deltas = _iterate(HealthAPI.watch_deltas)
+
+
+class History(_BlockingAPI[HistoryAPI]):
+    """Changes and former states of the registry; see `HistoryAPI`."""
+
+    timeline = _iterate(HistoryAPI.timeline)
+    follow = _iterate(HistoryAPI.follow)
+    why = _call(HistoryAPI.why)
+    service = _call(HistoryAPI.service)
+    key = _call(HistoryAPI.key)
+    tree = _call(HistoryAPI.tree)
+    keys = _call(HistoryAPI.keys)
+    undo_pages = _iterate(HistoryAPI.undo_pages)
+    status = _call(HistoryAPI.status)
+    erase = _call(HistoryAPI.erase)
+    settings = _call(HistoryAPI.settings)
 
 
 class Sessions(_BlockingAPI[SessionAPI]):
@@ -315,6 +332,7 @@ class RegistryClient:
         self.kv = KV(loop, client.kv)
         self.catalog = Catalog(loop, client.catalog)
         self.health = Health(loop, client.health)
+        self.history = History(loop, client.history)
         self.session = Sessions(loop, client.session)
         self.query = Queries(loop, client.query)
         self.coordinate = Coordinates(loop, client.coordinate)

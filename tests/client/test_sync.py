@@ -42,14 +42,14 @@ def test_every_call_of_the_async_client_is_there():
     """Each group has the same calls; requests of one's own choice need the async client."""
     asynchronous = AsyncClient(["127.0.0.1"])
     with sync.RegistryClient() as client:
-        groups = {name for name, value in vars(asynchronous).items() if name in vars(client)}
+        groups = {name for name in dir(asynchronous) if name in vars(client)}
         groups = {name for name in groups if not name.startswith("_")}
-        assert {"kv", "catalog", "health", "session", "agent", "snapshot"} <= groups
+        assert {"kv", "catalog", "health", "history", "session", "agent", "snapshot"} <= groups
         for name in groups:
             offered = public(type(getattr(asynchronous, name)))
             assert offered == public(type(getattr(client, name))), name
     own = {"add", "distrust", "last_good", "pause", "request", "stream", "watch"}
-    assert public(AsyncClient) - own <= public(sync.RegistryClient)
+    assert public(AsyncClient) - own - groups <= public(sync.RegistryClient)
     assert "read" in inspect.signature(sync.KV.get).parameters
 
 
