@@ -81,7 +81,9 @@ class LazyGroup(click.Group):
 
 
 class CreatingGroup(LazyGroup):
-    """Group that runs its command `create` in its own place, unless a word names a command."""
+    """Group that runs its command `default` in its own place, unless a word names a command."""
+
+    default = "create"
 
     def make_context(
         self,
@@ -91,7 +93,7 @@ class CreatingGroup(LazyGroup):
         **extra: Any,
     ) -> click.Context:
         """See `click.Command.make_context`."""
-        create = self.commands["create"]
+        create = self.commands[self.default]
         if not args:
             is_own = bool(extra.get("resilient_parsing"))  # a shell completes the next word
         elif any(isinstance(param, click.Argument) for param in create.params):

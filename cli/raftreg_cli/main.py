@@ -42,6 +42,7 @@ COMMANDS = {
     "forget": "raftreg_cli.commands.hosts:forget",
     "grant": "raftreg_cli.setup.grant:grant",
     "health": "raftreg_cli.commands.health:health",
+    "history": "raftreg_cli.history.command:history",
     "init": "raftreg_cli.setup.command:init",
     "intention": "raftreg_cli.commands.intention:intention",
     "invite": "raftreg_cli.setup.invite:invite",
@@ -71,6 +72,7 @@ COMMANDS = {
     "token": "raftreg_cli.commands.token:token",
     "version": "raftreg_cli.commands.version:version_command",
     "watch": "raftreg_cli.watch.command:watch",
+    "why": "raftreg_cli.history.why:why",
 }
 #: Commands that run beside each instance of a service, and whose modules import structlog.
 _PER_INSTANCE = frozenset({"envoy", "proxy", "run"})
@@ -85,10 +87,11 @@ _SAFE_TO_REPEAT = NoLeader.exit_code
 #: Exit codes and their meaning. `tests/cli/test_exit_codes.py` compares them with `raftreg.errors`.
 EXIT_CODES = {
     0: "success",
-    1: "internal error, or a problem was found (`status`, `doctor`, `health --fail`)",
+    1: "internal error, a problem was found (`status`, `doctor`, `health --fail`), or the history "
+    "has a gap",
     2: "invalid command line, file or value",
     3: "permission denied (by the token, or by an intention)",
-    4: "not found",
+    4: "not found, or no longer in the history",
     5: "condition not met (cas), conflict, or lock lost",
     6: "no leader, server too busy, or a read failed; nothing was changed, safe to retry",
     7: "unknown outcome: the change may have taken effect",

@@ -14,9 +14,11 @@ GROUPS: Final = {
     "Everyday commands": {
         "status": "Show the state of the cluster, the problems first",
         "lookup": "Print the addresses of a service's healthy instances",
+        "why": "Explain why instances of a service are not in discovery",
         "services": "List, register and remove services",
         "health": "List health checks, the worst first",
         "kv": "Read and write keys",
+        "history": "Show what changed, when and by whom",
         "members": "List servers and agents",
         "run": "Run a program, registered as a service while it runs",
         "maint": "Start or end maintenance of this host or an instance",

@@ -53,6 +53,7 @@ SUGGESTIONS: Final[Mapping[str, str]] = {
     "get svc": "services list",
     "top": "mesh top",
     # plain words
+    "audit": "history",
     "backup": "snapshot save",
     "delete": "kv delete",
     "deregister": "services deregister",
@@ -74,6 +75,7 @@ SUGGESTIONS: Final[Mapping[str, str]] = {
     "set": "kv put",
     "start": "dev",
     "svc": "services",
+    "undo": "kv undo",
     "unlock": "session destroy",
 }
 #: Typed verb to verbs that a group of commands may have.
@@ -192,6 +194,8 @@ def _on_surplus(words: str, ctx: click.Context) -> str:
         return f". `{ctx.command_path}` lists by itself."
     if ctx.command.name == "template":
         return ". Write --template IN:OUT."
+    if any(ctx.params.get(name) is not None for name in ("at", "since", "until")):
+        return ". Put quotes around a time with spaces."
     takes_value = any(param.name == "value" for param in ctx.command.params)
     return ". Put quotes around a value with spaces." if takes_value else ""
 

@@ -86,7 +86,8 @@ def test_commands_in_messages_exist() -> None:
         while isinstance(command, click.Group) and words:
             found = command.get_command(click.Context(command), words[0])
             assert found or isinstance(command, CreatingGroup), text
-            command, words = (found, words[1:]) if found else (command.commands["create"], words)
+            command = found or command.commands[command.default]
+            words = words[1:] if found else words
         known = {name for param in command.params for name in param.opts + param.secondary_opts} | {
             "--help"
         }

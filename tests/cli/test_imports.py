@@ -46,7 +46,7 @@ cli.get_command(None, "proxy")
 import raftreg.dataplane.sidecar.app, raftreg_agent.process.stopping
 import raftreg_cli.supervise.chaos_orders
 """
-_RARE = ("cryptography", "greenlet", "psutil", "pygments", "rich.console")
+_RARE = ("cryptography", "greenlet", "psutil", "pygments", "raftreg.client.history", "rich.console")
 
 
 def loaded(verbose_output: str, heavy: Iterable[str] = HEAVY) -> set[str]:

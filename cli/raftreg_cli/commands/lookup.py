@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import shlex
 from contextlib import suppress
 from difflib import get_close_matches
-from typing import Any, Final
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 import msgspec
@@ -16,7 +18,11 @@ from raftreg.errors import Forbidden, NotFound
 from raftreg.model import Status
 from raftreg.wording import counted
 from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.history.reading import moment_option, read_past, reads_history
 from raftreg_cli.output import Columns, columns, printable
+
+if TYPE_CHECKING:
+    from raftreg.client.history.api import Moment
 
 _OUTPUT_CHARS_MAX: Final = 100
 
@@ -29,12 +35,16 @@ class _Wanted(msgspec.Struct, frozen=True):
     meta: tuple[tuple[str, str], ...]
     filter_: str
     read: Read
+    at: Moment | None
 
     async def find(self, call: Call, *, passing: bool) -> list[HealthEntry]:
         """Return the instances that meet all conditions."""
-        found = await call.client.health.service(
-            self.service, tags=self.tags, filter_=self.filter_, passing=passing, read=self.read
-        )
+        only: dict[str, Any] = {"tags": self.tags, "filter_": self.filter_, "passing": passing}
+        if self.at is None:
+            found = await call.client.health.service(self.service, read=self.read, **only)
+        else:
+            ask = partial(call.client.history.service, **only)
+            found = await read_past(ask, self.service, self.at, read=self.read)
         return [entry for entry in found if set(self.meta) <= entry.service.meta.items()]
 
     def __str__(self) -> str:
@@ -77,8 +87,10 @@ def _pairs(
 @click.option("--all", "everything", is_flag=True, help="Include unhealthy instances.")
 @click.option("--one", is_flag=True, help="Print one instance, chosen at random.")
 @click.option("--plain", is_flag=True, help="Print only HOST:PORT, one per line, for scripts.")
+@moment_option("--at", "Show the instances at this time")
 @reads
 @with_client
+@reads_history
 async def lookup(call: Call, /, everything: bool, one: bool, plain: bool, **wishes: Any) -> None:
     """Print address and port of the healthy instances of SERVICE.
 
@@ -88,6 +100,10 @@ async def lookup(call: Call, /, everything: bool, one: bool, plain: bool, **wish
     """
     wanted = _Wanted(**wishes)
     found = await wanted.find(call, passing=not everything)
+    if not found and wanted.at is not None:
+        kind = f"instance with {wanted}" if str(wanted) else "instance"
+        healthy, hint = ("", "") if everything else ("healthy ", "; --all includes unhealthy ones")
+        raise NotFound(f"{wanted.service!r} had no {healthy}{kind} at that time{hint}")
     if not found:
         raise NotFound(await _reason(call, wanted))
     if one:
@@ -119,13 +135,7 @@ async def _reason(call: Call, wanted: _Wanted) -> str:
     service = wanted.service
     known = await call.client.health.service(service, read=wanted.read)
     if not known:
-        names: dict[str, list[str]] = {}
-        with suppress(Forbidden):  # the token may read no other service
-            names = await call.client.catalog.services(read=wanted.read)
-        label = service.partition(".service")[0]  # of a DNS name
-        close = [label] if label in names else get_close_matches(service, names, n=1)
-        meant = f"; did you mean {close[0]!r}?" if close else ""
-        return f"no service {service!r} is registered{meant}"
+        return await unknown_service(call, service, wanted.read)
     matching = await wanted.find(call, passing=False) if str(wanted) else known
     if not matching:
         return f"{service!r} has {counted(len(known), 'instance')}, none with {wanted}"
@@ -135,9 +145,20 @@ async def _reason(call: Call, wanted: _Wanted) -> str:
     )
     output = " ".join(failing.output.split())[:_OUTPUT_CHARS_MAX] if failing else ""
     return (
-        f"{service!r} has {count}, none healthy{': ' if output else ''}{output} "
-        f"(details: `raftreg services show {service}`)"
+        f"{service!r} has {count}, none healthy{': ' if output else ''}{printable(output)} "
+        f"(details: `raftreg why {shlex.quote(printable(service))}`)"
     )
+
+
+async def unknown_service(call: Call, service: str, read: Read) -> str:
+    """Return the message about a service without instances, with a similar name if any."""
+    names: dict[str, list[str]] = {}
+    with suppress(Forbidden):  # the token may read no other service
+        names = await call.client.catalog.services(read=read)
+    label = service.partition(".service")[0]  # of a DNS name
+    close = [label] if label in names else get_close_matches(service, names, n=1)
+    meant = f"; did you mean {close[0]!r}?" if close else ""
+    return f"no service {service!r} is registered{meant}"
 
 
 def _target(entry: HealthEntry) -> str:

@@ -54,7 +54,7 @@ async def _export_to(file: IO[bytes], client: RegistryClient, keys: Sequence[str
     file.write(b"[")
     with progress("exporting keys", len(keys)) as advance:
         for group in batches(keys, TXN_OPERATIONS_MAX):
-            for entry in await _get_all(client, group):
+            for entry in await get_all(client, group):
                 ttl_ms = entry.ttl_ms or msgspec.UNSET
                 shape = Entry(entry.key, entry.flags, entry.value, ttl_ms)
                 file.write(b",\n" if count else b"\n")
@@ -65,17 +65,21 @@ async def _export_to(file: IO[bytes], client: RegistryClient, keys: Sequence[str
     return count
 
 
-async def _get_all(client: RegistryClient, keys: Sequence[str]) -> list[KVEntry]:
+async def get_all(client: RegistryClient, keys: Sequence[str]) -> list[KVEntry]:
     """Return the entries of these keys, without keys that were deleted in the meantime.
 
-    One transaction reads all keys. It fails when a key is missing, or when large values make its
-    response too large, and it leaves out keys that the token may no longer read. The keys are then
-    read one by one.
+    One transaction reads all keys. If keys are missing, it is repeated without them. It fails when
+    large values make its response too large, and it leaves out keys that the token may no longer
+    read. The keys are then read one by one.
     """
     with suppress(TooLarge):
         outcome = await client.txn.run([kv_op("get", key) for key in keys])
         if outcome.ok and len(outcome.results) == len(keys):
             return [kv_entry(result["KV"]) for result in outcome.results]
+        missing = {at for at, reason in outcome.errors if reason.endswith("doesn't exist")}
+        others = [key for at, key in enumerate(keys) if at not in missing]
+        if len(others) < len(keys):
+            return await get_all(client, others) if others else []
     found = [await client.kv.get(key) for key in keys]
     return [entry for entry in found if entry is not None]
 

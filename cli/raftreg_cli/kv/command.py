@@ -2,28 +2,35 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shlex
 import stat
 import sys
 from contextlib import aclosing, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 from click.core import ParameterSource
 
-from raftreg.client.options import DEFAULT_READ, Read
+from raftreg.client.options import DEFAULT_READ, Read, key_path
 from raftreg.client.records import duration_text
 from raftreg.errors import Conflict, NotFound, RaftregError, TooLarge
 from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
 from raftreg.wording import counted
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.durations import Duration
+from raftreg_cli.history.reading import moment_option, note, read_past, reads_history
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import Output, columns, confirm, printable, yes_option
 
+if TYPE_CHECKING:
+    from raftreg.client.history.api import Moment
+
 _FLAGS_MAX = 2**64 - 1
+_UNDO_CHECK_S = 3.0
 flags_option = click.option(
     "--flags",
     type=click.IntRange(0, _FLAGS_MAX),
@@ -44,7 +51,9 @@ ttl_option = click.option(
     cls=LazyGroup,
     found_at={
         "export": "raftreg_cli.kv.bulk_commands:export",
+        "history": "raftreg_cli.history.command:of_key",
         "import": "raftreg_cli.kv.bulk_commands:import_",
+        "undo": "raftreg_cli.history.undo:undo",
     },
 )
 def kv() -> None:
@@ -54,11 +63,16 @@ def kv() -> None:
 @kv.command("get")
 @click.argument("key")
 @click.option("--detailed", is_flag=True, help="Also show indexes, flags and session.")
+@moment_option("--at", "Print the value at this time")
 @reads
 @with_client
-async def get(call: Call, key: str, detailed: bool, read: Read) -> None:
+@reads_history
+async def get(call: Call, key: str, detailed: bool, at: Moment | None, read: Read) -> None:
     """Print the value of KEY, unchanged; exit code 4 when the key does not exist."""
-    entry = await call.client.kv.get(key, read=read)
+    if at is None:
+        entry = await call.client.kv.get(key, read=read)
+    elif (entry := await read_past(call.client.history.key, key, at, read=read)) is None:
+        raise NotFound(f"there was no key {key!r} at that time")
     if entry is None:
         folder = await _folder(call, key, read)
         hint = f", but keys under it: `raftreg kv list {shlex.quote(folder)}`" if folder else ""
@@ -139,8 +153,10 @@ async def delete(call: Call, key: str, recurse: bool, cas: int | None, yes: bool
     if recurse and not key:
         confirm("KEY is empty: delete ALL keys of the registry?", yes=yes)
     existed = recurse or await call.client.kv.get(key) is not None
+    index = 0
     if recurse:
-        await call.client.kv.delete_tree(key)
+        response = await call.client.request("DELETE", key_path(key), params={"recurse": ""})
+        index = response.index if response.json(bool) else 0
     elif not await call.client.kv.delete(key, cas=cas):
         raise Conflict(f"{key!r} is not at index {cas} any more; nothing was deleted")
     text = f"Deleted {printable(key)}." if existed else f"There was no key {printable(key)!r}."
@@ -150,6 +166,8 @@ async def delete(call: Call, key: str, recurse: bool, cas: int | None, yes: bool
         command = f"raftreg kv delete --recurse {shlex.quote(printable(folder))}"
         text += f" To delete the keys under it: `{command}`"
     call.show({"key": key, "deleted": existed, "recurse": recurse}, text)
+    if index and call.output is Output.TABLE:
+        await _offer_undo(call, index)
 
 
 @kv.command("list")
@@ -158,15 +176,26 @@ async def delete(call: Call, key: str, recurse: bool, cas: int | None, yes: bool
 @click.option(
     "--separator", default="", help="List names up to the next separator, like directories."
 )
+@moment_option("--at", "List the entries at this time")
 @reads
 @with_client
-async def list_(call: Call, prefix: str, keys: bool, separator: str, read: Read) -> None:
+@reads_history
+async def list_(
+    call: Call, prefix: str, keys: bool, separator: str, at: Moment | None, read: Read
+) -> None:
     """List the entries under PREFIX."""
     if keys or separator:
-        names = await call.client.kv.keys(prefix, separator=separator, read=read)
+        if at is None:
+            names = await call.client.kv.keys(prefix, separator=separator, read=read)
+        else:
+            ask = partial(call.client.history.keys, separator=separator)
+            names = await read_past(ask, prefix, at, read=read)
         call.show(names, columns(("KEY",), [(name,) for name in names]))
         return
-    entries = await call.client.kv.list(prefix, read=read)
+    if at is None:
+        entries = await call.client.kv.list(prefix, read=read)
+    else:
+        entries = await read_past(call.client.history.tree, prefix, at, read=read)
     rows = [
         (entry.key, len(entry.value), entry.modify_index, entry.session or "", _preview(entry))
         for entry in entries
@@ -192,6 +221,24 @@ async def watch(call: Call, key: str, recurse: bool) -> None:
             entries = value if isinstance(value, list) else [value] if value else []
             data = {"index": change.index, "entries": [entry_shape(e) for e in entries]}
             call.show_line(data, _watch_text(key, change.index, entries, recurse=recurse))
+
+
+async def _offer_undo(call: Call, index: int) -> None:
+    """Print the command that undoes a deletion, unless the history can't restore its keys."""
+    command = f"raftreg kv undo {index}"
+    if click.get_current_context().get_parameter_source("addresses") is ParameterSource.COMMANDLINE:
+        command += f" --http-addr {shlex.quote(','.join(call.addresses))}"
+    pages = call.client.history.undo_pages(index)
+    try:
+        async with asyncio.timeout(_UNDO_CHECK_S), aclosing(pages):
+            skips = [former.skip for former in await anext(pages, ())]
+    except TimeoutError:
+        note(f"To undo: {command} --dry-run  # shows whether that is possible")
+    except RaftregError:
+        pass
+    else:
+        if not all(skips):
+            note(f"To undo{' a part' if any(skips) else ''}: {command}")
 
 
 async def _folder(call: Call, key: str, read: Read) -> str:

@@ -13,6 +13,7 @@ import msgspec
 
 from raftreg.client import records
 from raftreg.client.access.remedies import with_sudo
+from raftreg.client.history.records import HistoryStatus
 from raftreg.client.http import Response
 from raftreg.client.options import flag
 from raftreg.comparisons import ages_s
@@ -22,6 +23,7 @@ from raftreg.errors import InvalidRequest, NoLeader, RaftregError
 from raftreg.model import KUBERNETES_TIMES, SERF_HEALTH
 from raftreg.quota import StoreUsage
 from raftreg_cli.call import Call, with_client
+from raftreg_cli.history.reading import status_text
 from raftreg_cli.kubernetes.names import CLUSTER_META
 from raftreg_cli.output import coloured, printable
 from raftreg_cli.status import report as status_report
@@ -121,6 +123,7 @@ async def _observe_all(
         ]
         members = await _begun(group, servers(call))
         own_host = await _begun(group, _host(call))
+        history = await _begun(group, _history(call))
     leader, nodes, names, critical, warning = (task.result() for task in tasks)
     host, here_s = own_host.result()
     rows = [*_json(critical, []), *_json(warning, [])]
@@ -147,7 +150,17 @@ async def _observe_all(
         disk_free=_disk_free(host),
         clock_ahead_s=ahead_s,
         clock_of=clock_of,
+        history=history.result(),
+        history_text=status_text(history.result()),
     )
+
+
+async def _history(call: Call) -> HistoryStatus | None:
+    """Return the state of a server's history; None after an error."""
+    with suppress(RaftregError, TimeoutError):
+        async with asyncio.timeout(_PART_S_MAX):
+            return await call.client.history.status()
+    return None
 
 
 async def _registrars(call: Call, hosts: list[dict[str, Any]]) -> dict[str, float | None]:

@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from raftreg.client.history.records import HistoryStatus
 from raftreg.quota import StoreUsage
 from raftreg_cli.durations import duration_text
 from raftreg_cli.hidden_rows import OLD_S
@@ -127,6 +128,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         clock_ahead_s: Seconds by which the clock of `asked` is ahead of another clock; None:
             unknown.
         clock_of: The other clock: "the servers'" or "this host's".
+        history: History of a server; None: unknown.
+        history_text: Its description, with local times.
     """
 
     asked: str
@@ -148,6 +151,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     disk_free: float | None = None
     clock_ahead_s: float | None = None
     clock_of: str = "the servers'"
+    history: HistoryStatus | None = None
+    history_text: str = ""
 
     @property
     def leader(self) -> str | None:

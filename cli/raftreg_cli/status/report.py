@@ -62,6 +62,7 @@ def _parts(seen: Observation) -> Iterator[str]:
     warned = [*warnings(seen), *check_lines(seen, "warning")]
     for label, texts in (
         ("Backup", _backup(seen)),
+        ("History", [seen.history_text] if seen.history_text else []),
         ("Registrar", [_registrar(*each) for each in seen.registrars.items()]),
         ("Warnings", warned),
         ("Paused", seen.maintenance),
@@ -115,6 +116,7 @@ def shape(seen: Observation) -> dict[str, Any]:
         "hosts": {"total": seen.hosts, "silent": seen.silent_hosts},
         "services": seen.services,
         "backup_age_s": None if newest is None else newest[0],
+        "history": msgspec.to_builtins(seen.history),
         "checks": [msgspec.structs.asdict(check) for check in seen.checks],
         "maintenance": seen.maintenance,
         "registrar_ages_s": seen.registrars,

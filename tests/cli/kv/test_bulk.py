@@ -125,10 +125,9 @@ async def test_an_export_omits_only_deleted_keys(
             return None if key == "gone" else KVEntry(key=key, value=b"v")
 
         async def run(self, operations: Any) -> TxnOutcome:
-            del operations
             if isinstance(trouble, TooLarge):
                 raise trouble
-            return trouble
+            return trouble if "gone" in str(operations) else TxnOutcome(results=tuple(operations))
 
     client = RegistryClient(["127.0.0.1:1"])
     client.kv = client.txn = _Store()  # type: ignore[assignment]

@@ -1,0 +1,1 @@
+"""Commands and options that read the history: `why`, `history`, `kv undo` and `--at`."""

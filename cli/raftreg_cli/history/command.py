@@ -1,0 +1,174 @@
+"""`raftreg history` and `raftreg kv history`: the timeline, and former values of keys."""
+
+from __future__ import annotations
+
+from contextlib import aclosing, suppress
+from typing import Any
+
+import click
+
+from raftreg.client.history.api import PAGE_SIZE_MAX
+from raftreg.client.history.records import Gap, Page, Record
+from raftreg.client.options import Read
+from raftreg.errors import RaftregError
+from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.history import reading
+from raftreg_cli.lazy import CreatingGroup
+from raftreg_cli.output import Output, columns, confirm, printable, yes_option
+
+_RETAINED = "Warning: Raft's files and backups may retain erased values. Replace a leaked secret."
+_limit_option = click.option(
+    "--limit",
+    type=click.IntRange(min=1),
+    default=100,
+    show_default=True,
+    help="Show only this many of the newest changes.",
+)
+
+
+class _ListingGroup(CreatingGroup):
+    default = "list"
+
+
+@click.group(cls=_ListingGroup)
+def history() -> None:
+    """Show what changed, when and by whom; erase former values."""
+
+
+@history.command("list")
+@reading.moment_option("--since", "Only changes after this time")
+@reading.moment_option("--until", "Only changes up to this time")
+@click.option("--service", metavar="NAME", help="Only this service, its hosts and configuration.")
+@click.option("--node", metavar="NAME", help="Only this host.")
+@click.option("--key", metavar="KEY", help="Only this key; with a final slash, all keys below it.")
+@click.option("--prefix", help="Only keys that begin with this text.")
+@click.option("--accessor", metavar="ID", help="Only changes by the token with this accessor.")
+@_limit_option
+@click.option("--follow", "-f", is_flag=True, help="Keep printing changes, until Ctrl-C.")
+@reads
+@with_client
+@reading.reads_history
+async def list_(call: Call, /, limit: int, follow: bool, read: Read, **wanted: Any) -> None:
+    """Show what changed, when and by whom, the newest change last.
+
+    Exit code 1 if records are missing. --follow with --since prints all changes since then,
+    whatever --limit is. With --follow --json, each line is a change, or an object with a Gap.
+
+    `raftreg history erase` and `raftreg history values` control former values of keys.
+    """
+    if wanted["key"] is not None and wanted["prefix"] is not None:
+        raise click.UsageError("--key and --prefix exclude each other")
+    if (wanted["key"] or "").endswith("/"):
+        wanted["prefix"] = wanted.pop("key")
+    if not follow:
+        await _show(call, wanted, limit, read)
+        return
+    if wanted.pop("until") is not None:
+        raise click.UsageError("--follow and --until exclude each other")
+    if wanted["since"] is None:
+        page = await reading.from_any_server(_newest, call, wanted, limit, read=read)
+        _show_lines(call, page, has_since=False)
+        wanted["since"] = page.index
+    async with aclosing(call.client.history.follow(**wanted)) as pages:
+        async for page in pages:
+            _show_lines(call, page, has_since=True)
+
+
+@click.command("history")
+@click.argument("key")
+@_limit_option
+@reads
+@with_client
+@reading.reads_history
+async def of_key(call: Call, key: str, limit: int, read: Read) -> None:
+    """Show the changes of KEY; with a final slash, of all keys below it.
+
+    `raftreg kv get KEY --at INDEX` prints the value that a change wrote, and
+    `raftreg kv undo INDEX` reverts the change. Exit code 1 if records are missing.
+    """
+    await _show(call, {"prefix" if key[-1:] in ("", "/") else "key": key}, limit, read)
+
+
+@history.command()
+@click.argument("key")
+@click.option("--recurse", is_flag=True, help="Erase for all keys that begin with KEY.")
+@yes_option
+@with_client
+async def erase(call: Call, key: str, recurse: bool, yes: bool) -> None:
+    """Erase the former values of KEY on all servers; its present value and its timeline stay."""
+    if recurse and not key:
+        confirm("KEY is empty: erase the former values of ALL keys?", yes=yes)
+    await call.client.history.erase(key, recurse=recurse)
+    subject = f"all keys under {key!r}" if recurse else repr(key)
+    data = {"key": key, "erased": True, "recurse": recurse}
+    call.show(data, f"Erased the former values of {subject}.")
+    reading.note(_RETAINED)
+    if key.endswith("/") and not recurse:
+        reading.note("The keys below it keep their former values, unless you add --recurse.")
+    with suppress(RaftregError):
+        if await (call.client.kv.keys(key, separator="/") if recurse else call.client.kv.get(key)):
+            reading.note(
+                f"{'A key under ' if recurse else ''}{key!r} still has a present value. "
+                "To remove that too, change or delete the key, and erase again."
+            )
+
+
+@history.command()
+@click.argument("state", type=click.Choice(["on", "off"]), required=False)
+@yes_option
+@with_client
+async def values(call: Call, state: str | None, yes: bool) -> None:
+    """Show or set whether the cluster keeps former values of keys; off also erases them all."""
+    keeps = state == "on"
+    if state == "off":
+        confirm("Erase the former values of ALL keys, and keep no further ones?", yes=yes)
+    if state is None:
+        keeps = (await call.client.history.status()).keeps_values
+    else:
+        await call.client.history.settings(keeps_values=keeps)
+    call.show({"keeps_values": keeps}, f"Former values of keys are {'' if keeps else 'not '}kept.")
+    if state == "off":
+        reading.note(_RETAINED)
+
+
+async def _newest(call: Call, wanted: dict[str, Any], limit: int, *, read: Read) -> Page:
+    """Return the newest changes, oldest first. The page has a cursor if older changes exist."""
+    changes: list[Record] = []
+    gaps: list[Gap] = []
+    index, size = 0, min(limit + 1, PAGE_SIZE_MAX)
+    async with aclosing(call.client.history.timeline(page_size=size, read=read, **wanted)) as pages:
+        async for page in pages:
+            index = index or page.index  # later pages lack the changes since the first one
+            changes += page.changes
+            gaps += page.gaps
+            if len(changes) > limit:
+                gaps = [gap for gap in gaps if gap.last_index >= changes[limit - 1].index]
+                break
+    cursor = "older" if len(changes) > limit else ""
+    return Page(tuple(reversed(changes[:limit])), tuple(dict.fromkeys(gaps)), cursor, index)
+
+
+async def _show(call: Call, wanted: dict[str, Any], limit: int, read: Read) -> None:
+    page = await reading.from_any_server(_newest, call, wanted, limit, read=read)
+    count = 4 if any(change.by for change in page.changes) else 3
+    rows = [_cells(change)[:count] for change in page.changes]
+    table = columns(("INDEX", "TIME", "CHANGE", "BY")[:count], rows, "No change is recorded.")
+    call.show({"Changes": page.changes, "Gaps": page.gaps, "More": bool(page.cursor)}, table)
+    if page.cursor:
+        reading.note(f"There are older changes: raise --limit above {limit}.")
+    reading.report_gaps(page.gaps, has_since=wanted.get("since") is not None)
+
+
+def _show_lines(call: Call, page: Page, *, has_since: bool) -> None:
+    reading.report_gaps(page.gaps, has_since=has_since)
+    if call.output is Output.JSON:
+        for gap in page.gaps:
+            call.show_line({"Gap": gap}, "")
+    for change in page.changes:
+        *cells, by = _cells(change)
+        call.show_line(change, printable("  ".join(cells) + (by and f"  by {by}")))
+
+
+def _cells(change: Record) -> tuple[str, ...]:
+    by = change.by.text if change.by else ""
+    return str(change.index), reading.shown(change.time), change.text, by

@@ -1,0 +1,145 @@
+"""`raftreg kv undo`: reverts the keys of one write, by check-and-set transactions."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from contextlib import aclosing
+from typing import Any, Final
+
+import click
+import msgspec
+
+from raftreg.client.api import RegistryClient
+from raftreg.client.cluster import kv_op
+from raftreg.client.history.records import FormerKey
+from raftreg.errors import Conflict, NotFound
+from raftreg.model import TXN_OPERATIONS_MAX, KVEntry
+from raftreg_cli.batches import batches
+from raftreg_cli.call import Call, with_client
+from raftreg_cli.history.reading import note, reads_history
+from raftreg_cli.kv.bulk import get_all
+from raftreg_cli.output import printable, progress
+
+_CHANGED: Final = "it has changed since"
+_NAMED_MAX: Final = 20
+#: Concurrent transactions share a sync of the log. More of them would delay other clients.
+_CONCURRENT: Final = 4
+
+
+class _Undo(msgspec.Struct):
+    """An undo with its results so far. `skipped` has the reason for each key."""
+
+    index: int
+    dry_run: bool
+    restored: int = 0
+    deleted: int = 0
+    unchanged: int = 0
+    skipped: dict[str, str] = {}
+
+    async def revert(self, client: RegistryClient, page: Sequence[FormerKey]) -> None:
+        """Revert the keys of a page."""
+        self.skipped |= {former.key: former.skip for former in page if former.skip}
+        groups = batches((former for former in page if not former.skip), TXN_OPERATIONS_MAX)
+
+        async def work() -> None:
+            for group in groups:
+                await self._write(client, await self._due(client, group))
+
+        async with asyncio.TaskGroup() as tasks:
+            for _ in range(_CONCURRENT):
+                tasks.create_task(work())
+
+    async def _due(self, client: RegistryClient, group: Sequence[FormerKey]) -> list[FormerKey]:
+        """Return the keys that are still as the write left them, and count the others."""
+        present = {entry.key: entry for entry in await get_all(client, [f.key for f in group])}
+        due = []
+        for former in group:
+            entry = present.get(former.key)
+            if entry is not None and entry.session:
+                self.skipped[former.key] = "it has a lock"
+            elif _is_as_before(former, entry):
+                self.unchanged += 1
+            elif (entry.modify_index if entry else 0) != self._expected(former):
+                self.skipped[former.key] = _CHANGED
+            else:
+                due.append(former)
+        return due
+
+    async def _write(self, client: RegistryClient, due: list[FormerKey]) -> None:
+        """Revert keys in one transaction, and repeat it without the keys that it refuses."""
+        while due and not self.dry_run:
+            errors = dict((await client.txn.run([self._operation(f) for f in due])).errors)
+            if not errors:
+                break
+            for at, reason in sorted(errors.items(), reverse=True):
+                is_stale = reason.endswith("index is stale")
+                self.skipped[due.pop(at).key] = _CHANGED if is_stale else reason
+        created = sum(former.action == "created" for former in due)
+        self.deleted += created
+        self.restored += len(due) - created
+
+    def _expected(self, former: FormerKey) -> int:
+        return 0 if former.action == "deleted" else self.index
+
+    def _operation(self, former: FormerKey) -> dict[str, Any]:
+        verb = "delete-cas" if former.action == "created" else "cas"
+        index = self._expected(former)
+        return kv_op(verb, former.key, former.value, index=index, flags=former.flags)
+
+    def lines(self) -> Iterator[str]:
+        """Yield the report."""
+        restored, deleted, skipped = "Restored", "Deleted", "Skipped"
+        if self.dry_run:
+            restored, deleted, skipped = "Would restore", "Would delete", "Would skip"
+        if self.restored or not self.deleted:
+            yield f"{restored} {_keys(self.restored)}."
+        if self.deleted:
+            yield f"{deleted} {_keys(self.deleted)} that index {self.index} created."
+        if self.unchanged:
+            yield f"Already as before: {_keys(self.unchanged)}."
+        for key in sorted(self.skipped)[:_NAMED_MAX]:
+            yield printable(f"{skipped} {key}: {self.skipped[key]}.")
+        if len(self.skipped) > _NAMED_MAX:
+            yield f"{skipped} {_keys(len(self.skipped))} in all; --dry-run --json names them."
+
+
+@click.command()
+@click.argument("index", type=click.IntRange(min=1))
+@click.option("--dry-run", is_flag=True, help="Only show what would happen.")
+@with_client
+@reads_history
+async def undo(call: Call, index: int, dry_run: bool) -> int:
+    """Give all keys that the write at INDEX changed their former values.
+
+    Keys that it created are deleted. Keys that have changed since, or had a lock or TTL, are
+    skipped: exit code 5. An undo is not atomic, and can be repeated. `raftreg kv history KEY` shows
+    indexes.
+    """
+    run, has_keys = _Undo(index, dry_run), False
+    try:
+        with progress("undoing keys", None) as advance:
+            async with aclosing(call.client.history.undo_pages(index)) as pages:
+                async for page in pages:
+                    has_keys = True
+                    await run.revert(call.client, page)
+                    advance(len(page))
+    except BaseException:
+        if has_keys and not dry_run:
+            done = _keys(run.restored + run.deleted)
+            note(f"The undo stopped after at least {done}. Repeat the command to finish it.")
+        raise
+    if not has_keys:
+        raise NotFound(f"index {index} changed no key")
+    call.show(run, "\n".join(run.lines()))
+    return Conflict.exit_code if run.skipped else 0
+
+
+def _is_as_before(former: FormerKey, entry: KVEntry | None) -> bool:
+    if entry is None or former.action == "created":
+        return entry is None and former.action == "created"
+    return (entry.value, entry.flags, entry.ttl_ms) == (former.value or b"", former.flags, 0)
+
+
+def _keys(count: int) -> str:
+    return f"{count:,} key{'' if count == 1 else 's'}"

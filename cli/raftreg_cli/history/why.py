@@ -1,0 +1,84 @@
+"""`raftreg why`: the reasons for which instances are not in discovery."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import click
+import msgspec
+
+from raftreg.client.access.remedies import with_sudo
+from raftreg.client.history.records import Reason, Why
+from raftreg.client.options import Consistency, Read
+from raftreg.errors import NotFound
+from raftreg.wording import counted
+from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.commands.lookup import unknown_service
+from raftreg_cli.history import reading
+from raftreg_cli.output import columns, plain_lines, printable
+from raftreg_cli.status.host import host_report
+
+_MEANINGS: Final = {
+    "warning": "warning: in DNS and the mesh, but `raftreg lookup` shows it only with --all.",
+    "no-mesh": "no-mesh: in lookups and DNS, but the mesh sends it no calls.",
+}
+
+
+@click.command()
+@click.argument("service")
+@reads
+@with_client
+@reading.reads_history
+async def why(call: Call, service: str, read: Read) -> None:
+    """Explain why instances of SERVICE are not in discovery, since when, and by whom.
+
+    Also shows instances that were removed in the last day, and this host's refused registrations.
+    Exit code 4 for an unknown service, and 1 if the history has a gap.
+    """
+    if not service:
+        raise click.UsageError("SERVICE is empty")
+    found = await reading.from_any_server(call.client.history.why, service, read=read)
+    refused = await _refused(call)
+    if found.instances:
+        text = "\n".join((*_lines(found), *refused))
+        call.show(msgspec.to_builtins(found) | {"Refused": refused}, text)
+    if found.problem:
+        reading.note(f"Times, actors and removals are missing: {reading.localized(found.problem)}")
+    reading.report_gaps(found.gaps)
+    if not found.instances:
+        unknown = await unknown_service(call, service, Read(consistency=Consistency.STALE))
+        raise NotFound("\n".join((unknown, *refused)))
+
+
+async def _refused(call: Call) -> list[str]:
+    """Return all refused registrations of the agent: their texts name ids, not services."""
+    report = await host_report(call.client)
+    if report is None:
+        return []
+    refused = (each for each in report.problems if each.code == "registration_refused")
+    return [printable(with_sudo(f"On {report.node}: {each}", call.file)) for each in refused]
+
+
+def _lines(found: Why) -> Iterator[str]:
+    states = [each.state for each in found.instances if each.state != "removed"]
+    count = len(states) - states.count("out")
+    verb = "is" if 1 in (count, len(states)) else "are"
+    share = f"{count} of {counted(len(states), 'instance')} {verb} in discovery."
+    yield share if states else "No instance is registered."
+    rows = [
+        (f"{each.id} on {each.node}", *_cells(each.state, reason))
+        for each in found.instances
+        for reason in each.reasons
+    ]
+    yield from filter(None, plain_lines(columns(("", "", ""), rows)))
+    if found.more_removed:
+        yield "More instances were removed: see `raftreg history --service SERVICE`."
+    yield from (meaning for state, meaning in _MEANINGS.items() if state in states)
+
+
+def _cells(state: str, reason: Reason) -> tuple[str, str]:
+    word = "at" if state == "removed" else "since"
+    when = f" {word} {reading.shown(reason.time)}" if reason.time else ""
+    by = f", by {reason.by.text}" if reason.by and reason.by.text else ""
+    return state + when, " ".join(reason.text.split()) + by

@@ -1,0 +1,45 @@
+"""A server with history, and commands that run in Berlin's time zone."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from raftreg.client import RegistryClient
+from raftreg.clock import SystemClock
+from tests.cli.access.test_commands import Shell
+from tests.server.conftest import running
+
+
+@pytest.fixture(autouse=True)
+def zone():
+    """Sets the local zone."""
+    with pytest.MonkeyPatch.context() as patch:
+
+        def use(name):
+            patch.setenv("TZ", name)
+            time.tzset()
+
+        use("CET-1CEST,M3.5.0,M10.5.0/3")
+        yield use
+    time.tzset()
+
+
+@pytest.fixture
+async def server(tmp_path):
+    async with running(SystemClock(), history_dir=tmp_path / "history") as found:
+        yield found
+
+
+@pytest.fixture
+async def client(server):
+    async with RegistryClient(server.url, timeout_s=40) as found:
+        await found.history.settings(keeps_values=True)
+        yield found
+
+
+@pytest.fixture
+def shell(server, client, tmp_path, monkeypatch):
+    monkeypatch.setattr("raftreg_cli.kv.command._UNDO_CHECK_S", 40)
+    return Shell(server.url, tmp_path)
