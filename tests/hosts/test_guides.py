@@ -17,7 +17,7 @@ from tests.hosts.cluster import section
 from tests.support.tools import find
 from tests.support.wheel import ROOT
 
-GUIDES = ("services", "dns", "keys", "locks", "mesh-configuration")
+GUIDES = ("services", "dns", "keys", "locks", "history", "mesh-configuration")
 EXAMPLES = ("haproxy", "nginx", "template", "watch", "lock", "mesh-client", "python-services")
 RESOLVERS = {
     "dnsmasq": "dnsmasq --keep-in-foreground --no-resolv --conf-file={}",
