@@ -276,18 +276,23 @@ class DiskModel:
 
     # Faults.
 
-    def lose_power(self, rng: Random, *, torn: bool) -> Loss:
-        """Discard data that is not durable, in whole or in part; all files count as closed."""
+    def lose_power(self, rng: Random, *, torn: bool, uncounted: tuple[str, ...] = ()) -> Loss:
+        """Discard data that is not durable, in whole or in part; all files count as closed.
+
+        The result leaves out the data of files whose path has a prefix in `uncounted`.
+        """
         names = sum(
             node.lose_power(rng) for _, node in self._sorted() if isinstance(node, _Directory)
         )
         self._open.clear()
         self._forget_unreachable()
         writes = lost = 0
-        for _, node in self._sorted():
+        left_out = {number for path, number in self._walk("", ROOT) if path.startswith(uncounted)}
+        for number, node in self._sorted():
             if isinstance(node, File):
                 loss = node.lose_power(rng, torn=torn)
-                writes, lost = writes + loss.writes, lost + loss.bytes
+                if number not in left_out:
+                    writes, lost = writes + loss.writes, lost + loss.bytes
         return Loss(writes=writes, bytes=lost, names=names)
 
     def durable_files(self) -> Iterator[tuple[str, int, int]]:

@@ -333,7 +333,8 @@ class Control:
 
     def _lose_power(self, seed: int, torn: bool) -> dict[str, int]:
         """Lose unsynced data and end all other faults. Return how much was lost."""
-        loss = self._model.lose_power(Random(seed), torn=torn)
+        # The history nearly always has unsynced data, whose loss proves nothing about the log.
+        loss = self._model.lose_power(Random(seed), torn=torn, uncounted=("/raft/history/",))
         self._injector.set_faults(Faults())
         self._injector.thaw(power_lost=True)
         counts = {"writes": loss.writes, "bytes": loss.bytes, "names": loss.names}

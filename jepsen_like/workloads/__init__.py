@@ -15,6 +15,7 @@ from jepsen_like.workloads.mesh import Mesh
 from jepsen_like.workloads.once import Once
 from jepsen_like.workloads.register import Register
 from jepsen_like.workloads.sets import SetInKeys, SetInLists
+from jepsen_like.workloads.timeline import Timelines
 from jepsen_like.workloads.tokens import Tokens
 from jepsen_like.workloads.unique import Unique
 from jepsen_like.workloads.watch import Watch
@@ -33,6 +34,7 @@ _ALL: Final[tuple[type[Workload], ...]] = (
     Answers,
     Once,
     Tokens,
+    Timelines,
     Mesh,
 )
 

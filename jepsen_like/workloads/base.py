@@ -79,7 +79,7 @@ class Workload(ABC):
         name: Name on the command line.
         agents: Number of agents that it needs.
         mesh: It needs the services of `jepsen_like.mesh` on the agents' hosts.
-        processes: It starts real processes.
+        processes: It starts or needs real processes.
         timeout_s: Time limit of an operation, in seconds; then it is cancelled, as INFO.
         rules: Rights that it needs beside those for keys, services, hosts and sessions whose names
             begin with "jepsen".

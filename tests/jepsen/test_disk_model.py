@@ -268,3 +268,13 @@ def test_unsynced_data_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
         model.write(number, model.attributes(number).size, bytes(100))
     model.lose_power(Random(0), torn=True)
     assert model.attributes(number).size == 1100
+
+
+def test_an_uncounted_file_loses_data_that_is_not_reported() -> None:
+    left = set()
+    for seed in range(20):
+        model, number = model_with_file()
+        model.write(number, 0, b"unsynced")
+        assert model.lose_power(Random(seed), torn=True, uncounted=("/f",)).bytes == 0
+        left.add(content(model, "/f"))
+    assert len(left) > 1

@@ -49,9 +49,14 @@ ENOUGH_LIES = 20
 
 @asynccontextmanager
 async def registry(
-    directory: Path, *, agents: bool = False, mesh: bool = False, operator: str = ""
+    directory: Path,
+    *,
+    agents: bool = False,
+    mesh: bool = False,
+    history: bool = False,
+    operator: str = "",
 ) -> AsyncIterator[HttpClient]:
-    """Run a server without a disk, with DNS; also agents and a mesh if asked for.
+    """Run a server without a disk, with DNS; also agents, a mesh and a history if asked for.
 
     With a management token for the operator, access control is on, and the client has that token.
     """
@@ -64,7 +69,8 @@ async def registry(
     )
     machine = RegistryMachine()
     replica = InMemoryReplica(Server(id="s1", name="s1", address=f"{HOST}:8300"), machine, clock)
-    server = RegistryServer(settings, replica, machine, clock, rng)
+    history_dir = directory / "changes" if history else None
+    server = RegistryServer(settings, replica, machine, clock, rng, history_dir=history_dir)
     dns = DnsServer(
         lambda: machine.state.catalog,
         settings.dns,
@@ -171,9 +177,11 @@ async def verdict_of(
     """Run a workload against its own registry, with a falsifying client if given, and check the
     history.
     """
-    agents = bool(workload.agents)
+    agents, history = bool(workload.agents), workload.name == "timeline"
     operator = OPERATOR if workload.access_control else ""
-    async with registry(directory, agents=agents, mesh=workload.mesh, operator=operator) as client:
+    async with registry(
+        directory, agents=agents, mesh=workload.mesh, history=history, operator=operator
+    ) as client:
         between = client if lie is None else lie(client)
         events = await history_of(workload, between, directory, final=final)
     return workload.checker()(events)
