@@ -47,6 +47,14 @@ def kv_puts(host: str, connection: int, value_bytes: int) -> list[bytes]:
     ]
 
 
+def kv_overwrites(host: str, connection: int, value_bytes: int) -> list[bytes]:
+    """Return writes that each change the value of a key, unlike a repetition of `kv_puts`."""
+    return [
+        put(host, f"/v1/kv/bench/{connection}/{i % 20}", b"%*d" % (value_bytes, i))
+        for i in range(REQUESTS_PER_CONNECTION)
+    ]
+
+
 def kv_gets(host: str, connection: int, keys: int, query: str) -> list[bytes]:
     """Return reads of some of the first `keys` keys that `kv_fill` writes; query: "" or
     "?stale".
@@ -235,6 +243,7 @@ def _traced(job: Job, connection: int) -> list[bytes]:
 
 _KINDS: dict[str, Callable[[Job, int], list[bytes]]] = {
     "put": lambda job, number: kv_puts(job.address, number, job.value_bytes),
+    "overwrite": lambda job, number: kv_overwrites(job.address, number, job.value_bytes),
     "get": lambda job, number: kv_gets(job.address, number, job.keys, ""),
     "get-consistent": lambda job, number: kv_gets(job.address, number, job.keys, "?consistent"),
     "get-stale": lambda job, number: kv_gets(job.address, number, job.keys, "?stale"),

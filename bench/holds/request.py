@@ -14,6 +14,7 @@ from raftreg.config.http import HttpLimits
 from raftreg.schema.json import VALUES_MAX
 
 BODY_BYTES_MAX = HttpLimits().body_bytes_max
+INDEX = "X-Consul-Index"
 _SHOWN_CHARS_MAX = 70
 
 #: Values from earlier responses, by the names in `Request.keep`; `server` is a server's address.
@@ -53,7 +54,8 @@ class Request(msgspec.Struct, frozen=True):
         headers: Further headers.
         agent: Send it to the agent.
         until: For a stream: read the response only up to these bytes.
-        keep: Name under which a field of the response is kept, and that field; "" is the body.
+        keep: Name under which a field of the response is kept, and that field; "" is the body,
+            and `INDEX` that header.
         before, after: Requests that prepare and clean up. They are not measured, and streams
             among them stay open until the input has been measured.
     """

@@ -23,7 +23,7 @@ from yarl import URL
 from bench.cluster import Cluster, cluster
 from bench.failure import BenchFailure
 from bench.holds.prober import PAUSE_S, QUICK_PAUSE_S
-from bench.holds.request import Request, Token
+from bench.holds.request import INDEX, Request, Token
 from bench.holds.store import QUICK, Size, stages
 from bench.systems import RaftregWithAccess
 from raftreg.http.access.authorizer import TOKEN_HEADER
@@ -190,13 +190,15 @@ class Runner:
             async with asyncio.timeout(RESPONSE_S_MAX):
                 if request.line.startswith("DNS "):
                     return await _ask_dns(host, request), b""
-                status, body = await self._ask_http(host, request)
+                return await self._ask_http(host, request)
         except (aiohttp.ClientError, dns.exception.DNSException, OSError, KeyError) as error:
             return NO_RESPONSE, repr(error).encode()  # KeyError: a value was not kept
-        if request.keep is not None and status == 200:
-            name, field = request.keep
+
+    def _keep(self, name: str, field: str, response: aiohttp.ClientResponse, body: bytes) -> None:
+        if field == INDEX:
+            self._kept[name] = response.headers[INDEX]
+        else:
             self._kept[name] = orjson.loads(body)[field] if field else body
-        return status, body
 
     async def _ask_http(self, host: Host, request: Request) -> tuple[int, bytes]:
         method, target = request.line.format_map(self._kept).split(" ", 1)
@@ -208,13 +210,18 @@ class Runner:
             data=None if data is None else io.BytesIO(data),
             headers={**token, **request.headers},
         )
-        if response.status == 429 and (wait_s := response.headers.get("Retry-After")):
-            # The hold of an earlier input counts as overload for some seconds.
+        wait_s = response.headers.get("Retry-After", "1" if "history" in request.name else "")
+        if response.status == 429 and wait_s:
+            # The hold of an earlier input counts as overload for some seconds, and the history is
+            # busy until it has recorded that input.
             response.release()
             await asyncio.sleep(float(wait_s))
             return await self._ask_http(host, request)
         if request.until is None:
-            return response.status, await response.read()
+            body = await response.read()
+            if request.keep is not None and response.status == 200:
+                self._keep(*request.keep, response, body)
+            return response.status, body
         self._open.callback(response.close)
         seen = b""
         while request.until not in seen and (chunk := await response.content.readany()):

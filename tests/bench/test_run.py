@@ -151,6 +151,12 @@ def test_changes_reach_callers(data: Path) -> None:
     assert "calls that failed |" in out
 
 
+def test_the_history_is_measured(data: Path) -> None:
+    code, out, err = _bench("--quick", "--only", "history", "--markdown", "--dir", str(data))
+    assert code == 0, err
+    assert out.count("| history: ") == 6
+
+
 def test_every_input_of_holds_gets_its_status(tmp_path: Path, data: Path) -> None:
     """A mistake in an input would give a cheap refusal, and hide what its route costs."""
     file = tmp_path / "figures.json"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bench.holds.inputs import access, agent, catalog, keys, limits, mesh, operator
+from bench.holds.inputs import access, agent, catalog, history, keys, limits, mesh, operator
 from bench.holds.inputs.variants import streamed
 from bench.holds.request import Request
 from bench.holds.store import Size
@@ -14,7 +14,7 @@ def inputs(size: Size) -> list[Request]:
     Removals follow the reads of their rows. The agent's inputs are last, since the proxies that
     they add make work for it at each later change.
     """
-    tables = (keys, catalog, limits, mesh, access, operator)
+    tables = (keys, history, catalog, limits, mesh, access, operator)
     deregister = "PUT /v1/catalog/deregister"
     watched = streamed("GET /v1/kv/app/?recurse")
     return [
