@@ -28,6 +28,7 @@ from raftreg.errors import ConfigurationError, NotProposed, RaftregError
 from raftreg.model import SERVER_SERVICE, Node, ServiceInstance
 from raftreg.problems import Problems
 from raftreg.schema.catalog.checks import CheckKind
+from raftreg.schema.catalog.node_sync import CAUSE_HEADER
 from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg.tls.reloading import certificate_files
 from raftreg_agent.access.tokens import ProcessTokens
@@ -46,6 +47,7 @@ from raftreg_agent.mesh.reports import ReportForwarder
 from raftreg_agent.process.background_tasks import BackgroundTasks
 from raftreg_agent.process.reloading import TOKENS, SettingsReloader
 from raftreg_agent.process.stopping import begin_stop
+from raftreg_agent.registration.causes import CLOSED_PORT, TIMEOUT
 from raftreg_agent.registration.denied import DeniedRegistrations
 from raftreg_agent.registration.ledger import SyncLedger
 from raftreg_agent.registration.own_rows import node_row, server_meta
@@ -325,6 +327,7 @@ class LocalAgent:
                 "PUT",
                 "/v1/catalog/deregister",
                 json={"Node": self.node.name},
+                headers={CAUSE_HEADER: "shutdown"},
                 deadline_s=LEAVE_DEADLINE_S,
             )
             log.info("host_deregistered", node=self.node.name)
@@ -399,7 +402,8 @@ class LocalAgent:
         service_id = self.state.checks[check_id].definition.service_id
         if service_id and reports_closed_port(check_id, result.output):
             log.info("closed_service_deregistered", service=service_id)
-            self.registrations.remove_service(service_id)
+            with self.state.causes.by(CLOSED_PORT):
+                self.registrations.remove_service(service_id)
         self._edge()
 
     def _expired(self, check_id: str) -> None:
@@ -433,7 +437,8 @@ class LocalAgent:
         now_s = self._clock.monotonic()
         for service_id in self.state.critical_too_long(now_s):
             log.warning("critical_service_deregistered", service=service_id)
-            self.registrations.remove_service(service_id)
+            with self.state.causes.by(TIMEOUT):
+                self.registrations.remove_service(service_id)
         self.ledger.touch_stale_outputs(self.state, now_s)
         self.ledger.retry_denied()
         self.registrar.kick()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -48,7 +49,7 @@ class Registry:
 
 
 @asynccontextmanager
-async def registry(**fields: Any) -> AsyncIterator[Registry]:
+async def registry(history_dir: Path | None = None, **fields: Any) -> AsyncIterator[Registry]:
     """Run one server in memory, with these further settings. Its own host is registered."""
     clock, rng = SystemClock(), Random(5)
     fields = {"lease_ttl_s": _LEASE_S, "renew_s": 0.2, **fields}
@@ -80,6 +81,7 @@ async def registry(**fields: Any) -> AsyncIterator[Registry]:
                 proxy_configs=ProxyConfigService(local, mesh_registry(replica, machine)),
             ),
             own_token=OWN_TOKEN,
+            history_dir=history_dir,
         )
         server.metrics.register(AgentCollector(local))
         await replica.start()

@@ -20,8 +20,10 @@ from raftreg.http.access.permissions import OWN_NODE as _NODE
 from raftreg.http.access.permissions import Authorization, Need
 from raftreg.model import ServiceInstance
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.node_sync import RowCause
 from raftreg.schema.catalog.service_definition import ServiceDefinition, with_port
 from raftreg_agent.local import LocalAgent
+from raftreg_agent.registration.causes import REQUEST
 from raftreg_agent.registration.state import LocalState, Source
 
 READ_AGENT: Final = Need(Resource.AGENT, Level.READ, _NODE)
@@ -31,6 +33,14 @@ WRITE_NODE: Final = Need(Resource.NODE, Level.WRITE, _NODE)
 _NODES: Final = Resource.NODE
 _SERVICES: Final = Resource.SERVICE
 _WRITE: Final = Level.WRITE
+
+
+def cause_of(access: Authorization) -> RowCause:
+    """Return the caller as the cause of a change: the accessor of its token, if it has a token."""
+    principal = access.principal
+    if principal is None or principal.is_anonymous or not principal.accessor:
+        return REQUEST
+    return RowCause(accessor=principal.accessor)
 
 
 def readable_service(

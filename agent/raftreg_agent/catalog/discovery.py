@@ -104,8 +104,8 @@ def agent_discovery_routes(
 ) -> list[web.RouteDef]:
     """Build the read routes.
 
-    `?cached` and `?stale` reads are served from the view, others by a server. Event streams always
-    come from the view, which follows such a stream itself.
+    `?cached` and `?stale` reads are served from the view, others by a server. Event streams come
+    from the view, which follows such a stream itself. A server answers every read with `?at=`.
 
     Args:
         view: The view.
@@ -160,6 +160,8 @@ def _view_or_server(
     """
 
     async def handle(request: web.Request) -> web.StreamResponse:
+        if "at" in query_of(request):  # only servers have the history
+            return await ask_server(request)
         if streams and wants_events(request):
             return await from_view(request)  # type: ignore[no-any-return, operator]
         options = read_options(query_of(request))

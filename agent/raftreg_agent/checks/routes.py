@@ -24,6 +24,7 @@ from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import CHECK
 from raftreg.slices import finish, listed
 from raftreg_agent.access.permissions import (
+    cause_of,
     require_check_change,
     require_check_content,
     require_check_owner,
@@ -99,7 +100,9 @@ class CheckRoutes:
         require_check_owner(access, self._local.state, Fields(body).text("ServiceID"))
         check = check_definition(body)
         require_check_content(access, self._local, check)
-        await self._local.requests.register_check(check, token=token_of(request).secret)
+        await self._local.requests.register_check(
+            check, token=token_of(request).secret, by=cause_of(access)
+        )
         self._remarks.add(check_warnings(body))
         return web.Response()
 
@@ -112,7 +115,7 @@ class CheckRoutes:
         access = authorization_of(request)
         require_check_change(access, state, check_id)
         await self._local.requests.deregister_check(
-            check_id, partial(shows_check, access.rights, state)
+            check_id, partial(shows_check, access.rights, state), by=cause_of(access)
         )
         return web.Response()
 
@@ -149,7 +152,9 @@ class CheckRoutes:
     async def _set_status(self, request: web.Request, status: Status, output: str) -> None:
         check_id = id_in_path(request, "check ID")
         require_check_change(authorization_of(request), self._local.state, check_id)
-        await self._local.requests.set_check_status(check_id, status, output)
+        await self._local.requests.set_check_status(
+            check_id, status, output, by=cause_of(authorization_of(request))
+        )
 
 
 def check_update(body: bytes) -> tuple[Status, str]:

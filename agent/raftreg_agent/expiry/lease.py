@@ -270,6 +270,7 @@ class LeaseKeeper:
         expected = result == "sync" and not self._ledger.is_exact
         if differs and not expected and await self.claim.ask(node):
             log.info("registry_differs", result=result)
+            self._ledger.causes.is_repairing = True
             self._registrar.require_full()
         return result
 

@@ -29,6 +29,7 @@ from raftreg.model import Status
 from raftreg.remote.forwarding.forwarder import Forwarder
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.schema import json
+from raftreg.schema.catalog.node_sync import check_key
 from raftreg.schema.catalog.registration_warnings import service_warnings
 from raftreg.schema.catalog.service_definition import (
     ServiceDefinition,
@@ -37,7 +38,7 @@ from raftreg.schema.catalog.service_definition import (
 )
 from raftreg.schema.fields import Fields
 from raftreg_agent.access.decisions import AgentAuthorizer
-from raftreg_agent.access.permissions import may_change_check, require_registration
+from raftreg_agent.access.permissions import cause_of, may_change_check, require_registration
 from raftreg_agent.catalog.discovery import ViewSource, allows
 from raftreg_agent.checks.routes import CHECK_VERBS, check_update
 from raftreg_agent.fastpath.coalesced_reads import CoalescedReads
@@ -188,6 +189,7 @@ class CheckStatusRoute:
         if change is None:
             send_written(self._context, self._label, caller, _EMPTY)
         else:
+            self._local.state.causes.record(check_key(self._check_id), cause_of(access))
             self._spawn(_settle(self._context, self._label, caller, change))
         return True
 
@@ -222,12 +224,15 @@ class RegisterRoute:
 
     def serve(self, caller: Caller) -> bool:
         """See `FastRoute.serve`."""
-        definition = self._allowed_definition(caller)
-        if definition is None:
+        access = self._context.authorizer.find_for_change(caller.token)
+        if access is None or (definition := self._allowed_definition(caller, access)) is None:
             return False
         try:
             change = self._local.requests.start_registration(
-                definition, replace_checks=self._replace_checks, token=caller.token.token.secret
+                definition,
+                replace_checks=self._replace_checks,
+                token=caller.token.token.secret,
+                by=cause_of(access),
             )
         except RaftregError as error:
             send_written(self._context, _REGISTER_ROUTE, caller, prepared_error(error))
@@ -235,10 +240,12 @@ class RegisterRoute:
             self._spawn(_settle(self._context, _REGISTER_ROUTE, caller, change))
         return True
 
-    def _allowed_definition(self, caller: Caller) -> ServiceDefinition | None:
+    def _allowed_definition(
+        self, caller: Caller, access: Authorization
+    ) -> ServiceDefinition | None:
         """Read the body, and check the permissions without counting a denial."""
-        local, access = self._local, self._context.authorizer.find_for_change(caller.token)
-        if access is None or len(caller.body) > local.settings.http.body_bytes_max:
+        local = self._local
+        if len(caller.body) > local.settings.http.body_bytes_max:
             return None
         try:
             body = json.loads(caller.body)

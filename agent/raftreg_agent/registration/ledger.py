@@ -22,6 +22,7 @@ from raftreg.core.commands import NodeSync
 from raftreg.core.limits.sizes import encoded_bytes, without_tags
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.schema.catalog.node_sync import RefusedRow, check_key, service_key
+from raftreg_agent.registration.causes import RowCauses
 from raftreg_agent.registration.groups import (
     Group,
     GroupId,
@@ -107,6 +108,7 @@ class SyncLedger:
         revision: Number of the last local change.
         synced: All changes up to this revision are in the registry, or refused by it.
         refused: Reason of each row that the registry refused, by `service_key` or `check_key`.
+        causes: Reasons of the changes that the registry lacks.
     """
 
     def __init__(self, output_interval_s: float = 300.0) -> None:
@@ -114,6 +116,7 @@ class SyncLedger:
         self.revision = 1
         self.synced = 0
         self.refused: dict[str, str] = {}
+        self.causes = RowCauses()
         self._output_interval_s = output_interval_s
         self._services: dict[str, ServiceInstance] = {}
         self._checks: dict[str, Check] = {}

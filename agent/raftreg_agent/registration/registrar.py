@@ -182,14 +182,14 @@ class Registrar:
         if self._ledger.full:
             await self._fetch_tags()
         batch = self._ledger.next_batch(self._host, rows_max=self._rows_max)
-        if batch is None:
-            self._wake_waiters(self._ledger.synced)
-            return
-        self.in_flight = True
-        try:
-            await self._send(batch)
-        finally:
-            self.in_flight = False
+        if batch is not None:
+            self.in_flight = True
+            try:
+                await self._send(batch)
+            finally:
+                self.in_flight = False
+        if self._ledger.settled:
+            self._ledger.causes.settled(self._ledger.refused)
         self._wake_waiters(self._ledger.synced)
 
     async def _send(self, batch: Batch) -> None:
@@ -223,15 +223,23 @@ class Registrar:
         refused = reply.refused if isinstance(reply, NodeSyncReply) else ()
         self._log_refused(refused)
         self._ledger.acknowledged(batch, self._clock.monotonic(), refused)
+        self._ledger.causes.acknowledged(() if batch.is_health else self._ledger.refused)
         if not batch.is_health:
             self.on_checks(batch.command.checks)
 
     def _encode(self, batch: Batch) -> bytes:
-        """Encode a batch with the tokens of its rows."""
+        """Encode a batch with the tokens and causes of its rows."""
         command = batch.command
         fields = {name: getattr(command, name) for name in command.__struct_fields__}
         fields["checks"] = tuple(map(without_tags, command.checks))
         tokens = self._tokens(command.services, command.checks)
+        causes = self._ledger.causes.send(command)
+        if causes and not batch.is_health:  # there, a check may show the status of another check
+            request = NodeSyncRequest(**fields, tokens=tokens, whole=True, causes=causes)
+            body = msgspec.msgpack.encode(request)
+            # A single group can't be halved, so its causes must not make it too large.
+            if len(batch.groups) != 1 or len(body) <= SYNC_BYTES_MAX:
+                return body
         return msgspec.msgpack.encode(NodeSyncRequest(**fields, tokens=tokens, whole=True))
 
     def _log_refused(self, refused: Iterable[RefusedRow]) -> None:

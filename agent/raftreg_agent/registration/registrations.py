@@ -24,6 +24,7 @@ from raftreg_agent.checks.alias import AliasChecks
 from raftreg_agent.checks.grpc import require_grpc
 from raftreg_agent.checks.scheduler import CheckScheduler
 from raftreg_agent.registration import definitions
+from raftreg_agent.registration.causes import DEFINITION_FILE
 from raftreg_agent.registration.local_limits import refuse_large_check, refuse_large_service
 from raftreg_agent.registration.persistence import RegistrationPersistence
 from raftreg_agent.registration.state import LocalState, Source
@@ -200,7 +201,8 @@ class Registrations:
         if self._settings.config_dir:
             self._from_files = await self._load_files()
         self._restore_stored(stored, self._from_files)
-        self._adopt_files(self._from_files)
+        with self._state.causes.by(DEFINITION_FILE):
+            self._adopt_files(self._from_files)
         self._persistence.forget_lost()
 
     async def reload(self) -> None:
@@ -212,11 +214,12 @@ class Registrations:
         fresh = await self._load_files()
         self._refuse_large(fresh)
         before, self._from_files = self._from_files, fresh
-        for service_id in before.services.keys() - fresh.services.keys():
-            self.remove_service(service_id)
-        for check_id in before.checks.keys() - fresh.checks.keys():
-            self.remove_check(check_id)
-        self._adopt_files(fresh)
+        with self._state.causes.by(DEFINITION_FILE):
+            for service_id in before.services.keys() - fresh.services.keys():
+                self.remove_service(service_id)
+            for check_id in before.checks.keys() - fresh.checks.keys():
+                self.remove_check(check_id)
+            self._adopt_files(fresh)
         log.info("definitions_reloaded", services=len(fresh.services), checks=len(fresh.checks))
 
     def _refuse_large(self, loaded: definitions.Definitions) -> None:

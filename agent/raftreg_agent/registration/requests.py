@@ -12,10 +12,11 @@ from raftreg.core.results import quoted
 from raftreg.errors import NotFound, NotProposed, Rejected
 from raftreg.model import Status
 from raftreg.schema.catalog.checks import CheckDefinition
-from raftreg.schema.catalog.node_sync import check_key, service_key
+from raftreg.schema.catalog.node_sync import RowCause, check_key, service_key
 from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.checks.scheduler import CheckScheduler
 from raftreg_agent.expiry.lease import LeaseKeeper
+from raftreg_agent.registration.causes import UNKNOWN
 from raftreg_agent.registration.ledger import SyncLedger
 from raftreg_agent.registration.own_rows import maintenance_check
 from raftreg_agent.registration.persistence import RegistrationPersistence
@@ -34,6 +35,8 @@ COMPARED_MAX = 1000
 
 class RegistrationRequests:
     """Changes services, checks and maintenance of this host for API clients.
+
+    The argument `by` of a method names the caller for the history.
 
     Args:
         state: Services and checks of this host.
@@ -76,7 +79,12 @@ class RegistrationRequests:
         self._stopped = True
 
     async def register_service(
-        self, definition: ServiceDefinition, *, replace_checks: bool = False, token: str = ""
+        self,
+        definition: ServiceDefinition,
+        *,
+        replace_checks: bool = False,
+        token: str = "",
+        by: RowCause = UNKNOWN,
     ) -> None:
         """Register an instance for an API client; return when the catalog has it.
 
@@ -87,15 +95,21 @@ class RegistrationRequests:
             definition: The instance with its checks and sidecar.
             replace_checks: Remove checks of the instance that the definition does not name.
             token: Secret with which the servers register it; "" for the tokens of this process.
+            by: The caller.
 
         Raises:
             InvalidRequest: A check can't run on this host.
             Rejected: The registry refuses it, or it could not be written to disk.
         """
-        await self.start_registration(definition, replace_checks=replace_checks, token=token)
+        await self.start_registration(definition, replace_checks=replace_checks, token=token, by=by)
 
     def start_registration(
-        self, definition: ServiceDefinition, *, replace_checks: bool, token: str
+        self,
+        definition: ServiceDefinition,
+        *,
+        replace_checks: bool,
+        token: str,
+        by: RowCause = UNKNOWN,
     ) -> Coroutine[Any, Any, None]:
         """Register an instance on this host at once; see `register_service`.
 
@@ -111,7 +125,8 @@ class RegistrationRequests:
         keys = []
         for each in (definition, sidecar):
             if each is not None:
-                self._registrations.put_service(each, Source.API, replace_checks=replace_checks)
+                with self._state.causes.by(by):
+                    self._registrations.put_service(each, Source.API, replace_checks=replace_checks)
                 self._persistence.put_service(each.service.id)
                 self._persistence.put_token(service_key(each.service.id), token)
                 self._ledger.touch_service(each.service.id)  # there may be room for it by now
@@ -120,13 +135,18 @@ class RegistrationRequests:
         return self._settle(*keys)
 
     async def deregister_service(
-        self, service_id: str, shows: Callable[[str], bool] = lambda _: True
+        self,
+        service_id: str,
+        shows: Callable[[str], bool] = lambda _: True,
+        *,
+        by: RowCause = UNKNOWN,
     ) -> None:
         """Remove an instance with its checks and sidecar; return when the catalog has it no more.
 
         Args:
             service_id: The instance.
             shows: Returns whether an error may name the instances of a service.
+            by: The caller.
 
         Raises:
             InvalidRequest: It is the instance that represents this server.
@@ -134,41 +154,55 @@ class RegistrationRequests:
         """
         self._require_running()
         self._registrations.refuse_builtin(service_id)
-        if not self._registrations.remove_service(service_id):
+        with self._state.causes.by(by):
+            existed = self._registrations.remove_service(service_id)
+        if not existed:
             rows = self._state.service_rows().values()
             known = {row.id: row.name for row in rows if shows(row.name)}
             raise _unknown_id("service", service_id, known)
         await self._settle()
 
-    async def register_check(self, check: CheckDefinition, *, token: str = "") -> None:
+    async def register_check(
+        self, check: CheckDefinition, *, token: str = "", by: RowCause = UNKNOWN
+    ) -> None:
         """Register a check for an API client; see `register_service`."""
         self._require_running()
         self._registrations.admit(check)
-        self._registrations.put_check(check, Source.API)
+        with self._state.causes.by(by):
+            self._registrations.put_check(check, Source.API)
         self._persistence.put_check(check.check_id)
         self._persistence.put_token(check_key(check.check_id), token)
         await self._settle(check_key(check.check_id))
 
     async def deregister_check(
-        self, check_id: str, shows: Callable[[str], bool] = lambda _: True
+        self,
+        check_id: str,
+        shows: Callable[[str], bool] = lambda _: True,
+        *,
+        by: RowCause = UNKNOWN,
     ) -> None:
         """Remove a check; return when the catalog does not have it any more.
 
         Args:
             check_id: The check.
             shows: Returns whether an error may name the check with an id.
+            by: The caller.
 
         Raises:
             NotFound: There is no such check; the text names similar ids.
         """
         self._require_running()
-        if not self._registrations.remove_check(check_id):
+        with self._state.causes.by(by):
+            existed = self._registrations.remove_check(check_id)
+        if not existed:
             checks = self._state.checks.items()
             known = {id_: check.definition.name for id_, check in checks if shows(id_)}
             raise _unknown_id("check", check_id, known)
         await self._settle()
 
-    async def set_check_status(self, check_id: str, status: Status, output: str) -> None:
+    async def set_check_status(
+        self, check_id: str, status: Status, output: str, *, by: RowCause = UNKNOWN
+    ) -> None:
         """Set the status of a TTL check and restart its TTL; return when the catalog has it.
 
         If no server can be reached, return after a bounded wait, as `register_service` does.
@@ -178,7 +212,8 @@ class RegistrationRequests:
                 to disk.
             NotProposed: The agent is stopping.
         """
-        change = self.start_check_status(check_id, status, output)
+        with self._state.causes.by(by):
+            change = self.start_check_status(check_id, status, output)
         if change is not None:
             await change
 
@@ -204,7 +239,9 @@ class RegistrationRequests:
         self._scheduler.expect(check_id, machine.ttl_deadline_s)
         return self._settle() if edge else None
 
-    async def set_maintenance(self, service_id: str, enable: bool, reason: str) -> None:
+    async def set_maintenance(
+        self, service_id: str, enable: bool, reason: str, *, by: RowCause = UNKNOWN
+    ) -> None:
         """Start or end maintenance of an instance, or of this host if `service_id` is empty.
 
         Raises:
@@ -223,9 +260,11 @@ class RegistrationRequests:
                 self._registrations.remove_check(check.check_id)
             self._registrations.put_check(check, Source.API)
             self._persistence.put_check(check.check_id)
+            self._state.causes.record(check_key(check.check_id), by)
             self._state.on_status(check, Status.CRITICAL, check.notes)
             await self._settle(check_key(check.check_id))
         elif self._registrations.remove_check(check.check_id):
+            self._state.causes.record(check_key(check.check_id), by)
             self._state.on_status(check, Status.PASSING, "ended")
             await self._settle()
 

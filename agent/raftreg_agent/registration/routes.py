@@ -37,6 +37,7 @@ from raftreg.schema.filter_fields import SERVICE
 from raftreg.slices import finish, listed
 from raftreg_agent.access.permissions import (
     WRITE_NODE,
+    cause_of,
     readable_service,
     require_registration,
     require_service_change,
@@ -161,7 +162,7 @@ class ServiceRoutes:
             request.query["replace-existing-checks"] or "true", "replace-existing-checks"
         )
         await self._local.requests.register_service(
-            definition, replace_checks=replace, token=token_of(request).secret
+            definition, replace_checks=replace, token=token_of(request).secret, by=cause_of(access)
         )
         self._remarks.add(service_warnings(body))  # logs probable mistakes
         return Reply(b"", kind=b"")
@@ -178,7 +179,9 @@ class ServiceRoutes:
         access = authorization_of(request)
         require_service_change(access, self._local.state, service_id)
         await self._local.requests.deregister_service(
-            service_id, lambda name: access.rights.allows(Resource.SERVICE, name, Level.READ)
+            service_id,
+            lambda name: access.rights.allows(Resource.SERVICE, name, Level.READ),
+            by=cause_of(access),
         )
         return web.Response()
 
@@ -210,7 +213,10 @@ class ServiceRoutes:
             raise InvalidRequest("Missing value for enable")
         enable = parse_bool(request.query["enable"], "enable")
         await self._local.requests.set_maintenance(
-            service_id, enable, request.query.get("reason", "")
+            service_id,
+            enable,
+            request.query.get("reason", ""),
+            by=cause_of(authorization_of(request)),
         )
         return web.Response()
 

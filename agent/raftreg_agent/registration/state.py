@@ -25,9 +25,11 @@ from raftreg.model import (
     worst_status,
 )
 from raftreg.schema.catalog.checks import CheckDefinition
+from raftreg.schema.catalog.node_sync import check_key, service_key
 from raftreg.schema.catalog.proxies import sidecar_id
 from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.checks.machine import CheckMachine, CheckResult, Damping, thresholds_of
+from raftreg_agent.registration.causes import TIMEOUT, UNKNOWN
 from raftreg_agent.registration.last_results import STORE_AFTER_SHARE, lifetime_s
 from raftreg_agent.registration.ledger import SyncLedger
 
@@ -102,6 +104,7 @@ class LocalState:
         damping: Settings of flap damping for all checks; None: the defaults.
 
     Attributes:
+        causes: Gets each change of a row.
         changes_total: Rises when a check is added or removed, or its definition, its status or its
             instance changes.
         forgot_status: True if a status from before a restart was dropped, as it is too old.
@@ -110,6 +113,7 @@ class LocalState:
 
     def __init__(self, node: Node, ledger: SyncLedger, damping: Damping | None = None) -> None:
         self.node = node
+        self.causes = ledger.causes
         self.changes_total = 0
         self.forgot_status = False
         self.on_status: Callable[[CheckDefinition, Status, str], None] = lambda *_: None
@@ -241,6 +245,7 @@ class LocalState:
             row = msgspec.structs.replace(row, tags=before.row.tags)
         self.services[row.id] = LocalService(row, registered, source, definition.sidecar_of)
         if before is None or before.row != row:
+            self.causes.record(service_key(row.id))
             self._service_changed(row.id)
             for callback in self._on_registered:
                 callback(row)
@@ -271,6 +276,7 @@ class LocalState:
         gone = list(self._of_service.get(service_id, ()))
         for check_id in gone:
             self.remove_check(check_id)
+        self.causes.record(service_key(service_id))
         self._service_changed(service_id)
         return gone
 
@@ -290,6 +296,7 @@ class LocalState:
         if check is None:
             return False
         self._unlink(check)
+        self.causes.record(check_key(check_id))
         self._changed(check_id)
         return True
 
@@ -331,7 +338,8 @@ class LocalState:
         check = self.checks.get(check_id)
         if check is None or not check.machine.expire(now_s):
             return False
-        return self._after_result(check, edge=True, now_s=now_s)
+        with self.causes.by(TIMEOUT):
+            return self._after_result(check, edge=True, now_s=now_s)
 
     def critical_too_long(self, now_s: float) -> list[str]:
         """Return the ids of instances to remove by `DeregisterCriticalServiceAfter`."""
@@ -373,6 +381,8 @@ class LocalState:
         elif source is check.source is Source.CONFIG and definition == check.definition:
             return
         else:
+            if definition != check.definition:
+                self.causes.amend(check_key(definition.check_id))
             self._unlink(check)
             check.definition, check.source = definition, source
         at_s = self._results_at_s.get(definition.check_id, now_s)
@@ -396,6 +406,7 @@ class LocalState:
     def _new_check(self, definition: CheckDefinition, source: Source, now_s: float) -> LocalCheck:
         """Create a check. It starts with its status from before a restart, if that is known."""
         known = self._known.pop(definition.check_id, None)
+        self.causes.record(check_key(definition.check_id), UNKNOWN if known else None)
         status = known.status if known else definition.status or Status.CRITICAL
         machine = CheckMachine(
             thresholds_of(definition),
@@ -413,6 +424,7 @@ class LocalState:
         if edge or now_s >= check.store_at_s:
             self._had_result(check, now_s)
         if edge:
+            self.causes.record(check_key(check_id))
             self.on_status(check.definition, machine.status, machine.output)
             self._changed(check_id)
         elif self._ledger.touch_output(check_id, machine.status, machine.output, now_s):

@@ -8,7 +8,7 @@ are, without the headers of the connection.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Container, Mapping
 from contextlib import asynccontextmanager
 from typing import NamedTuple
 from urllib.parse import quote, unquote
@@ -65,6 +65,7 @@ from raftreg.schema import json
 from raftreg.schema.config.author import AUTHOR_HEADER, MESSAGE_HEADER
 
 KV_PREFIX = "/v1/kv/"
+HISTORY_PREFIX = "/v1/history"
 SNAPSHOT_PATH = "/v1/snapshot"
 SESSION_PATH = "/v1/session/create"
 SNAPSHOT_DEADLINE_S = 600.0
@@ -103,6 +104,12 @@ class _Read(NamedTuple):
     headers: Mapping[str, str]
     wait_s: float
     needs_current: bool
+
+    @property
+    def accept(self) -> Container[int]:
+        """Statuses for the client. A busy history (429) is no reason to leave a healthy server."""
+        is_history = self.path.startswith(HISTORY_PREFIX) or "at" in self.params
+        return range(500) if is_history else ANY_STATUS
 
     def is_repeated(self, error: RaftregError) -> bool:
         """Return whether the read is sent again after the client has raised this error."""
@@ -178,7 +185,7 @@ class Forwarder:
             except (ConnectionLost, Unreachable) as error:
                 raise self._client_error(error, reads=request.method == "GET") from error
         options = read_options(query_of(request))
-        follows = wants_events(request) and _is_tree(request)
+        follows = wants_events(request) and _is_tree(request) and "at" not in request.query
         is_stale = options.consistency is Consistency.STALE
         if not options.index and not follows:
             return await self._ask(request, 0.0, is_stale=is_stale)
@@ -309,7 +316,7 @@ class Forwarder:
                 deadline_s=self.limits.read_timeout_s + read.wait_s * 17 / 16,
                 repeat_s=_SAME_WAIT_S if read.wait_s else None,
                 wait_s=read.wait_s,
-                accept=ANY_STATUS,
+                accept=read.accept,
                 body_bytes_max=ANSWER_BYTES_MAX,
                 progress=progress,
             )

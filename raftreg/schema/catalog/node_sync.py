@@ -24,6 +24,8 @@ from raftreg.schema.fields import meta_of, name_of, refuse_long_list
 
 #: Query parameter of a sync that reports a failure. An overloaded server prefers such a sync.
 FAILURE: Final = "failure"
+#: Header with the cause of a write that is no sync, such as "shutdown" for an agent that leaves.
+CAUSE_HEADER: Final = "X-Raftreg-Cause"
 
 
 class RowCause(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
