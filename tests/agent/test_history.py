@@ -32,7 +32,7 @@ async def reported(session: aiohttp.ClientSession, address: str, since: int, que
                 assert answer.status in (200, 429), await answer.text()
                 if answer.ok and (changes := (await answer.json())["Changes"]):
                     actors = (change["By"]["Reported"] for change in changes)
-                    return {each["Accessor"] or each["Cause"] for each in actors if each}
+                    return {each["Accessor"] or each["Cause"] for each in actors if each} - {""}
 
 
 @pytest.mark.parametrize("at", ["fast path", "agent", "server"])
