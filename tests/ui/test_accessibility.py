@@ -16,7 +16,10 @@ from tests.mesh.report_stand import BAD, OK, Proxy, breaker
 from tests.server.conftest import Running
 from tests.support.tools import find
 from tests.ui.browser import ENTER, Browser
+from tests.ui.test_history import api
 from tests.ui.test_services import DENIED, MARKUP, register, report
+
+__all__ = ["api"]
 
 _NPM = Path(__file__).parent / "npm"
 _RUN = """
@@ -88,7 +91,7 @@ async def test_every_view_can_be_used_by_everybody(
     await browser.shows("Live", "main")
     await browser.send("execute/sync", script=axe, args=[])
     menu = await browser.js(_LINKS, "header nav a")
-    places = [*menu, "#/intentions?source=web&destination=api"]
+    places = [*menu, "#/changes?config", "#/intentions?source=web&destination=api"]
     for place in places:
         await browser.js(_GO, place)
         await browser.shows("Live", "main .age")

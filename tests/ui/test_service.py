@@ -209,7 +209,7 @@ async def test_a_subset_for_the_first_split(api: Running, browser: Browser) -> N
     await api.json("PUT", "/v1/internal/mesh/report", data=report.encode())
     await browser.open(f"{api.url}/ui/#/services/api")
     await browser.shows("Split the calls", "main")
-    await browser.click(".row.spread button")
+    await browser.click(".row.spread > span > button")
     command = await browser.shows("raftreg mesh split", ".command")
     subset = """--subset '1-2-3=Service.Meta.version == "1.2.3"'"""
     assert command == f"raftreg mesh split api 1-2-3=10 {subset}"

@@ -58,6 +58,7 @@ export async function send(target, { accept = [], headers, ...options }) {
 export function headOf({ headers }) {
   const ageMs = Number(headers.get("X-Consul-LastContact") ?? NEVER_MS);
   return {
+    headers,
     index: Number(headers.get("X-Consul-Index") ?? 0),
     ageMs: ageMs < NEVER_MS ? ageMs : null,
     isFiltered: headers.get("X-Consul-Results-Filtered-By-ACLs") === "true" || headers.has("X-Raftreg-Unreadable"),

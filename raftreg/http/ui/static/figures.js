@@ -1,6 +1,6 @@
 // Numbers and times as text. Each number has its unit.
 
-const moments = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "medium" });
+const moments = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "long" });
 const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const UNITS = [["day", 86_400_000, 2], ["h", 3_600_000, 2], ["min", 60_000, 2], ["s", 1_000, 1]];
 const MS = { h: 3_600_000, m: 60_000, s: 1_000, ms: 1 };
@@ -31,7 +31,7 @@ export function span(text) {
 /** Format a number of calls a second. */
 export const rate = (perSecond) => `${short(perSecond)}/s`;
 
-/** Format a time of the API, such as "2026-01-02T03:04:05Z", with its date; "" without a time. */
+/** Format a time of the API, such as "2026-01-02T03:04:05Z", with its date and zone; "" without a time. */
 export const moment = (text) => (text ? moments.format(new Date(text)) : "");
 
 /** Format milliseconds since the Unix epoch as a time of the day. */

@@ -48,7 +48,8 @@ function useLimited(secret) {
   return isLimited;
 }
 
-function useToken() {
+/** Return the secret of the user's token, and render again when it changes. */
+export function useToken() {
   const [secret, setSecret] = useState(token.get());
   useEffect(() => {
     const changed = () => setSecret(token.get());
@@ -90,7 +91,7 @@ export function Account({ turn }) {
  * Frame of a view: heading, age of the data, and what stands in the way of showing them.
  *
  * `live` is the result of `useLive`, `what` names its data ("services"). `children` is a function of the
- * answers. It is called if the first read was answered.
+ * answers. It is called if the first read was answered. `live.still` replaces the word "Live" for data that is not followed.
  */
 export function Page({ title, what, live, children }) {
   const [first] = live.answers ?? [];
@@ -110,6 +111,7 @@ export function Page({ title, what, live, children }) {
 
 function Age({ live }) {
   if (!live.answers) return null;
+  if (live.still) return html`<span class="age still">${live.still}</span>`;
   return live.outage
     ? html`<span class="age old">Stale data</span>`
     : html`<span class="age" title="Updates automatically">Live</span>`;

@@ -1,4 +1,4 @@
-// Changes of configuration and intentions: who changed what, the values before and after, and back again.
+// The timeline, and the changes of configuration: who changed what, the values before and after, and back again.
 
 import { html, useState } from "../vendor/preact.js";
 import { useWrites } from "../actions.js";
@@ -8,11 +8,20 @@ import { Overlap, difference, entryOf, settings, undone } from "../difference.js
 import { ago, moment } from "../figures.js";
 import { Page, Refused, Search, Some, useLive } from "../parts.js";
 import { Lack, needOf, useLack } from "../rights.js";
+import { Timeline } from "./history/timeline.js";
+import { Undo } from "./history/undo.js";
 
 const FIELDS_SHOWN = 3;
 const SUBSETS = /^(Subsets|DefaultSubset)\b/; // fields of a resolver that select versions
 
-export function Changes() {
+export function Changes({ params }) {
+  if (params.has("undo")) return html`<${Undo} index=${Number(params.get("undo"))} />`;
+  if (params.has("config")) return html`<p class="path"><a href="#/changes">All changes</a></p><${Entries} />`;
+  return html`<${Timeline} params=${params} Fallback=${Entries} />`;
+}
+
+/** The versions of configuration entries, which need no history. `note` is the reason why there is no timeline. */
+function Entries({ note }) {
   const live = useLive("mesh/config/versions");
   const [text, setText] = useState("");
   const word = text.toLowerCase();
@@ -25,6 +34,7 @@ export function Changes() {
       ${rows.length
         ? html`<${Some} rows=${rows}>${(shown) => html`<${Table} rows=${shown} total=${rows.length} />`}<//>`
         : html`<p class="empty">${text ? "No change matches this search." : live.isFiltered ? "No change is visible." : "Nothing was changed yet."}</p>`}
+      ${note && html`<p class="hint">Other changes are not shown: ${note}</p>`}
       <${You} />
     </section>`}
   <//>`;

@@ -5,6 +5,7 @@ import { Asking, useWrites } from "../actions.js";
 import { ask, path } from "../api.js";
 import { Page, Search, Some, count, useLive } from "../parts.js";
 import { Lack, useLack } from "../rights.js";
+import { Versions } from "./history/versions.js";
 
 const HEX_BYTES_MAX = 1_024;
 const FACTS_MAX = 50; // keys of a list whose size is read; a transaction has at most 64 operations
@@ -71,11 +72,18 @@ function Way({ name }) {
 function Editor({ name }) {
   const target = path`kv/${name}`;
   const live = useLive({ path: target, accept: [404] });
-  const answer = live.answers?.[0];
+  const found = live.answers?.[0].data;
+  const newest = Array.isArray(found) ? found[0] : EMPTY;
   return html`<${Way} name=${name} />
     <${Page} what="Key" live=${live} title=${html`<h1 tabindex="-1">${name}</h1>`}>
-      ${() => html`<${Form} name=${name} target=${target} newest=${Array.isArray(answer.data) ? answer.data[0] : EMPTY} />`}
+      ${() => html`<${Form} name=${name} target=${target} newest=${newest} />
+        <${Versions} name=${name} index=${newest.ModifyIndex} show=${formerValue} />`}
     <//>`;
+}
+
+function formerValue(entry) {
+  const { text, hex } = decode(entry.Value);
+  return html`<pre class="card">${text ?? hex}</pre><p class="quiet small">${facts(entry)}</p>`;
 }
 
 /**
@@ -103,7 +111,7 @@ function Form({ name, target, newest }) {
     write("Saved", "PUT", `&flags=${known.Flags}${known.TTL ? `&ttl=${known.TTL}` : ""}`, encode(draft ?? "", decode(known.Value).text));
   };
   const remove = newest.ModifyIndex > 0 && draft === null && html`<${Asking} label="Delete" lack=${lack} run=${() => write("Deleted", "DELETE", "")}
-    question="The value can't be restored." sure="Delete this key permanently" />`;
+    question="The value can be restored only if the history keeps it." sure="Delete this key" />`;
   const edit = (text) => {
     if (draft === null) setBase(newest);
     forget();

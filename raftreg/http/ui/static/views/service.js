@@ -5,13 +5,23 @@ import { path } from "../api.js";
 import { sum, troubleOf } from "../calls.js";
 import { percent } from "../figures.js";
 import { CheckList, Labels, Page, Some, State, Verdict, address, count, pairs, useLive, worst, worstFirst } from "../parts.js";
-import { History } from "./history.js";
+import { Past, Reasons, TimeSelector } from "./history/instances.js";
 import { Gone, Maintenance, isInMaintenance } from "./instance_actions.js";
+import { Recent } from "./recent.js";
 import { Routing, isRouted, routingChanges } from "./routing.js";
 import { statusOf } from "./services.js";
 import { CallTable, NoCalls, Rate } from "./traffic.js";
 
-export function Service({ name }) {
+export function Service({ name, params }) {
+  if (!params.get("at")) return html`<${Present} name=${name} />`;
+  return html`<${Past} name=${name} at=${params.get("at")}>${(entries) => html`
+    <p class="hint">${verdictOf(name, withStatus(entries), []).about} at that time</p>
+    <${Some} rows=${withStatus(entries)}>${(rows) => html`<${InstanceTable} rows=${rows} total=${entries.length} calls=${[]} />`}<//>`}<//>`;
+}
+
+const withStatus = (entries) => entries.map((entry) => ({ ...entry, status: worst(entry.Checks) })).sort(worstFirst);
+
+function Present({ name }) {
   const live = useLive(
     { path: path`health/service/${name}?sidecars`, key: ({ Node, Service: { ID } }) => JSON.stringify([Node.Node, ID]) },
     path`mesh/traffic?service=${name}`,
@@ -19,12 +29,11 @@ export function Service({ name }) {
     { path: path`config/service-splitter/${name}`, accept: [404] },
     "mesh/breakers",
     path`mesh/history/${name}`,
+    path`history/why/${name}`,
   );
   const [isEditing, edit] = useState(false);
-  const [health, traffic, versions, found, breakers, history] = live.answers ?? [];
-  const instances = (health?.data ?? [])
-    .map((entry) => ({ ...entry, status: worst(entry.Checks) }))
-    .sort(worstFirst);
+  const [health, traffic, versions, found, breakers, history, why] = live.answers ?? [];
+  const instances = withStatus(health?.data ?? []);
   const edges = traffic?.data?.Edges ?? [];
   const callers = edges.filter((edge) => edge.Destination === name);
   const called = edges.filter((edge) => edge.Source === name);
@@ -37,11 +46,12 @@ export function Service({ name }) {
     <p class="path"><a href="#/services">Services</a></p>
     <${Page} what="Instances" live=${live} title=${html`<${Verdict} ...${verdictOf(name, health?.data && instances, callers, live.isFiltered)} />`}>
       ${() => html`
-        ${history.data?.Points?.some((point) => point.Instances || point.Calls) && html`<${History} history=${history.data} hasSidecars=${hasSidecars} />`}
+        ${history.data?.Points?.some((point) => point.Instances || point.Calls) && html`<${Recent} history=${history.data} hasSidecars=${hasSidecars} />`}
         ${(isRouted(splitter, changes) || isEditing) && html`<${Routing} name=${name} splitter=${splitter} changes=${changes}
           calls=${calls} version=${known.at(-1) ?? ""} reload=${live.refresh} isEditing=${isEditing} edit=${edit} />`}
+        ${why.data && html`<${Reasons} why=${why.data} />`}
         <section>
-          <h2>Instances</h2>
+          <div class="row spread"><h2>Instances</h2><${TimeSelector} name=${name} /></div>
           ${instances.length
             ? html`<${Some} rows=${instances}>${(rows) => html`<${InstanceTable} rows=${rows} total=${instances.length} calls=${calls} reload=${live.refresh} />`}<//>`
             : html`<p class="empty">No ${live.isFiltered ? "instance of this service is visible" : "instance is registered"}.</p>`}
@@ -71,6 +81,7 @@ function verdictOf(name, instances, callers, isFiltered) {
   return { status, text: name, about: about.filter(Boolean).join(", ") };
 }
 
+/** Without `reload`, the rows are of the past and have no actions. */
 function InstanceTable({ rows, total, calls, reload }) {
   return html`<table class="checks cards" aria-rowcount=${total + 1}>
     <thead><tr><th>Instance</th><th>Status</th><th>Checks</th></tr></thead>
@@ -91,8 +102,8 @@ function Instance({ entry, calls, reload }) {
     <td><${State} status=${status} word=${isPaused ? "maintenance" : status} />
       ${calls.length > 0 && html`<div class="quiet small"><${Rate} rows=${calls.filter((row) => keys.includes(row.Instance))} /></div>`}</td>
     <td><${CheckList} checks=${checks} sidecar=${sidecar} />
-      <${Maintenance} entry=${entry} />
-      ${status === "critical" && !isPaused && html`<${Gone} entry=${entry} reload=${reload} />`}</td>
+      ${reload && html`<${Maintenance} entry=${entry} />`}
+      ${reload && status === "critical" && !isPaused && html`<${Gone} entry=${entry} reload=${reload} />`}</td>
   </tr>`;
 }
 

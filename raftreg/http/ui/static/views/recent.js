@@ -20,7 +20,7 @@ const INSTANCES = {
 };
 
 /** `history` is the answer of /v1/mesh/history. The charts of calls are left out if nobody can have reported a call. */
-export function History({ history: { StepSeconds, Points }, hasSidecars }) {
+export function Recent({ history: { StepSeconds, Points }, hasSidecars }) {
   const rows = Points.map((point) => ({
     ...point, at: Date.parse(point.Time) + StepSeconds * 1_000, perSecond: point.Calls === null ? null : point.Calls / StepSeconds,
   }));
