@@ -6,7 +6,7 @@ name a record on every server.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, Literal, get_args
 
 import msgspec
@@ -75,8 +75,19 @@ Stored = tuple[Record, bytes | None]
 
 def records_of(
     index: int, origin: Origin, replaced: Sequence[Replaced], keeps_values: bool
+) -> Iterable[tuple[Part, Record, bytes]]:
+    """Return the records of a command, each with its part and its replaced row."""
+    if len(replaced) == 1 and type(pair := replaced[0]) is tuple:
+        old, new = pair
+        if type(new) is KVEntry and not is_reserved(new.key):  # most commands: saves CPU time
+            former = _encode(old) if keeps_values and old else b""
+            return (("keys", _key_record(index, 0, origin, new.key, old, new), former),)
+    return _records(index, origin, replaced, keeps_values)
+
+
+def _records(
+    index: int, origin: Origin, replaced: Sequence[Replaced], keeps_values: bool
 ) -> Iterator[tuple[Part, Record, bytes]]:
-    """Yield the records of a command, each with its part and its replaced row."""
     keys, trees, others = _net_changes(replaced)
     position = 0
     for part, record, former in _other_records(origin, others) if others else ():

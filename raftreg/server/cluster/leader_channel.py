@@ -123,7 +123,7 @@ class LeaderChannel:
         handler: Callable[[_Request], Awaitable[_Response]],
     ) -> None:
         """Set the handler of a kind of request. It may raise NoLeader."""
-        assert all(kind.prefix != each.prefix for each, _ in self._handlers)
+        assert all(each is kind or each.prefix != kind.prefix for each, _ in self._handlers)
         self._handlers.append((kind, handler))
         # The empty prefix fits all requests, so it comes last.
         self._handlers.sort(key=lambda each: len(each[0].prefix), reverse=True)

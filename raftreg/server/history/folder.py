@@ -17,7 +17,7 @@ from raftreg.core.history.spans import Span
 from raftreg.server.history.file import HistoryFile
 
 BYTES_DEFAULT: Final = 1 << 30
-BYTES_MIN: Final = 2 << 20
+BYTES_MIN: Final = 8 << 20
 #: With less free space the files are deleted at once: to shrink, they would need some.
 FREE_BYTES_MIN: Final = 16 << 20
 _SIXTEENTHS: Final[dict[Part, int]] = {"keys": 8, "catalog": 7, "other": 1}

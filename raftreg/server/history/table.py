@@ -22,9 +22,9 @@ from raftreg.core.kv.key_ranges import KeyRange
 from raftreg.decoding import MsgpackDecoder
 from raftreg.durable import sync_data
 
-PAGE_BYTES: Final = 4096
+PAGE_BYTES: Final = 16_384
 #: The index by name begins with the number of a block of records. So new records change only the
-#: few pages of the last block, which saves seven eighths of the writes to the disk of the log.
+#: few pages of the last block, which saves most writes to the disk of the log.
 _BLOCK_RECORDS: Final = 8192
 _STATEMENT_BYTES_MAX: Final = 256 * 1024
 _TABLE_LEAF: Final = 0x0D
@@ -38,7 +38,7 @@ CREATE TABLE IF NOT EXISTS head (data);
 CREATE TABLE IF NOT EXISTS records (idx, pos, time, block, name, born, node, mark, body, former);
 CREATE UNIQUE INDEX IF NOT EXISTS by_place ON records (idx, pos);
 CREATE INDEX IF NOT EXISTS by_name ON records (block, name, born, idx, pos, node);
-CREATE INDEX IF NOT EXISTS by_mark ON records (mark, idx) WHERE mark IS NOT NULL;
+CREATE INDEX IF NOT EXISTS by_mark ON records (mark, idx) WHERE mark > 0;
 """
 _BLOCKS: Final = """
 WITH RECURSIVE blocks(n) AS (
@@ -110,9 +110,9 @@ def mark_of(*names: str) -> int:
     return int.from_bytes(blake2b(_encode(names), digest_size=7).digest())
 
 
-def _search_columns(record: Record) -> tuple[str, int, int | None]:
+def _search_columns(record: Record) -> tuple[str, int, int]:
     """Return the columns name, node and mark of a record that is not about a key."""
-    name, mark = fold(record.service), None
+    name, mark = fold(record.service), 0
     if record.fails:
         mark = mark_of(record.node, record.name)
     elif record.kind == "instance" and record.action == "deleted":
@@ -166,17 +166,15 @@ class Table:
 
     def add(self, record: Record, former: bytes | None) -> None:
         """Add a record, unless the file has it."""
-        name, node, mark = (
-            (record.name, 0, None) if record.kind == "key" else _search_columns(record)
-        )
-        body = _encode(record)
-        row = b"\0" if former is None else _encode((crc32(former), former))
+        name, node, mark = (record.name, 0, 0) if record.kind == "key" else _search_columns(record)
+        # `sqlite3` binds a bytearray directly, but looks for an adapter for bytes and None.
+        body = bytearray(_encode(record))
+        row = bytearray(b"\0" if former is None else _encode((crc32(former), former)))
         self.uncommitted_bytes += len(body) + len(row)
-        self._values += (
-            *(record.index, record.position, record.time_ms, self._count // _BLOCK_RECORDS),
-            *(name, record.born, node, mark, body, row),
-        )
-        if len(self._values) >= self._inserts[0] * _COLUMNS:
+        values, block = self._values, self._count // _BLOCK_RECORDS
+        values += (record.index, record.position, record.time_ms, block, name, record.born)
+        values += (node, mark, body, row)
+        if len(values) >= self._inserts[0] * _COLUMNS:
             self._insert()
 
     def _insert(self) -> None:
@@ -272,8 +270,8 @@ class Table:
     def last_marked(self, marks: list[int], newest: int) -> list[Record]:
         """Return the last record with each mark, up to an index."""
         ids = self.run(
-            "SELECT json_group_array((SELECT rowid FROM records WHERE mark = value AND idx <= ? "
-            "ORDER BY idx DESC LIMIT 1)) FROM json_each(?)",
+            "SELECT json_group_array((SELECT rowid FROM records WHERE mark > 0 AND mark = value "
+            "AND idx <= ? ORDER BY idx DESC LIMIT 1)) FROM json_each(?)",
             (newest, str(marks)),
         )
         return [each for each, _ in self._load([*filter(None, msgspec.json.decode(ids[0]))], False)]

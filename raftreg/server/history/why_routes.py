@@ -107,7 +107,7 @@ def _recorded(name: str, entries: list[ServiceEntry], now: Present, folder: Fold
         if each.index > now.restored
         and not file.gaps(each.index, failing[each.node, each.name].modify_index, 0)
     }
-    where = Where("mark = ? AND idx <= ?", (mark_of(fold(name)), newest))
+    where = Where("mark > 0 AND mark = ? AND idx <= ?", (mark_of(fold(name)), newest))
     rows, is_cut = file.table.select(where, "by_mark", "idx DESC", _REMOVALS_READ_MAX)
     removals = [record for record, _ in rows if record.time_ms >= day_ms]
     gaps = [gap for part, gap in folder.gaps(newest) if part == "catalog" and gap.to_ms >= day_ms]

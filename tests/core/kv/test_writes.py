@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftreg.core import levels, reads
+from raftreg.core.changes import Changes
 from raftreg.core.commands import KVOp, KVVerb, ReapTombstones, SessionDestroy, Txn
 from raftreg.core.kv import table as kv_table
 from raftreg.core.kv.table import KVStore
@@ -228,7 +229,7 @@ def test_a_prefix_selects_what_startswith_selects(keys: list[str], prefix: str) 
     store = KVStore()
     top = chr(0x10FFFF)
     for key in [*keys, prefix, prefix + top, prefix + top + "x", prefix + "a"]:
-        store.put(KVEntry(key=key, value=b""), None)
+        store.put(KVEntry(key=key, value=b""), Changes())
     for wanted in (prefix, prefix + top):
         found = [entry.key for entry in store.under(wanted)]
         assert found == sorted(key for key in store.rows if key.startswith(wanted))

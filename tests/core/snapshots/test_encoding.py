@@ -27,6 +27,7 @@ from raftreg.core.commands import (
 )
 from raftreg.core.coordinates.vivaldi import origin
 from raftreg.core.events import Event
+from raftreg.core.history.rules import HistoryErase
 from raftreg.core.mesh.connect_ca import AuthoritySet, Root, SecretText
 from raftreg.core.snapshots.decoding import SnapshotError, header, restore, summary
 from raftreg.core.snapshots.encoding import snapshot
@@ -69,6 +70,7 @@ def filled() -> Registry:
     registry.run(AclPolicySet(policy=AclPolicy(id="p", name="keys")))
     registry.run(AclRoleSet(role=AclRole(id="r", name="ops")))
     registry.run(InvitationCreate(invitation=Invitation(secret_hash=b"i")))
+    registry.run(HistoryErase(key="a", recurse=True))
     registry.run(RestoreChunk(restore_id="r", sequence=0, data=b"part"))
     return registry
 
@@ -108,6 +110,7 @@ def test_every_table_is_kept_and_counted() -> None:
         "acl_roles": 1,
         "acl_tokens": 1,
         "invitations": 1,
+        "history": 1,
     }
     assert sizes["kv"].bytes > 0
     assert header([IMAGE]).index == filled().state.index

@@ -166,6 +166,15 @@ TRIES = {
     "GET /v1/snapshot": [Try("/v1/snapshot", 'acl = "write"')],
     "PUT /v1/snapshot": [Try("/v1/snapshot", 'acl = "write"')],
     "PUT /v1/event/fire/{name}": [Try("/v1/event/fire/deploy", rule("event", "deploy", "write"))],
+    "GET /v1/history/status": [Try("/v1/history/status", 'operator = "read"')],
+    "GET /v1/history/why/{name}": [Try("/v1/history/why/web", SEES_WEB, '"ID":"web"')],
+    "PUT /v1/history/settings": [
+        Try("/v1/history/settings", 'operator = "write"', json={"KeepsValues": True})
+    ],
+    "DELETE /v1/history/values/{key}": [
+        Try("/v1/history/values/b", rule("key", "b", "write")),
+        Try("/v1/history/values/c/?recurse", rule("key_prefix", "c/", "write")),
+    ],
     "GET /v1/event/list": [Try("/v1/event/list", rule("event", "deploy", "read"), "deploy")],
     "GET /v1/internal/shared-keys": [
         Try("/v1/internal/shared-keys", rule("key", "raftreg/bridge/", "read"))
@@ -309,7 +318,13 @@ TRIES = {
     "GET /v1/health/connect/{name}": [Try("/v1/health/connect/web", SEES_WEB, '"web"')],
 }
 #: Tested elsewhere: streams, and routes of other modules.
-ELSEWHERE = ("/v1/acl/", "/v1/internal/", "/v1/mesh/chaos", "GET /v1/agent/metrics/stream")
+ELSEWHERE = (
+    "/v1/acl/",
+    "/v1/internal/",
+    "/v1/mesh/chaos",
+    "GET /v1/agent/metrics/stream",
+    "GET /v1/history",
+)
 
 
 def routes(api):

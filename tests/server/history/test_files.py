@@ -18,7 +18,7 @@ from raftreg.core.identity import identity_entry
 from raftreg.server.history import exchange
 from raftreg.server.history.actors import by_servers
 from raftreg.server.history.recorder import Recorder
-from raftreg.server.history.table import Where
+from raftreg.server.history.table import PAGE_BYTES, Where
 from raftreg.server.machine import RegistryMachine
 from raftreg.slices import Busy
 from tests.server.history.rig import catalog_command, delete_tree, key_command, on_disk, put
@@ -141,10 +141,10 @@ async def test_an_erased_value_returns_neither_by_replay_nor_by_exchange(tmp_pat
 @pytest.mark.parametrize("seed", range(examples(4)))
 async def test_a_full_file_keeps_its_newest_records_and_no_copy_of_erased_ones(tmp_path, seed):
     rng, path = Random(seed), tmp_path / "a"
-    for bytes_max in (6 << 20, 2 << 20):
+    for bytes_max in (16 << 20, 8 << 20):
         async with server(path, bytes_max=bytes_max) as full:
-            full.machine.state.index += 4000 * (bytes_max < 6 << 20)
-            sizes = rng.choices((1, 20, 100, 900), (4, 4, 4, 1), k=3999)
+            full.machine.state.index += 4000 * (bytes_max < 16 << 20)
+            sizes = rng.choices((1, 40, 400, 2000), (4, 4, 4, 1), k=3999)
             full.apply(
                 *(put(f"k{n % 50}", b"hunter2%d" % n * size) for n, size in enumerate(sizes))
             )
@@ -163,7 +163,7 @@ async def test_a_full_file_keeps_its_newest_records_and_no_copy_of_erased_ones(t
     [
         lambda data: b"garbage" * 1000,
         lambda data: data[: len(data) // 2],
-        lambda data: data[:12_288] + bytes(len(data) - 12_288),
+        lambda data: data[: 3 * PAGE_BYTES].ljust(len(data), b"\0"),
         lambda data: data.replace(b"value", b"valve"),
     ],
     ids=["garbage", "cut", "zeros", "changed value"],
