@@ -83,8 +83,8 @@ async def list_(call: Call, /, limit: int, follow: bool, read: Read, **wanted: A
 async def of_key(call: Call, key: str, limit: int, read: Read) -> None:
     """Show the changes of KEY; with a final slash, of all keys below it.
 
-    `raftreg kv get KEY --at INDEX` prints the value that a change wrote, and
-    `raftreg kv undo INDEX` reverts the change. Exit code 1 if records are missing.
+    `raftreg kv get KEY --at 8841` prints the value that the change at index 8841 wrote, and
+    `raftreg kv undo 8841` reverts the change. Exit code 1 if records are missing.
     """
     await _show(call, {"prefix" if key[-1:] in ("", "/") else "key": key}, limit, read)
 

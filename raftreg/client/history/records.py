@@ -86,7 +86,6 @@ class InstanceState(_Json, frozen=True):
 class Why(_Json, frozen=True):
     """The states of a service's instances. `problem` says why times and actors are missing."""
 
-    service: str
     instances: tuple[InstanceState, ...]
     more_removed: bool = False
     gaps: tuple[Gap, ...] = ()

@@ -169,6 +169,7 @@ def _catalog_records(
         yield from _catalog_records(actor, actors, old, None)
         old = None
     row, action = new or old, action_of(old, new)
+    assert row is not None
     record = Record(0, 0, 0, actors.get("", actor), "", action, "", old.modify_index if old else 0)
     match row:
         case Session():

@@ -39,7 +39,7 @@ def actor_of(request: web.Request) -> Actor:
     )
 
 
-@lru_cache(maxsize=256)
+@lru_cache(maxsize=64)
 def caller_actor(
     principal: Principal | None,
     address: str,

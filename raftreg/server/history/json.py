@@ -85,7 +85,6 @@ class WhyInstanceJson(TypedDict):
 class WhyJson(TypedDict):
     """Present instances, and those removed in the last day. With a `Problem`, no history."""
 
-    Service: str
     Instances: list[WhyInstanceJson]
     MoreRemoved: bool
     Gaps: list[GapJson]

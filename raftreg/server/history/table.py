@@ -30,8 +30,9 @@ _STATEMENT_BYTES_MAX: Final = 256 * 1024
 _TABLE_LEAF: Final = 0x0D
 _COLUMNS: Final = 10
 #: An exclusive lock avoids the memory-mapped file, by which a full disk could kill the process.
+#: An empty file needs no sync.
 _SCHEMA: Final = f"""
-PRAGMA locking_mode = EXCLUSIVE; PRAGMA page_size = {PAGE_BYTES}; PRAGMA synchronous = NORMAL;
+PRAGMA locking_mode = EXCLUSIVE; PRAGMA page_size = {PAGE_BYTES}; PRAGMA synchronous = OFF;
 PRAGMA auto_vacuum = INCREMENTAL; PRAGMA journal_mode = WAL;
 PRAGMA secure_delete = ON; PRAGMA temp_store = MEMORY; PRAGMA cell_size_check = ON;
 CREATE TABLE IF NOT EXISTS head (data);
@@ -39,6 +40,7 @@ CREATE TABLE IF NOT EXISTS records (idx, pos, time, block, name, born, node, mar
 CREATE UNIQUE INDEX IF NOT EXISTS by_place ON records (idx, pos);
 CREATE INDEX IF NOT EXISTS by_name ON records (block, name, born, idx, pos, node);
 CREATE INDEX IF NOT EXISTS by_mark ON records (mark, idx) WHERE mark > 0;
+PRAGMA synchronous = NORMAL;
 """
 _BLOCKS: Final = """
 WITH RECURSIVE blocks(n) AS (
@@ -207,14 +209,16 @@ class Table:
                 f"AND length(former) > {len(_NOT_KEPT)} AND substr(former, 1, 1) != x'00'",
                 where.params,
             )
-        self.run("PRAGMA wal_checkpoint(TRUNCATE)")
+        if conditions:
+            self.run("PRAGMA wal_checkpoint(TRUNCATE)")
 
     def scrub(self) -> None:
-        """Zero the unused middle of each leaf page. Call it directly after `blank`.
+        """Zero the unused middle of each leaf page.
 
         A deletion moves the neighbouring records, and `secure_delete` leaves their copies there.
         `VACUUM` would need the file's size again. See https://sqlite.org/fileformat2.html, 1.6.
         """
+        self.run("PRAGMA wal_checkpoint(TRUNCATE)")
         self.run("PRAGMA shrink_memory")  # or the cache would write the copies back
         with self._path.open("r+b", buffering=_STATEMENT_BYTES_MAX) as file:
             for number, page in enumerate(iter(lambda: file.read(PAGE_BYTES), b"")):

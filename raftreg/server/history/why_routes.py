@@ -87,7 +87,6 @@ class WhyRoutes(HistoryEndpoints):
         removed = _removed(removals, found.value, access)
         rows = await finish(listed(_instance(each, recorded, access) for each in found.value))
         body: WhyJson = {
-            "Service": name,
             "Instances": rows + removed[:REMOVED_MAX],
             "MoreRemoved": len(removed) > REMOVED_MAX or (recorded.has_more and bool(removals)),
             "Gaps": gaps_json(("catalog", gap) for gap in recorded.gaps + self._unknown()),

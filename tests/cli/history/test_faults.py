@@ -67,7 +67,7 @@ async def test_an_old_server(run):
 async def test_why_adds_refused_registrations(run):
     problems = [{"Code": "registration_refused", "Fact": "No."}, {"Code": "other", "Fact": "Disk."}]
     report = says({"Node": "h1", "Server": False, "Complete": True, "Problems": problems})
-    why = says({"Service": "web", "Instances": []})
+    why = says({"Instances": []})
     ran = await run("why web --token=t", why, report, says({}))
     assert (ran.code, ran.err) == (4, "Error: no service 'web' is registered\nOn h1: No.\n")
 

@@ -23,6 +23,7 @@ _SUBJECTS: Final = {
     "Health checks": ("health",),
     "Keys and transactions": ("kv", "txn"),
     "Sessions": ("session",),
+    "History": ("history",),
     "Prepared queries": ("query",),
     "Events": ("event",),
     "Network coordinates": ("coordinate",),

@@ -99,7 +99,8 @@ def _refused_names(response: Response) -> set[str]:
 
 
 def _words(text: str) -> set[str]:
-    return {*re.findall(r"[\w-]+", text), *re.findall(r"\w+/\w*", text.removeprefix("/v1/kv/"))}
+    key = re.sub("^/v1/(kv|history/values)/", "", text)
+    return {*re.findall(r"[\w-]+", text), *re.findall(r"\w+/\w*", key)}
 
 
 @pytest.mark.parametrize("levels", [{}, {("service", "*"): READ, ("node", "*"): READ}])
