@@ -43,7 +43,7 @@ class RegistryMachine:
     Attributes:
         newest_level: Highest feature level that this version knows.
         state: The current state. A restore replaces the object.
-        on_apply: Gets the index before each command, its bytes and its changes. It must not fail.
+        on_apply: Gets the index before each command, its bytes and its changes, and must not fail.
     """
 
     newest_level = levels.NEWEST

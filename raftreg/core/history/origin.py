@@ -1,4 +1,4 @@
-"""Actor and wall time of a command. They travel in the log, and `apply` does not see them."""
+"""Actor and wall time of a command. Both travel in the log, unseen by `apply`."""
 
 from __future__ import annotations
 

@@ -53,7 +53,7 @@ class HistoryRules(msgspec.Struct, frozen=True):
         return self.erasures[-1].index if self.erasures else 0
 
     def after(self, index: int) -> list[Erasure]:
-        """Return the erasures after an index. Those that are no longer listed cover all keys."""
+        """Return the erasures after an index. Unlisted erasures count for all keys."""
         known = (Erasure(self.dropped_index, prefix_range("")), *self.erasures)
         return [each for each in known if each.index > index]
 

@@ -115,7 +115,7 @@ class HistorySettingsJson(TypedDict):
 
 
 class HistoryStatusJson(HistorySettingsJson):
-    """The history of a server. It is off if `BytesMax` is 0 without a `Problem`."""
+    """The history of a server, which is off if `BytesMax` is 0 without a `Problem`."""
 
     Node: str
     Problem: str

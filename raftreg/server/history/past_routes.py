@@ -140,7 +140,7 @@ class PastRoutes(HistoryEndpoints):
         return list(reading.access.key_ranges(state.kv, wanted))
 
     def _entry(self, reading: ReadRequest, record: Record, row: bytes | None) -> KVEntry:
-        """Return a former entry. It needs `key` write: a new reader must not learn old secrets."""
+        """Return a former entry to a writer only: a new reader must not learn old secrets."""
         reading.access.require(Resource.KEY, record.name, Level.WRITE)
         entry = past.former_entry(record, row, self._now_ms())
         if isinstance(entry, str):

@@ -176,7 +176,7 @@ class Recorder:
                     folder.write(commands)
                 break
             except Exception as error:  # noqa: BLE001 - nothing here may stop the server
-                problem = _recover(folder, error)
+                problem = self._recover(folder, error)
                 if not isinstance(error, Damaged):
                     break
         if self.is_on:
@@ -202,14 +202,13 @@ class Recorder:
         except RaftregError as error:
             result.set_exception(error)
         except Exception as error:  # noqa: BLE001 - as above
-            result.set_exception(Busy(f"{_recover(folder, error)}; retry later"))
+            result.set_exception(Busy(f"{self._recover(folder, error)}; retry later"))
 
-
-def _recover(folder: Folder, error: Exception) -> str:
-    """Close the files after an error, delete a damaged one, and return a text for operators."""
-    damaged, reason = error.args if isinstance(error, Damaged) else (Path(), error)
-    with suppress(Exception):
-        folder.close(delete=damaged.name)
-        if not damaged.exists():
-            _log.warning("history_file_deleted", file=str(damaged), reason=reason)
-    return f"the history's files can't be used: {reason}"
+    def _recover(self, folder: Folder, error: Exception) -> str:
+        """Close the files after an error, delete a damaged one, and return a text for operators."""
+        damaged, reason = error.args if isinstance(error, Damaged) else (Path(), error)
+        with suppress(Exception):
+            folder.close(delete=damaged.name)
+            if damaged.name and not self._coverage.problem:
+                _log.warning("history_file_deleted", file=str(damaged), reason=reason)
+        return f"the history's files can't be used: {reason}"

@@ -125,7 +125,7 @@ def _search_columns(record: Record) -> tuple[str, int, int]:
 
 
 class Table:
-    """An open file. All methods raise `Damaged` or `sqlite3.Error`.
+    """An open history file. All methods raise `Damaged` or `sqlite3.Error`.
 
     Attributes:
         uncommitted_bytes: Size of the records since the last `commit`.

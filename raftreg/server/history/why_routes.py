@@ -40,11 +40,11 @@ _REMOVALS_READ_MAX: Final = 1000
 
 @dataclass
 class _Recorded:
-    """What the history knows about a service.
+    """The records about a service.
 
     Attributes:
         failures: By node and id of a check, the change that has given it its present status.
-        removals, gaps: Those of the last day; removals with the newest first.
+        removals, gaps: Removals, the newest first, and gaps of the last day.
         has_more: There may be further removals.
     """
 
