@@ -69,7 +69,7 @@ class RowCauses:
         }
         # A full sync removes rows without naming them.
         self._sent = set(self._pending) if sync.full else self._pending.keys() & named
-        causes = {key: self._pending[key] for key in self._sent}
+        causes = {key: self._pending[key] for key in sorted(self._sent)}
         if self.is_repairing and self._is_complete:
             causes[""] = ANTI_ENTROPY
         return causes if any(cause != UNKNOWN for cause in causes.values()) else {}
