@@ -295,16 +295,15 @@ async def test_a_slow_answer_holds_up_no_other_on_its_connection() -> None:
     ):
         reader, writer = await asyncio.open_connection(HOST, server.port)
         names = ["example.org.", "web.service.consul.", "n1.node.consul."]
-        queries = {query.id: query for query in map(query_for, names)}
-        for query in queries.values():
-            wire = query.to_wire()
+        for query_id, name in enumerate(names):
+            wire = dns.message.make_query(name, "A", id=query_id).to_wire()
             writer.write(struct.pack("!H", len(wire)) + wire)
         writer.write_eof()
         order = []
         for _ in names:
             (length,) = struct.unpack("!H", await reader.readexactly(2))
             reply = dns.message.from_wire(await reader.readexactly(length))
-            order.append(queries[reply.id].question[0].name.to_text())
+            order.append(names[reply.id])
         assert order == [*names[1:], names[0]]
         assert await reader.read() == b""
         writer.close()

@@ -121,8 +121,9 @@ async def test_pipelined_tcp() -> None:
     async with serving() as server:
         reader, writer = await asyncio.open_connection(HOST, server.port)
         wires = {}
-        for _ in range(20):
+        for query_id in range(20):
             query = web_query()
+            query.id = query_id  # random ids can collide
             wires[query.id] = query
             wire = query.to_wire()
             writer.write(struct.pack("!H", len(wire)) + wire)
