@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
-from itertools import islice
+from itertools import chain, islice
 from typing import Protocol, TypeVar
 
 from raftreg.core.changes import Topic
@@ -105,7 +105,7 @@ class WatchHub:
 
     def __init__(self, watchers_max: int = WATCHERS_MAX) -> None:
         self._watchers_max = watchers_max
-        self._waiters: dict[Topic, set[Waiter]] = {}
+        self._waiters: dict[Topic, dict[Waiter, None]] = {}  # in the order of their arrival
         # Number of watched prefixes by length. A changed key is looked up once for each length.
         self._prefix_lengths: Counter[int] = Counter()
         self._count = 0
@@ -190,7 +190,7 @@ class WatchHub:
     def close(self, reason: RaftregError) -> None:
         """End all waits with an error, and refuse new ones: the server stops."""
         self._closed = reason
-        for waiter in {waiter for waiters in self._waiters.values() for waiter in waiters}:
+        for waiter in dict.fromkeys(chain.from_iterable(self._waiters.values())):
             waiter.fail(reason)
 
     def _add(self, waiter: Waiter) -> None:
@@ -198,10 +198,10 @@ class WatchHub:
         for topic in waiter.topics:
             waiters = self._waiters.get(topic)
             if waiters is None:
-                waiters = self._waiters[topic] = set()
+                waiters = self._waiters[topic] = {}
                 if topic[0] == KV_PREFIX:
                     self._prefix_lengths[len(topic[1])] += 1
-            waiters.add(waiter)
+            waiters[waiter] = None
 
     def _remove(self, waiter: Waiter) -> None:
         """Remove a waiter from its topics. A topic without waiters is dropped."""
@@ -210,7 +210,7 @@ class WatchHub:
             waiters = self._waiters.get(topic)
             if waiters is None:
                 continue
-            waiters.discard(waiter)
+            waiters.pop(waiter, None)
             if not waiters:
                 del self._waiters[topic]
                 if topic[0] == KV_PREFIX:
