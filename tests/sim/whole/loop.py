@@ -10,6 +10,7 @@ import asyncio
 import socket
 from collections.abc import Callable, Coroutine
 from contextvars import Context
+from itertools import count
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -45,6 +46,17 @@ def _unwind(coroutine: Any) -> None:
             return
 
 
+class _Task(asyncio.Task[Any]):
+    """A task that is hashed by its number, so that sets of tasks have one order in every run."""
+
+    def __init__(self, number: int, coro: Coroutine[Any, Any, Any], **options: Any) -> None:
+        self._number = number
+        super().__init__(coro, **options)
+
+    def __hash__(self) -> int:
+        return self._number
+
+
 class ProcessLoop(asyncio.AbstractEventLoop):
     """Event loop of one process.
 
@@ -70,6 +82,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         self.dead = False
         self.signals: dict[int, Callable[[], object]] = {}
         self._rng = rng
+        self._task_numbers = count()
         self.rate = rate
         self._offset_s = offset_s
         self._paused = False
@@ -161,7 +174,9 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         context: Context | None = None,
     ) -> asyncio.Task[Any]:
         """See asyncio."""
-        return asyncio.Task(coro, loop=self, name=name or "task", context=context)
+        return _Task(
+            next(self._task_numbers), coro, loop=self, name=name or "task", context=context
+        )
 
     def run_in_executor(  # type: ignore[override]
         self, executor: object, func: Callable[..., Any], *args: Any

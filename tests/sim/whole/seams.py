@@ -19,11 +19,12 @@ import aiohappyeyeballs
 import structlog
 
 from raftreg import durable, slices
+from raftreg.client.transport import pool
 from raftreg.config import HTTP_PORT_DEFAULT
 from raftreg.dns import datagram
 from raftreg.http.fastpath import listener as http_listener
 from raftreg.raft import replica
-from raftreg.raft.network import listener
+from raftreg.raft.network import listener, transport
 from raftreg.raft.node import RaftNode
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg_cli.processes import server_process, survivor
@@ -82,6 +83,7 @@ def installed(world: WholeWorld) -> Iterator[None]:
             (aiohappyeyeballs, "start_connection", _start_connection),
             (survivor, "new_id", world.clients.new_id),
             (survivor, "SystemClock", lambda: SimClock(world.clients)),
+            *_numbered(transport.Connection, http_listener.Connection, pool.Connection),
             *taps.of_leases(world),
             *taps.of_views(world),
             (server_process._OwnServer, "connect", _connect_to_own_server),
@@ -90,6 +92,16 @@ def installed(world: WholeWorld) -> Iterator[None]:
         stack.enter_context(_logging_to(world.logged))
         stack.enter_context(_framework_watched(world))
         yield
+
+
+def _numbered(*kinds: type) -> list[taps.Tap]:
+    """Hash objects by a number, since their addresses would order sets differently in each run."""
+    known: dict[int, tuple[int, object]] = {}  # keeps each object, so that its id is not reused
+
+    def number_of(instance: object) -> int:
+        return known.setdefault(id(instance), (len(known), instance))[0]
+
+    return [(kind, "__hash__", number_of) for kind in kinds]
 
 
 async def _bind(bind: Any) -> Any:

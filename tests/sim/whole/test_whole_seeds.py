@@ -26,7 +26,7 @@ def test_every_promise_holds_under_faults(workload: str) -> None:
     assert outcome.faults > 0
 
 
-@pytest.mark.parametrize("seed", [3, 107])
+@pytest.mark.parametrize("seed", [3, 57, 107, 477])
 def test_a_seed_gives_the_same_run_in_any_process(seed: int) -> None:
     """A seed gives the same history in processes with other hash seeds."""
     here = run_any(seed, 4.0)
