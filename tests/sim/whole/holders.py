@@ -8,6 +8,7 @@ from functools import partial
 
 from raftreg.client.lock import BaseLock, LockOptions
 from raftreg.errors import RaftregError
+from raftreg.http.reads.source_age import LOST_S
 from tests.sim.scheduler import Violation
 from tests.sim.states import Rare
 from tests.sim.whole.process import Process
@@ -64,10 +65,19 @@ class Holders:
             await asyncio.sleep(self._scene.rng.choice((1, 15, 30)))
         except asyncio.CancelledError:
             world.note(f"the program at {host.name} has lost its lock")
-            scene = self._scene
-            if scene.now > scene.steady_since + scene.slack_s and host.name not in scene.impaired:
+            if self._must_keep(host, lock):
                 world.timeline.violate(f"the program at the working host {host.name} lost its lock")
             world.witness.reached(Rare.LOCK_LOST)
             world.timeline.call_later(_GRACE_S, lambda: self.running.pop(host))
             raise
         del self.running[host]
+
+    def _must_keep(self, host: Process, lock: BaseLock) -> bool:
+        """Return whether the loss of a lock is a violation now.
+
+        A renewal from before the steady time may wait `LOST_S` at a failing server. Only a TTL
+        below the default minimum of 10 s leaves it less time.
+        """
+        scene, renewal_s = self._scene, lock.timing.trust_s * 2 / 3
+        excused_s = scene.slack_s + (renewal_s if renewal_s < LOST_S else 0)
+        return scene.now > scene.steady_since + excused_s and host.name not in scene.impaired
