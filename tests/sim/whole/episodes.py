@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import math
 from collections.abc import Callable
+from functools import partial
 from itertools import combinations
 from unittest import mock
 
@@ -62,8 +64,12 @@ class Episodes:
     # --- disks and lines
 
     def hung_disk(self) -> None:
-        """The syncs of one server do not return."""
-        self._impair(self._server()).disk.hang()
+        """The syncs of one server do not return. A renewal there waits for its session's expiry."""
+        session = json.loads(self._scene.demand("PUT", "session/create", {"TTL": "1s"}))["ID"]
+        server = self._impair(self._server())
+        server.disk.hang()
+        renew = partial(self._scene.call, "PUT", f"session/renew/{session}", at=server)
+        self._world.timeline.call_later(2.5, lambda: self._world.spawn(renew))
 
     def slow_leader(self) -> None:
         """The leader's syncs are slow. Writes must become fast again."""

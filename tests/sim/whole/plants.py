@@ -217,11 +217,7 @@ BUGS = (
     Bug(instance_stored_alone, "without its failed check", *_during(Episodes.full_store)),
     Bug(keys_crowd_out_sessions, "gives 507", *_during(Episodes.full_store)),
     Bug(no_detours, "declared dead", *_during(Episodes.cut_path)),
-    Bug(
-        deposed_leader_keeps_leases,
-        "in circles",
-        *_during(Episodes.slow_leader, Episodes.hung_disk),
-    ),
+    Bug(deposed_leader_keeps_leases, "in circles", *_during(Episodes.hung_disk)),
     Bug(expiries_repeated, "the lease of", *_during(Episodes.slow_disks)),
     Bug(leases_never_end, "has not ended", *_during(Episodes.dead_server)),
 )
