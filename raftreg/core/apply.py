@@ -62,6 +62,13 @@ from raftreg.core.commands import (
 )
 from raftreg.core.config import entry_writes, intention_writes
 from raftreg.core.coordinates import operations as coordinates
+from raftreg.core.datacenters import writes as datacenters
+from raftreg.core.datacenters.records import (
+    DatacenterAdd,
+    DatacenterGrant,
+    DatacenterRefresh,
+    DatacenterRemove,
+)
 from raftreg.core.history import rules as history
 from raftreg.core.history.rules import HistoryConfigure, HistoryErase
 from raftreg.core.kv import writes as kv
@@ -209,4 +216,8 @@ _HANDLERS: dict[type[Any], Callable[[State, Any, Changes], Result]] = {
     HostForget: host_writes.forget,
     HistoryErase: _history,
     HistoryConfigure: _history,
+    DatacenterAdd: datacenters.add,
+    DatacenterGrant: datacenters.grant,
+    DatacenterRefresh: datacenters.refresh,
+    DatacenterRemove: datacenters.remove,
 }

@@ -32,6 +32,12 @@ from raftreg.core.access.invitations import (
     PersonAdmit,
 )
 from raftreg.core.config.entry_history import UNSIGNED, Stamp
+from raftreg.core.datacenters.records import (
+    DatacenterAdd,
+    DatacenterGrant,
+    DatacenterRefresh,
+    DatacenterRemove,
+)
 from raftreg.core.events import Event
 from raftreg.core.history.rules import HistoryConfigure, HistoryErase
 from raftreg.core.mesh.connect_ca import AuthoritySet
@@ -455,6 +461,10 @@ Command = (
     | HostForget
     | HistoryErase
     | HistoryConfigure
+    | DatacenterAdd
+    | DatacenterGrant
+    | DatacenterRefresh
+    | DatacenterRemove
 )
 
 

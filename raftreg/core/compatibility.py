@@ -29,8 +29,14 @@ from raftreg.core.access.invitations import (
 )
 from raftreg.core.access.records import AclToken
 from raftreg.core.commands import KeysCopy, KVOp, RequestClaim, RestoreChunk, SharedKeysSet
+from raftreg.core.datacenters.records import (
+    DatacenterAdd,
+    DatacenterGrant,
+    DatacenterRefresh,
+    DatacenterRemove,
+)
 from raftreg.core.history.rules import HistoryConfigure, HistoryErase
-from raftreg.core.levels import FIRST, GRANTS, HISTORY, INVITATIONS, READABLE_TREES
+from raftreg.core.levels import DATACENTERS, FIRST, GRANTS, HISTORY, INVITATIONS, READABLE_TREES
 from raftreg.core.mesh.connect_ca import AuthoritySet
 
 _T = TypeVar("_T")
@@ -46,6 +52,10 @@ COMMANDS: Final[Mapping[type[msgspec.Struct], int]] = {
     AclRoleSet: 1,
     AclTokenDelete: 1,
     AclTokenSet: 1,
+    DatacenterAdd: DATACENTERS,
+    DatacenterGrant: DATACENTERS,
+    DatacenterRefresh: DATACENTERS,
+    DatacenterRemove: DATACENTERS,
     GrantSet: GRANTS,
     HistoryConfigure: HISTORY,
     HistoryErase: HISTORY,
@@ -63,7 +73,7 @@ FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
     AclToken: {"origin": GRANTS},
     AuthoritySet: {"passive": 1},
     HostAdmit: {"keys_policy": GRANTS},
-    Invitation: {"keys": GRANTS, "user": GRANTS, "read_only": GRANTS},
+    Invitation: {"keys": GRANTS, "user": GRANTS, "read_only": GRANTS, "datacenter": DATACENTERS},
     KVOp: {"ranges": READABLE_TREES},
     RestoreChunk: {"keep_acl": 1},
 }
@@ -75,6 +85,8 @@ def level_of(command: msgspec.Struct) -> int:
     """Return the lowest feature level at which a command may be proposed."""
     if isinstance(command, InvitationCreate) and command.invitation.user:
         return GRANTS  # without that field it would admit a host
+    if isinstance(command, InvitationCreate) and command.invitation.datacenter:
+        return DATACENTERS
     return COMMANDS.get(type(command), FIRST)
 
 

@@ -31,7 +31,7 @@ NEWEST: Final = 3
 FEATURES: Final = {
     1: "access control",
     2: "invitations, limits of rows, request ids by token",
-    3: "grants, access for people, undo, lock delays for semaphores and after a restore",
+    3: "grants, access for people, undo, datacenters, lock delays for semaphores and restores",
 }
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.
 SAME_ENTRY: Final = 1
@@ -67,3 +67,5 @@ CA_ROTATION: Final = 3
 GRANTS: Final = 3
 #: Former values of keys can be kept and erased, and every command has its actor.
 HISTORY: Final = 3
+#: Clusters can be joined with other datacenters.
+DATACENTERS: Final = 3

@@ -12,6 +12,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.config.entry_history import History
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.coordinates.distances import Coordinates
+from raftreg.core.datacenters.records import Datacenter
 from raftreg.core.events import EventRing
 from raftreg.core.history.rules import HistoryRules
 from raftreg.core.kv.table import KVStore
@@ -50,6 +51,8 @@ class State:
         acl: Settings, tokens, policies and roles of access control.
         invitations: Invitations by id. A restore keeps them: it must not make an ended one valid.
         history: Rules for the history. A restore keeps them: they are about this cluster's files.
+        datacenters: Other datacenters by name. A restore keeps them: a test cluster with the
+            snapshot of another one must not pose as that one.
         staging: Parts of a snapshot that is being restored through the log; None if there is none.
     """
 
@@ -62,6 +65,7 @@ class State:
         "config_history",
         "connect",
         "coordinates",
+        "datacenters",
         "events",
         "history",
         "index",
@@ -99,6 +103,7 @@ class State:
         self.acl = AclTable()
         self.invitations: dict[str, Invitation] = {}
         self.history = HistoryRules()
+        self.datacenters: dict[str, Datacenter] = {}
         self.staging: Staging | None = None
 
     @property

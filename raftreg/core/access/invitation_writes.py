@@ -28,7 +28,7 @@ INVITATIONS_MAX: Final = 1_000
 #: Time for which a host that was admitted counts as alive before it has registered.
 ARRIVAL_MS: Final = 30_000
 NEW_INVITATION: Final = "get a new one with `sudo raftreg invite` on a server"
-_ENDED: Final = {
+ENDED: Final = {
     Standing.REVOKED: "was revoked",
     Standing.USED: "is used up",
     Standing.EXPIRED: "has expired",
@@ -41,7 +41,7 @@ def create(state: State, command: InvitationCreate, changes: Changes) -> str | R
     if new.id in rows:
         return Refused("conflict", f"invitation {new.id} exists already", 409)
     if len(rows) >= INVITATIONS_MAX:
-        ended = (row.id for row in rows.values() if row.standing(new.created_ms) in _ENDED)
+        ended = (row.id for row in rows.values() if row.standing(new.created_ms) in ENDED)
         # The invitation of a person stays, since its revocation ends that person's token.
         unused = (each for each in ended if person_accessor(each) not in state.acl.tokens)
         if (oldest := next(unused, None)) is None:
@@ -89,7 +89,7 @@ def admit(state: State, command: HostAdmit, changes: Changes) -> bool | Refused:
     writes.delete_tokens(state, former, changes)
     for token in tokens:
         writes.write_token(state, AclTokenSet(token=token), changes, is_limited=False)
-    _count_use(state, command.secret_hash, changes)
+    count_use(state, command.secret_hash, changes)
     return True
 
 
@@ -103,11 +103,12 @@ def admit_person(state: State, command: PersonAdmit, changes: Changes) -> bool |
     )
     if isinstance(written, Refused):
         return written
-    _count_use(state, command.secret_hash, changes)
+    count_use(state, command.secret_hash, changes)
     return True
 
 
-def _count_use(state: State, secret_hash: bytes, changes: Changes) -> None:
+def count_use(state: State, secret_hash: bytes, changes: Changes) -> None:
+    """Count a use of an existing invitation."""
     row = state.invitations[invitation_id(secret_hash)]
     state.invitations[row.id] = replace(row, uses=row.uses + 1)
     changes.replaced.append(Note("invitation", "changed", row.id, "used"))
@@ -118,8 +119,10 @@ def admit_refusal(state: State, command: HostAdmit | PersonAdmit) -> Refused | N
     row = invitation_with(state, command.secret_hash)
     if row is None:
         return unknown_invitation()
-    if ended := _ENDED.get(row.standing(command.token.created_ms)):
+    if ended := ENDED.get(row.standing(command.token.created_ms)):
         return Refused("forbidden", f"invitation {row.id} {ended}: {NEW_INVITATION}", 403)
+    if row.datacenter is not None:
+        return Refused("forbidden", f"invitation {row.id} is for `raftreg datacenter join`", 403)
     if bool(row.user) != isinstance(command, PersonAdmit):
         kind = "a person, who needs raftreg 0.4 or newer" if row.user else "hosts"
         return Refused("forbidden", f"invitation {row.id} is for {kind}", 403)

@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from raftreg.core.access.records import AclPolicy, AclToken
+from raftreg.core.datacenters.records import Terms
 
 _ID_BYTES: Final = 6
 
@@ -35,6 +36,7 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         keys: These hosts may use their own sessions, and the keys of their services.
         user: Name of the person whom it admits in place of hosts.
         read_only: That person may only read.
+        datacenter: Terms for the datacenter that it admits in place of hosts.
         created_ms, expires_ms: Milliseconds since the Unix epoch; `expires_ms` 0: never.
     """
 
@@ -47,6 +49,7 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     keys: bool = False
     user: str = ""
     read_only: bool = False
+    datacenter: Terms | None = None
     revoked: bool = False
     created_ms: int = 0
     expires_ms: int = 0

@@ -39,12 +39,14 @@ class AclSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         bootstrap_index: Index at which the first management token was created; 0: not yet.
         initial_token: Hash of the last management token that was created from the settings of a
             server, with the id of the cluster. It is not created again after its deletion.
+        datacenter: Public name of this datacenter, by which grants may also name it.
     """
 
     mode: Mode = Mode.OFF
     allow_by_default: bool = False
     bootstrap_index: int = 0
     initial_token: bytes = b""
+    datacenter: str = ""
     create_index: int = 0
     modify_index: int = 0
 
@@ -119,7 +121,7 @@ class AclToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         accessor: Public id.
         secret_hash: See `hash_secret`.
         roles: Ids of roles.
-        local: Only valid in this datacenter; kept for clients that set it.
+        local: In other datacenters it permits only lookups.
         created_ms, expires_ms: Milliseconds since the Unix epoch; `expires_ms` 0: never.
     """
 

@@ -14,6 +14,7 @@ from raftreg.core.access.records import AclPolicy, AclRole, AclSettings, AclToke
 from raftreg.core.config.entry_history import History, Version
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.coordinates.distances import CoordinateRow
+from raftreg.core.datacenters.records import Datacenter
 from raftreg.core.events import Event, EventRing
 from raftreg.core.history.rules import HistoryRules
 from raftreg.core.kv.table import KVStore
@@ -93,6 +94,7 @@ _decoders: dict[Table, MsgpackDecoder[_Rows]] = {
     Table.TAGS_OMITTED: MsgpackDecoder(list[bool]),
     Table.INVITATIONS: MsgpackDecoder(list[Invitation]),
     Table.HISTORY: MsgpackDecoder(list[HistoryRules]),
+    Table.DATACENTERS: MsgpackDecoder(list[Datacenter]),
 }
 
 
@@ -297,6 +299,7 @@ def _build(header: Header, level: int, tables: dict[Table, _Rows]) -> Generator[
     )
     state.invitations = {row.id: row for row in tables[Table.INVITATIONS]}
     state.history = tables[Table.HISTORY][-1] if tables[Table.HISTORY] else HistoryRules()
+    state.datacenters = {row.name: row for row in tables[Table.DATACENTERS]}
     if header.staging is not None:
         state.staging = Staging(*header.staging, tables[Table.STAGED])
     return state

@@ -74,6 +74,7 @@ def snapshot(state: State) -> Iterator[bytes]:
         (Table.ACL_TOKENS, state.acl.written_tokens()),
         (Table.INVITATIONS, list(state.invitations.values())),
         (Table.HISTORY, [] if state.history == HistoryRules() else [state.history]),
+        (Table.DATACENTERS, list(state.datacenters.values())),
         (Table.STAGED, [] if staging is None else list(staging.parts)),
     ]
     return _encode_tables(tables, state.level)

@@ -58,6 +58,7 @@ class Table(enum.IntEnum):
     TAGS_OMITTED = 27
     INVITATIONS = 28
     HISTORY = 29
+    DATACENTERS = 30
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):

@@ -27,7 +27,7 @@ _CHECK_BYTES: Final = 4
 
 #: "host[:port]" of an HTTPS listener.
 Address = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9_.:\[\]-]{1,261}$")]
-_Service = Annotated[str, msgspec.Meta(pattern=r"^([A-Za-z0-9_.-]{1,256}\*?|\*)$")]
+ServicePattern = Annotated[str, msgspec.Meta(pattern=r"^([A-Za-z0-9_.-]{1,256}\*?|\*)$")]
 _User = Annotated[str, msgspec.Meta(pattern=USER_PATTERN)]
 _Name = Annotated[str, msgspec.Meta(pattern=SERVICE_PATTERN)]
 _Secret = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f-]{32,36}$")]
@@ -44,6 +44,8 @@ class Word(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
         secret: Sent only to a server that has a certificate of this CA.
         is_exclusive: An operator has named the addresses; the host may have no route to others.
         user: Name of the person whom it admits; "" for hosts.
+        datacenter: Name of the datacenter that invites another one; "" for hosts. If that has no
+            HTTPS, `ca_sha256` is empty.
     """
 
     server: bool
@@ -53,6 +55,7 @@ class Word(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     secret: Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
     is_exclusive: bool = False
     user: str = ""
+    datacenter: str = ""
 
     def __repr__(self) -> str:
         return "Word(…)"
@@ -118,7 +121,7 @@ class InviteBody(
     ttl_s: Annotated[float, msgspec.Meta(ge=0, le=1 << 32)] | None = msgspec.field(
         default=None, name="TTLSeconds"
     )
-    services: Annotated[tuple[_Service, ...], msgspec.Meta(max_length=SERVICES_MAX)] = ()
+    services: Annotated[tuple[ServicePattern, ...], msgspec.Meta(max_length=SERVICES_MAX)] = ()
     may_replace: bool = False
     addresses: Annotated[tuple[Address, ...], msgspec.Meta(max_length=ADDRESSES_MAX)] = ()
     keys: bool = True
@@ -133,6 +136,7 @@ class InvitationJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal")
         expires: Seconds since the Unix epoch; 0: never.
         invitation: The text for `raftreg join`; only the response to its creation has it.
         used_by: Names of the hosts, or of the person, that have a token from it.
+        datacenter: Public name of this datacenter, if it invites another one.
     """
 
     id: str = msgspec.field(name="ID")
@@ -148,6 +152,7 @@ class InvitationJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal")
     user: str = ""
     read_only: bool = False
     used_by: tuple[str, ...] = ()
+    datacenter: str = ""
 
 
 class JoinBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):

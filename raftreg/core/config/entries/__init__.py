@@ -22,6 +22,8 @@ INGRESS_GATEWAY: Final = "ingress-gateway"
 TERMINATING_GATEWAY: Final = "terminating-gateway"
 SERVICE_INTENTIONS: Final = "service-intentions"
 MESH: Final = "mesh"
+#: Written only by `raftreg.core.datacenters`.
+DATACENTERS: Final = "raftreg-datacenters"
 
 KINDS: Final = MappingProxyType[str, Any](
     {
@@ -53,4 +55,5 @@ OF_THE_MESH: Final = (
     SERVICE_SPLITTER,
     SERVICE_RESOLVER,
     SERVICE_INTENTIONS,
+    DATACENTERS,
 )

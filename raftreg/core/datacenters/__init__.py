@@ -1,0 +1,1 @@
+"""Other datacenters that this one is joined with (ADR 48)."""
