@@ -7,6 +7,7 @@ from typing import ClassVar
 
 from aiohttp import web
 
+from raftreg.core.results import quoted
 from raftreg.errors import RaftregError
 from raftreg.http.overload.signs import RETRY_AFTER_S, Overloaded
 
@@ -15,11 +16,19 @@ INTERNAL_ERROR_TEXT = "Internal error; see the server's log"
 
 
 class NoPathToDatacenter(RaftregError):
-    """The request is for another datacenter. Servers of different datacenters are not connected."""
+    """The request is for a datacenter that is unknown, or does not answer. It had no effect."""
 
     code: ClassVar[str] = "no_path_to_datacenter"
     http_status: ClassVar[int] = 500
     exit_code: ClassVar[int] = 4
+
+    def __init__(self, name: str = "", reason: str = "") -> None:
+        super().__init__("No path to datacenter" + (reason and f" {quoted(name)}: {reason}"))
+        self.name = name
+
+
+class OtherDatacenter(NoPathToDatacenter):
+    """The body of a request names another datacenter. `DatacenterRouter` takes it there."""
 
 
 class AclDisabled(RaftregError):
@@ -39,16 +48,6 @@ class TooManyWatches(RaftregError):
     code: ClassVar[str] = "too_many_watches"
     http_status: ClassVar[int] = 429
     exit_code: ClassVar[int] = 6
-
-
-def check_datacenter(requested: str, own: str) -> None:
-    """Check the datacenter of a request, in any case of its letters. "" means the own one.
-
-    Raises:
-        NoPathToDatacenter: It is another one.
-    """
-    if requested and requested.lower() != own.lower():
-        raise NoPathToDatacenter("No path to datacenter")
 
 
 def text_response(text: str, status: int, headers: Mapping[str, str] | None = None) -> web.Response:

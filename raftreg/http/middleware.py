@@ -54,7 +54,10 @@ BEGUN = web.RequestKey("BEGUN", web.StreamResponse)
 
 
 def answer_errors(
-    meter: RequestMeter, now: Callable[[], float], authorizer: Authorizer | None = None
+    meter: RequestMeter,
+    now: Callable[[], float],
+    authorizer: Authorizer | None = None,
+    datacenters: Callable[[Handler, web.Request], Awaitable[web.StreamResponse]] | None = None,
 ) -> Middleware:
     """Make the middleware.
 
@@ -62,18 +65,21 @@ def answer_errors(
         meter: Counts the responses.
         now: Returns monotonic seconds.
         authorizer: Checks what routes need; None checks nothing.
+        datacenters: Takes requests for other datacenters; see `DatacenterRouter`.
     """
 
     @web.middleware
     async def middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
         if authorizer is not None and authorizer.is_on:
-            handler = partial(_admitted, authorizer, handler)
+            handler = partial(admitted, authorizer, handler)
+        if datacenters is not None:
+            handler = partial(datacenters, handler)
         return await _call(request, handler, authorizer, meter, now)
 
     return middleware
 
 
-async def _admitted(
+async def admitted(
     authorizer: Authorizer, handler: Handler, request: web.Request
 ) -> web.StreamResponse:
     """Call a handler if the caller has the permission that its route needs.

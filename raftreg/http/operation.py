@@ -94,7 +94,7 @@ class Param(msgspec.Struct, frozen=True):
 
 
 #: The datacenter, a parameter of all endpoints.
-DATACENTER: Final = Param("dc", "datacenter; must be that of this cluster")
+DATACENTER: Final = Param("dc", "datacenter; default: this one")
 
 
 class Operation(msgspec.Struct, frozen=True, kw_only=True):

@@ -6,9 +6,12 @@ import msgspec
 from aiohttp import web
 
 from raftreg.http.cache_control import read_cache_control
-from raftreg.http.error_responses import check_datacenter
+from raftreg.http.error_responses import NoPathToDatacenter
 from raftreg.http.params import NO_QUERY, Query, ReadOptions, read_options
 from raftreg.http.reply import AGENT_HEADER
+
+#: Marks a request for a route of this host whose `?dc=` names another datacenter.
+ELSEWHERE = web.RequestKey("ELSEWHERE", bool)
 
 
 def query_of(request: web.Request) -> Query:
@@ -18,15 +21,16 @@ def query_of(request: web.Request) -> Query:
     return Query(request.query.items())
 
 
-def options_of(request: web.Request, datacenter: str) -> ReadOptions:
+def options_of(request: web.Request) -> ReadOptions:
     """Parse and check the options of a request.
 
     Raises:
         InvalidRequest: An option is invalid.
-        NoPathToDatacenter: The request is for another datacenter.
+        NoPathToDatacenter: See `ELSEWHERE`.
     """
     options = read_options(query_of(request))
-    check_datacenter(options.dc, datacenter)
+    if options.dc and ELSEWHERE in request:
+        raise NoPathToDatacenter
     if options.cached:
         # Agents of earlier versions forward requests without the field, and only those whose client
         # wants newer data than their view has.

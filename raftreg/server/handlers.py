@@ -14,19 +14,20 @@ from raftreg.config import ServerSettings
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.catalog.frozen import frozen
 from raftreg.core.changes import Topic
+from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import TooLarge
 from raftreg.http.access.authorizer import Authorizer, WaitingCaller
 from raftreg.http.access.permissions import UNCHECKED, Authorization, authorization_of
-from raftreg.http.error_responses import check_datacenter
+from raftreg.http.error_responses import OtherDatacenter
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.overload.signs import OverloadSigns
-from raftreg.http.params import DEFAULT_READ, Query, ReadOptions, uncached
+from raftreg.http.params import DEFAULT_READ, ReadOptions, uncached
 from raftreg.http.reads.delta_streams import DeltaStreams
 from raftreg.http.reads.discovery import read_head_bytes
 from raftreg.http.reply import Reply, value_reply
-from raftreg.http.request_options import options_of, query_of
+from raftreg.http.request_options import options_of
 from raftreg.raft.api import ReplicaAPI
 from raftreg.schema import json
 from raftreg.server.access.reports import AccessReports
@@ -65,6 +66,11 @@ class Context:
     clock: Clock
     new_id: Callable[[], str]
 
+    def check_datacenter(self, name: str) -> None:
+        """Check the datacenter in a body, before any permission. Raises `OtherDatacenter`."""
+        if not directory_of(self.machine.state.config).is_own(name, self.settings.datacenter):
+            raise OtherDatacenter(name)
+
 
 class Endpoints:
     """Base class of a group of endpoints.
@@ -79,19 +85,6 @@ class Endpoints:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._datacenter = context.settings.datacenter
-
-    def _check_datacenter(self, request: web.Request) -> None:
-        """Check the query parameter `dc`.
-
-        Raises:
-            NoPathToDatacenter: It names another datacenter.
-        """
-        check_datacenter(query_of(request).get("dc", ""), self._datacenter)
-
-    def _params(self, request: web.Request) -> Query:
-        """Return the query parameters; see `_check_datacenter` for the error."""
-        self._check_datacenter(request)
-        return query_of(request)
 
     async def _access(self, request: web.Request) -> Authorization:
         """Return the caller's rights, for a write whose permission depends on the present rows.
@@ -127,7 +120,6 @@ class ReadRequest:
 
     Raises:
         InvalidRequest: An option is invalid.
-        NoPathToDatacenter: `dc` names another datacenter.
     """
 
     def __init__(
@@ -139,7 +131,7 @@ class ReadRequest:
         cacheable: bool = True,
     ) -> None:
         if options is None:
-            options = options_of(request, context.settings.datacenter)
+            options = options_of(request)
         self.options: ReadOptions = options if cacheable else uncached(options)
         self._reads = context.reads
         self._request = request

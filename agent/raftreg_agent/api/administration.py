@@ -229,7 +229,7 @@ class Administration:
     )
     async def join(self, request: web.Request) -> web.Response:
         """Add the address of a server."""
-        options_of(request, self._local.settings.datacenter)
+        options_of(request)
         address = request.match_info["address"]
         if not address:
             raise InvalidRequest("Missing address")

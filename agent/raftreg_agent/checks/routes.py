@@ -68,7 +68,7 @@ class CheckRoutes:
     )
     async def checks(self, request: web.Request) -> web.Response:
         """List the checks by id."""
-        options = options_of(request, self._local.settings.datacenter)
+        options = options_of(request)
         matches = compile_filter(options.filter, CHECK)
         state = self._local.state
         shows = authorization_of(request).shows

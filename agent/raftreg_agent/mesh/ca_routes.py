@@ -87,7 +87,7 @@ class ConnectRoutes:
     )
     async def roots(self, request: web.Request) -> web.Response:
         """Return the root certificates."""
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         found = await self._certificates.roots(options.index, _wait_s(options))
         return self._answer(found.json, found.index, options)
 
@@ -107,7 +107,7 @@ class ConnectRoutes:
             raise InvalidRequest("Missing service name")
         name_of(service, "service name")
         caller = ProxyCaller(request, service)
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         leaf = await self._certificates.leaf(
             service, options.index, _wait_s(options), token=caller.token
         )
@@ -123,7 +123,7 @@ class ConnectRoutes:
     )
     async def authorize(self, request: web.Request) -> web.Response:
         """Decide by the intentions of the target."""
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         body = typed(AuthorizeBody, json.loads(await request.read()))
         target = body.get("Target", "")
         if not target:

@@ -101,7 +101,7 @@ class ServiceRoutes:
     async def services(self, request: web.Request) -> web.Response:
         """List the instances by id."""
         datacenter = self._local.settings.datacenter
-        matches = compile_filter(options_of(request, datacenter).filter, SERVICE)
+        matches = compile_filter(options_of(request).filter, SERVICE)
         shown = authorization_of(request).only(
             Resource.SERVICE, visible_services(self._local.state), lambda row: row.name
         )
@@ -123,7 +123,7 @@ class ServiceRoutes:
     )
     async def service(self, request: web.Request) -> web.Response:
         """Return an instance; with `?hash=`, wait until its content has another hash."""
-        options = options_of(request, self._local.settings.datacenter)
+        options = options_of(request)
         service_id = id_in_path(request, "service ID")
         known = query_of(request).get("hash", "")
         body, content_hash = self._hashed(request, service_id)

@@ -12,7 +12,6 @@ from typing import Final
 from raftreg.core.access.rights import Level, Resource
 from raftreg.http.access.permissions import UNCHECKED, Authorization
 from raftreg.http.access.unreadable import unreadable_line
-from raftreg.http.error_responses import check_datacenter
 from raftreg.http.fastpath.reads import Answer, ReadContext, ReadRoute
 from raftreg.http.fastpath.responses import PreparedResponse
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute
@@ -50,7 +49,7 @@ def fast_options(text: str, allowed: frozenset[str], datacenter: str) -> ReadOpt
     Args:
         text: The query string.
         allowed: Names of the supported options.
-        datacenter: Datacenter of this process.
+        datacenter: Datacenter of this process. No other name is supported.
 
     Raises:
         RaftregError: An option is invalid.
@@ -61,8 +60,7 @@ def fast_options(text: str, allowed: frozenset[str], datacenter: str) -> ReadOpt
     if not allowed.issuperset(query):
         return None
     options = read_options(query)
-    check_datacenter(options.dc, datacenter)
-    return options
+    return options if options.dc.lower() in ("", datacenter.lower()) else None
 
 
 class CatalogRoute(ReadRoute):

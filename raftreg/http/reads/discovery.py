@@ -455,7 +455,7 @@ def discovery_routes(
             name = request.match_info.get("name", "")
             if missing and not name:
                 raise InvalidRequest(missing)
-            options = options_of(request, source.datacenter)
+            options = options_of(request)
             if follow is not None and not options.peer and wants_events(request):
                 stream = follow(path, name, request, options)
                 if stream is not None:

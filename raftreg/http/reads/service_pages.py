@@ -233,7 +233,7 @@ def service_pages_routes(source: CatalogSource, streams: DeltaStreams) -> list[w
         answer=ServicePageJson,
     )
     async def services(request: web.Request) -> web.StreamResponse:
-        options = options_of(request, source.datacenter)
+        options = options_of(request)
         page = read_page(query_of(request), options)
         if wants_events(request):
             query = stream_query(page, source.rendered)

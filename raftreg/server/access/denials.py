@@ -135,7 +135,6 @@ class AccessModes(Endpoints):
     )
     async def mode(self, request: web.Request) -> Reply:
         """Return the mode, the default policy, and agents that prevent enforcement."""
-        self._check_datacenter(request)
         known = await self._reports.known()
         present = self._context.machine.state.acl.settings
         body: StateJson = {
@@ -195,10 +194,8 @@ class AccessModes(Endpoints):
         """Check the datacenter, and that access control is on.
 
         Raises:
-            NoPathToDatacenter: The request is for another datacenter.
             AclDisabled: It is off.
         """
-        self._check_datacenter(request)
         if not self._context.authorizer.is_on:
             raise AclDisabled
 

@@ -175,6 +175,7 @@ def invitation_json(
         user=row.user,
         read_only=row.read_only,
         used_by=tuple(sorted(used_by)),
+        datacenter=row.datacenter.name if row.datacenter else "",
     )
 
 

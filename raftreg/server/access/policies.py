@@ -84,7 +84,6 @@ class Policies(AclEndpoints):
     @while_on
     async def delete(self, request: web.Request) -> Reply:
         """Delete a policy. Tokens and roles that link to it lose its rights."""
-        self._check_datacenter(request)
         command = AclPolicyDelete(id=id_of(request, "policy"))
         outcome = await self._context.writes.run(request, command)
         return Reply(b"true", head=write_head(outcome))
@@ -177,7 +176,6 @@ class Roles(AclEndpoints):
     @while_on
     async def delete(self, request: web.Request) -> Reply:
         """Delete a role. Tokens that link to it lose its rights."""
-        self._check_datacenter(request)
         command = AclRoleDelete(id=id_of(request, "role"))
         outcome = await self._context.writes.run(request, command)
         return Reply(b"true", head=write_head(outcome))

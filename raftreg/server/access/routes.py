@@ -228,7 +228,6 @@ class _Others(AclEndpoints):
     @while_on
     async def templates(self, request: web.Request) -> Reply:
         """Return all templates by name."""
-        self._check_datacenter(request)
         return Reply(json.dumps({name: _template_json(name) for name in TEMPLATES}))
 
     @operation(
@@ -242,7 +241,6 @@ class _Others(AclEndpoints):
     @while_on
     async def template(self, request: web.Request) -> Reply:
         """Return a template."""
-        self._check_datacenter(request)
         name = request.match_info["name"]
         if name not in TEMPLATES:
             raise NotFound(f"templated policy {quoted(name)} not found")
@@ -261,7 +259,6 @@ class _Others(AclEndpoints):
     @while_on
     async def preview(self, request: web.Request) -> Reply:
         """Return the policy for the variables in the body. Nothing is stored."""
-        self._check_datacenter(request)
         fields = Fields(await self._json_body(request, optional=True))
         made = template_of(fields, request.match_info["name"])
         policy = AclPolicy(
@@ -285,7 +282,6 @@ class _Others(AclEndpoints):
     @while_on
     async def replication(self, request: web.Request) -> Reply:
         """Return the state of a datacenter that does not replicate."""
-        self._check_datacenter(request)
         shown: ReplicationJson = {
             "Enabled": False,
             "Running": False,

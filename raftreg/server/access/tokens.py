@@ -233,7 +233,6 @@ class Tokens(AclEndpoints):
     async def delete(self, request: web.Request) -> Reply:
         """Delete a token, but not the caller's own."""
         accessor = id_of(request, "token")
-        self._check_datacenter(request)
         principal = authorization_of(request).principal
         if principal is not None and principal.accessor == accessor != ANONYMOUS_ID:
             raise InvalidRequest("Deletion of the request's authorization token is not permitted")

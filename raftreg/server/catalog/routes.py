@@ -14,9 +14,9 @@ from raftreg.dns.labels import NameWarnings
 from raftreg.errors import NotFound
 from raftreg.http.access.early_refusal import refuse_early, writes_on_node
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
-from raftreg.http.error_responses import check_datacenter
 from raftreg.http.operation import DATACENTER, Param, operation
 from raftreg.http.reply import TRUE, Reply
+from raftreg.http.request_options import query_of
 from raftreg.model import Status
 from raftreg.schema.catalog.checks import OUTPUT_BYTES_MAX
 from raftreg.schema.fields import Fields
@@ -137,8 +137,7 @@ class Catalog(Endpoints):
         Its datacenter and that of the query string must be this one.
         """
         fields = Fields(body)
-        check_datacenter(fields.text("Datacenter"), self._datacenter)
-        self._check_datacenter(request)
+        self._context.check_datacenter(fields.text("Datacenter"))
         return fields
 
     @operation(
@@ -160,7 +159,7 @@ class Catalog(Endpoints):
     )
     async def heartbeat(self, request: web.Request) -> Reply:
         """Set the status of a TTL check and restart its TTL; 404 for an unknown check or verb."""
-        note = self._params(request).get("note", "")[:OUTPUT_BYTES_MAX]
+        note = query_of(request).get("note", "")[:OUTPUT_BYTES_MAX]
         status = _STATUSES.get(request.match_info["verb"])
         if status is None:
             raise NotFound("404 page not found")

@@ -68,7 +68,7 @@ class Usage(Endpoints):
     )
     async def usage(self, request: web.Request) -> Reply:
         """Return the size of the catalog."""
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         await self._context.reads.ready(options)
         state = self._context.machine.state
         stale = options.consistency is Consistency.STALE

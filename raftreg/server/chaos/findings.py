@@ -7,6 +7,7 @@ from aiohttp import web
 from raftreg.http.access.permissions import BY_HANDLER
 from raftreg.http.operation import DATACENTER, Param, operation
 from raftreg.http.reply import Reply
+from raftreg.http.request_options import query_of
 from raftreg.mesh.chaos.findings import FindingsJson, findings
 from raftreg.server.handlers import Endpoints, ReadRequest, frozen_state, visible_state
 from raftreg.server.mesh.certificates import is_generated
@@ -35,7 +36,7 @@ class Findings(Endpoints):
     )
     async def findings(self, request: web.Request) -> Reply:
         """Return the findings about services and keys that the caller may read."""
-        params = self._params(request)
+        params = query_of(request)
         service, kind = params.get("service", ""), params.get("kind", "")
         reading = ReadRequest(self._context, request, cacheable=False)
         index = await reading.ready()

@@ -27,6 +27,7 @@ from raftreg.http.access.permissions import (
 from raftreg.http.operation import DATACENTER, AnyOf, Flag, Param, Raw, operation
 from raftreg.http.params import ReadOptions
 from raftreg.http.reply import Reply
+from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.mesh.chaos.chaos_json import (
     ClusterJson,
@@ -126,7 +127,6 @@ class ChaosExperiments(Endpoints):
     )
     async def picture(self, request: web.Request) -> web.Response:
         """Return what callers saw as an SVG document."""
-        self._check_datacenter(request)
         await self._context.reads.ready(ReadOptions())
         number = request.match_info["id"]
         found = experiment(self._context.reads.state.config, number)
@@ -151,7 +151,7 @@ class ChaosExperiments(Endpoints):
     )
     async def start(self, request: web.Request) -> Reply:
         """Let the leader plan the experiment, and start it."""
-        params = self._params(request)
+        params = query_of(request)
         body = typed(ExperimentStartJson, await self._json_body(request))
         authorization_of(request).require(Resource.SERVICE, body["Service"], Level.WRITE)
         await self._require_accepted_risk()
@@ -196,7 +196,7 @@ class ChaosExperiments(Endpoints):
     )
     async def stop_all(self, request: web.Request) -> Reply:
         """End the experiments that have not ended, and return them."""
-        service = self._params(request).get("service", "")
+        service = query_of(request).get("service", "")
         self._require_token(request)
         await self._context.reads.ready(ReadOptions())
         rows, access = [], authorization_of(request)
@@ -236,7 +236,6 @@ class ChaosExperiments(Endpoints):
     )
     async def agree(self, request: web.Request) -> Reply:
         """Write the agreement."""
-        self._check_datacenter(request)
         body = typed(ClusterJson, await self._json_body(request))
         now_ms = int(self._context.clock.wall() * 1000)
         for_s = parse_duration(body.get("For", "0s"))

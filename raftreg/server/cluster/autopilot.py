@@ -152,7 +152,7 @@ class Autopilot(Endpoints):
     )
     async def settings(self, request: web.Request) -> Reply:
         """Return the settings in force."""
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         await self._context.reads.ready(options)
         entry = self._state.config.get(SETTINGS_ENTRY)
         body = settings_json(settings_of(self._state), entry)
@@ -169,7 +169,7 @@ class Autopilot(Endpoints):
     )
     async def change_settings(self, request: web.Request) -> Reply:
         """Replace all settings. A setting that is missing in the body gets its default."""
-        options_of(request, self._datacenter)
+        options_of(request)
         cas_text = query_of(request).get("cas")
         cas = None if cas_text is None else parse_uint(cas_text, "Error parsing cas value")
         settings = parse_settings(json.loads(await request.read()))
@@ -188,7 +188,7 @@ class Autopilot(Endpoints):
     )
     async def health(self, request: web.Request) -> Reply:
         """Return the health of each server; status 429 if any is unhealthy, as in Consul."""
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         body = await self._health(options)
         stale = options.consistency is Consistency.STALE
         disks = await self._disks.known(stale=stale)
@@ -208,7 +208,7 @@ class Autopilot(Endpoints):
     )
     async def state(self, request: web.Request) -> Reply:
         """Return the health of the servers with their roles."""
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         health = await self._health(options)
         return Reply(dumps(state_json(health), pretty=options.pretty))
 

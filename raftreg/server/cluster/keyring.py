@@ -77,7 +77,7 @@ class Keyring(Endpoints):
 
     def _check(self, request: web.Request) -> None:
         """Check the query string as Consul does. The values have no effect."""
-        options_of(request, self._context.settings.datacenter)
+        options_of(request)
         params = query_of(request)
         wrong = "Error parsing relay factor: it must be a number from 0 to 5"
         if parse_uint(params.get("relay-factor", "") or "0", wrong) > RELAY_FACTOR_MAX:

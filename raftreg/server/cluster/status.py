@@ -60,7 +60,7 @@ class Operator(Endpoints):
     )
     async def leader(self, request: web.Request) -> Reply:
         """Return `"ip:port"` of the leader; `""` if there is none."""
-        options_of(request, self._datacenter)
+        options_of(request)
         status = self._status()
         for server in status.servers:
             if server.id == status.leader_id:
@@ -76,7 +76,7 @@ class Operator(Endpoints):
     )
     async def peers(self, request: web.Request) -> Reply:
         """Return `"ip:port"` of all voters."""
-        options_of(request, self._datacenter)
+        options_of(request)
         addresses = sorted(server.address for server in self._status().servers if server.voter)
         return Reply(dumps(addresses))
 
@@ -89,7 +89,7 @@ class Operator(Endpoints):
     )
     async def configuration(self, request: web.Request) -> Reply:
         """Return the members of the cluster. The list is linearizable unless `?stale` is given."""
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         if options.consistency is not Consistency.STALE:  # a server without data has members too
             await self._context.reads.ready(options)
         status = await leaders_status(self._context, options)
@@ -112,7 +112,7 @@ class Operator(Endpoints):
     )
     async def remove(self, request: web.Request) -> Reply:
         """Remove the member named by `?id=` or `?address=`. The response has no body."""
-        options_of(request, self._datacenter)
+        options_of(request)
         server = self._named(request)
         await self._context.replica.remove_server(server.id)
         return Reply(b"", kind=b"text/plain; charset=utf-8")
@@ -134,7 +134,7 @@ class Operator(Endpoints):
 
         See `ReplicaAPI.add_server` for the errors.
         """
-        options_of(request, self._datacenter)
+        options_of(request)
         params = query_of(request)
         server_id, address = params.get("id", ""), params.get("address", "")
         if not server_id or not address:
@@ -160,7 +160,7 @@ class Operator(Endpoints):
     )
     async def transfer(self, request: web.Request) -> Reply:
         """Transfer the leadership to `?id=` or `?address=`, or to the most up-to-date member."""
-        options_of(request, self._datacenter)
+        options_of(request)
         params = query_of(request)
         target = self._named(request).id if "id" in params or "address" in params else None
         leader = await self._context.replica.transfer_leadership(target)

@@ -15,7 +15,6 @@ from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import Need
-from raftreg.http.error_responses import check_datacenter
 from raftreg.http.operation import Param, operation
 from raftreg.http.params import Consistency
 from raftreg.http.reply import Reply
@@ -98,7 +97,7 @@ class DiscoveryChains(Endpoints):
     async def _answer(self, request: web.Request, overrides: Overrides) -> Reply:
         """Compile the chain. The trust domain in it is created first, unless the read is stale."""
         service = request.match_info["service"]
-        check_datacenter(query_of(request).get("compile-dc", ""), self._datacenter)
+        self._context.check_datacenter(query_of(request).get("compile-dc", ""))
         reading = ReadRequest(self._context, request)
         if reading.options.consistency is not Consistency.STALE:
             await self._issuer.ensure()  # the trust domain is part of the answer

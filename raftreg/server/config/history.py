@@ -235,7 +235,7 @@ class ConfigHistory(Endpoints):
     )
     async def restore(self, request: web.Request) -> Reply:
         """Write an old version again; false if the `cas` condition does not hold."""
-        params = self._params(request)
+        params = query_of(request)
         (kind, name), revision = _key(request), _revision(params.get("revision", ""))
         require_entry(authorization_of(request), kind, name, Level.WRITE)
         if not revision:
@@ -272,7 +272,7 @@ class ConfigHistory(Endpoints):
     )
     async def write(self, request: web.Request) -> Reply:
         """Apply a batch, or return the changes that it would make."""
-        params = self._params(request)
+        params = query_of(request)
         body = await self._json_body(request)
         access = authorization_of(request)
         for given in typed(BatchBody, body)["Operations"]:
@@ -306,7 +306,7 @@ class ConfigHistory(Endpoints):
     )
     async def rollback(self, request: web.Request) -> Reply:
         """Restore the versions before the last change, or return what that would change."""
-        params, service = self._params(request), request.match_info["service"]
+        params, service = query_of(request), request.match_info["service"]
         cas = parse_uint(params["cas"], "Invalid cas value") if params.get("cas") else None
         await self._context.reads.ready(ReadOptions())
         plan = rollback_of(self._context.reads.state, service)

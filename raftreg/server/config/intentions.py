@@ -323,7 +323,6 @@ class Intentions(Endpoints):
 
     async def _body(self, request: web.Request, destination: str = "") -> dict[str, Any]:
         """Read the intention for a destination; "" for that in the body."""
-        self._check_datacenter(request)
         body = json.loads(await read_body(request, self._context.settings.http.body_bytes_max))
         named = Fields(body).get("DestinationName") if isinstance(body, dict) else ""
         access = authorization_of(request)
@@ -391,7 +390,6 @@ class Intentions(Endpoints):
         return intentions.by_id(config, intention_id) if intention_id else None
 
     async def _delete(self, request: web.Request, command: IntentionDelete) -> Reply:
-        self._check_datacenter(request)
         await self._require_write(request, command)
         is_checked = authorization_of(request) is not UNCHECKED
         if is_checked and command.id and self._with_id(command.id) is None:

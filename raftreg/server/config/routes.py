@@ -170,6 +170,6 @@ class ConfigEntries(Endpoints):
 
     def _cas(self, request: web.Request) -> int | None:
         """Return the index in `?cas`; None without a condition."""
-        params = self._params(request)
+        params = query_of(request)
         text = params.get("cas", "")
         return parse_uint(text, f"Invalid cas value: {text[:64]!r}") if text else None

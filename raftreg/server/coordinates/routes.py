@@ -10,7 +10,6 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.coordinates import operations as coordinates
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
-from raftreg.http.error_responses import check_datacenter
 from raftreg.http.operation import Param, operation
 from raftreg.http.reply import TEXT, Reply, json_reply
 from raftreg.http.request_options import options_of, query_of
@@ -64,7 +63,7 @@ class CoordinateRoutes(Endpoints):
     )
     async def datacenters(self, request: web.Request) -> Reply:
         """Return the coordinates of the servers of this datacenter, the only one."""
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         await self._context.reads.ready(options)
         state = self._context.reads.state
         servers = {row.node for row in state.catalog.instances(SERVER_SERVICE)}
@@ -124,14 +123,13 @@ class CoordinateRoutes(Endpoints):
         needs=BY_HANDLER,
         about="Updates are written in batches, within about a second. An update for an unknown "
         "node is ignored.",
-        query=(Param("dc", "datacenter; must be that of this cluster"),),
+        query=(Param("dc", "datacenter; default: this one"),),
         body=CoordinateBody,
     )
     async def update(self, request: web.Request) -> Reply:
         """Queue an update, which is written in the next batch."""
-        self._check_datacenter(request)
         fields = Fields(json.loads(await read_body(request, BODY_BYTES_MAX)))
-        check_datacenter(fields.text("Datacenter"), self._datacenter)
+        self._context.check_datacenter(fields.text("Datacenter"))
         row = node_coordinate_of(fields)
         authorization_of(request).require(Resource.NODE, row.node, Level.WRITE)
         self._queue.put(row)

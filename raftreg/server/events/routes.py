@@ -93,7 +93,7 @@ class Events(Endpoints):
     )
     async def fire(self, request: web.Request) -> Reply:
         """Write an event."""
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         params = query_of(request)
         name = request.match_info["name"]
         if not name:

@@ -16,7 +16,6 @@ from raftreg.core.results import Outcome
 from raftreg.dns.labels import label_fault
 from raftreg.errors import RaftregError
 from raftreg.http.access.permissions import UNCHECKED, Authorization
-from raftreg.http.error_responses import check_datacenter
 from raftreg.http.fastpath.gate import Spawn
 from raftreg.http.fastpath.head import request_id_in
 from raftreg.http.fastpath.reads import ReadContext, error_response, send_written
@@ -175,7 +174,7 @@ class RegisterInstance(_Write):
         name = "" if service is None else service.text("Service")
         if not name or label_fault(name) or not access.has(Resource.SERVICE, name, _WRITE):
             return None
-        check_datacenter(fields.text("Datacenter"), settings.datacenter)
+        self._context.check_datacenter(fields.text("Datacenter"))
         return catalog_registration(fields, datacenter=settings.datacenter)
 
     async def _write(self, caller: Caller, command: Register, access: Authorization) -> Outcome:

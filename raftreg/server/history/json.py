@@ -209,6 +209,7 @@ def _summary(record: Record) -> str:
         "config": f"{action} {name}, revision {record.index}",
         "acl": f"changed access control: {detail}",
         "invitation": f"{detail or action} invitation {name}",
+        "datacenter": f"{detail} datacenter {name}",
         "ca": f"{action} the CA of the mesh",
         "restore": "restored a snapshot",
         "erasure": f"erased the former values of {erased if detail else name}",

@@ -164,7 +164,7 @@ class PastRoutes(HistoryEndpoints):
     async def undo(self, request: web.Request) -> Reply:
         """Return a page of the keys of a command, without those that the caller may not read."""
         index = parse_uint(request.match_info["change"], "Invalid index")
-        _, position = parse_cursor(self._params(request)) or (index, -1)
+        _, position = parse_cursor(query_of(request)) or (index, -1)
         reading = ReadRequest(self._context, request, cacheable=False)
         await reading.ready()
         present, access = self._present(), reading.access

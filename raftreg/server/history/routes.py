@@ -21,6 +21,7 @@ from raftreg.http.operation import DATACENTER, Flag, Param, Unsigned, operation
 from raftreg.http.params import Query, parse_uint
 from raftreg.http.reads.discovery import source_topics
 from raftreg.http.reply import TRUE, Reply, value_reply
+from raftreg.http.request_options import query_of
 from raftreg.model import KV_KEY_BYTES_MAX
 from raftreg.schema.fields import Fields
 from raftreg.server.handlers import Context, ReadRequest
@@ -86,7 +87,7 @@ class HistoryRoutes(HistoryEndpoints):
     )
     async def timeline(self, request: web.Request) -> Reply:
         """Return a page of changes. A blocking query first waits for a change that it selects."""
-        params = self._params(request)
+        params = query_of(request)
         reading = ReadRequest(self._context, request, cacheable=False)
         if params.get("accessor"):
             reading.require(Resource.ACL, "")
@@ -192,7 +193,6 @@ class HistoryRoutes(HistoryEndpoints):
     )
     async def status(self, request: web.Request) -> Reply:
         """Return the state of the files, without waiting for them or for a leader."""
-        self._check_datacenter(request)
         coverage = self._recorder.coverage()
         body: HistoryStatusJson = {
             "Node": self._context.settings.node,
@@ -215,7 +215,6 @@ class HistoryRoutes(HistoryEndpoints):
     )
     async def configure(self, request: web.Request) -> Reply:
         """Change the settings of all servers."""
-        self._check_datacenter(request)
         keeps_values = Fields(await self._json_body(request)).get("KeepsValues")
         if not isinstance(keeps_values, bool):
             raise InvalidRequest("KeepsValues must be true or false")
@@ -232,7 +231,6 @@ class HistoryRoutes(HistoryEndpoints):
     )
     async def erase(self, request: web.Request) -> Reply:
         """Replicate an erasure. Each server applies it to its files before its next query."""
-        self._check_datacenter(request)
         key, params = split_target(request, _VALUES)
         access, recurse = authorization_of(request), "recurse" in params
         (access.require_below if recurse else access.require)(Resource.KEY, key, Level.WRITE)

@@ -20,7 +20,6 @@ from raftreg.core.sessions import permits
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, authorization_of
-from raftreg.http.error_responses import check_datacenter
 from raftreg.http.operation import BYTES, DATACENTER, Flag, Param, Unsigned, operation
 from raftreg.http.params import NO_QUERY, Query, ReadOptions, parse_uint, query_from, read_options
 from raftreg.http.reads.delta_streams import wants_events
@@ -81,7 +80,6 @@ class KV(Endpoints):
         """Return a key, all keys with a prefix (`?recurse`), or key names (`?keys`)."""
         key, params = split_target(request, PREFIX)
         options = read_options(params)
-        check_datacenter(options.dc, self._datacenter)
         reading = ReadRequest(self._context, request, options, cacheable=False)
         if "keys" in params:
             return await self._keys(reading, key, params)
@@ -204,7 +202,6 @@ class KV(Endpoints):
         authorization_of(request).require(Resource.KEY, key, Level.WRITE)
         check_not_reserved(key)
         _check_conflicts(params, ("cas", "acquire", "release"))
-        check_datacenter(params.get("dc", ""), self._datacenter)
         value = await read_value(request)
         if "renew" in params:
             outcome = await self._context.store.write(request, _renew_op(key, params, value))
@@ -231,7 +228,6 @@ class KV(Endpoints):
         """Delete a key, or all keys with a prefix (`?recurse`); false if `?cas` does not hold."""
         key, params = split_target(request, PREFIX)
         _check_conflicts(params, ("recurse", "cas"))
-        check_datacenter(params.get("dc", ""), self._datacenter)
         access = authorization_of(request)
         if "recurse" in params:
             access.require_below(Resource.KEY, key, Level.WRITE)

@@ -19,7 +19,6 @@ from raftreg.core.mesh.connect_ca import Authority, Root
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, UNCHECKED, Need, authorization_of
-from raftreg.http.error_responses import check_datacenter
 from raftreg.http.operation import DATACENTER, Param, Raw, operation, undocumented
 from raftreg.http.params import Consistency, parse_bool
 from raftreg.http.reply import TEXT, Reply
@@ -178,7 +177,6 @@ class ConnectAuthority(Endpoints):
     async def configure(self, request: web.Request) -> Reply:
         """Change the settings, and replace the root if they ask for it."""
         params = query_of(request)
-        check_datacenter(params.get("dc", ""), self._context.settings.datacenter)
         data = await read_body(request, self._context.settings.http.body_bytes_max)
         body = typed(AuthorityBody, json.loads(data))
         if body.get("State"):

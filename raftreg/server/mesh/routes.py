@@ -83,7 +83,7 @@ class CallRecordRoutes(Endpoints):
     )
     async def traffic(self, request: web.Request) -> Reply:
         """Return the recent traffic."""
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         service = query_of(request).get("service", "")
         if service:
             name_of(service, "service name")
@@ -104,7 +104,7 @@ class CallRecordRoutes(Endpoints):
     )
     async def breakers(self, request: web.Request) -> Reply:
         """Return the present states."""
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         body, access = await self._records.breakers(), authorization_of(request)
         if access is not UNCHECKED:
             body = _readable_breakers(access, body)
@@ -121,7 +121,7 @@ class CallRecordRoutes(Endpoints):
     )
     async def retries(self, request: web.Request) -> Reply:
         """Return the learned retry delays of a service."""
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         service = request.match_info["service"]
         name_of(service, "service name")
         return _reply(request, await self._records.retries(service), options)
@@ -137,7 +137,7 @@ class CallRecordRoutes(Endpoints):
     )
     async def history(self, request: web.Request) -> Reply:
         """Return the history of a service."""
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         service = request.match_info["service"]
         name_of(service, "service name")
         found = await self._history.of(service)

@@ -13,7 +13,6 @@ from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.early_refusal import refuse_early
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
-from raftreg.http.error_responses import check_datacenter
 from raftreg.http.operation import Flag, IdJson, Param, Unsigned, operation
 from raftreg.http.reads.catalog_queries import health_json
 from raftreg.http.reply import TEXT, Reply
@@ -40,7 +39,7 @@ from raftreg.server.writes import REQUEST_ID_HEADER, RefusedByRules, write_head
 
 LIMIT_MAX = 1 << 31
 _NOT_FOUND = b"Query not found"
-_DC = Param("dc", "datacenter; must be that of this cluster")
+_DC = Param("dc", "datacenter; default: this one")
 _LIMIT = Param("limit", "largest number of instances; 0 for all", Unsigned)
 _NEAR = Param("near", "sort by distance from this node, `_agent` or `_ip`")
 _UNKNOWN = {404: "no such query"}
@@ -114,7 +113,6 @@ class PreparedQueries(Endpoints):
     )
     async def delete(self, request: web.Request) -> Reply:
         """Delete a query."""
-        self._check_datacenter(request)
         outcome = await self._write(request, QueryDelete(id=_id_of(request)))
         return Reply(b"", kind=TEXT, head=write_head(outcome))
 
@@ -139,9 +137,8 @@ class PreparedQueries(Endpoints):
         Its datacenter and that of the query string must be this one, and the caller must be allowed
         to write its name.
         """
-        self._check_datacenter(request)
         fields = Fields(json.loads(await read_body(request, BODY_BYTES_MAX)))
-        check_datacenter(fields.text("Datacenter"), self._datacenter)
+        self._context.check_datacenter(fields.text("Datacenter"))
         template = fields.fields("Template")
         if fields.text("Name") or (template is not None and template.text("Type")):
             refuse_early(authorization_of(request), Resource.QUERY, fields.text("Name"))

@@ -22,6 +22,7 @@ from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
 from raftreg.http.operation import DATACENTER, AnyOf, Flag, Param, Unsigned, operation
 from raftreg.http.params import ReadOptions, parse_uint
 from raftreg.http.reply import Reply
+from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.mesh.rollout.entries import (
     Bodies,
@@ -166,7 +167,7 @@ class Rollouts(Endpoints):
     )
     async def start(self, request: web.Request) -> Reply:
         """Write the rollout and its first split, or return a forecast of its steps."""
-        params, service = self._params(request), _service(request)
+        params, service = query_of(request), _service(request)
         given = new_rollout(await self._json_body(request))
 
         def begin(state: State, old: StoredRollout | None) -> tuple[Rollout, None]:
@@ -222,7 +223,7 @@ class Rollouts(Endpoints):
     )
     async def promote(self, request: web.Request) -> Reply:
         """Give the new version the share of the next step, or all calls."""
-        params = self._params(request)
+        params = query_of(request)
         if "full" in params:
             return await self._event(request, Event.PROMOTE_FULL)
         wanted = parse_uint(params["step"], "Invalid step") if params.get("step") else None
@@ -242,7 +243,7 @@ class Rollouts(Endpoints):
     )
     async def undo(self, request: web.Request) -> Reply:
         """Undo the rollout."""
-        text, service = self._params(request).get("revision", ""), _service(request)
+        text, service = query_of(request).get("revision", ""), _service(request)
         if not text:
             return await self._event(request, Event.UNDO)
         revision = parse_uint(text, f"Invalid revision: {text[:64]!r}")
@@ -325,7 +326,6 @@ class Rollouts(Endpoints):
         Raises:
             RaftregError: The change is not possible, or its outcome is unknown.
         """
-        self._check_datacenter(request)
         stamp = stamp_of(request, self._context.clock.wall())
         request_id = stored_request_id(request)
         for attempt in range(ATTEMPTS):

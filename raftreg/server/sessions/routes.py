@@ -12,7 +12,6 @@ from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
-from raftreg.http.error_responses import check_datacenter
 from raftreg.http.operation import DATACENTER, IdJson, operation
 from raftreg.http.params import DEFAULT_READ
 from raftreg.http.reply import TRUE, Reply
@@ -58,8 +57,7 @@ class Sessions(Endpoints):
         critical.
         """
         fields = Fields(await self._json_body(request, optional=True))
-        self._check_datacenter(request)
-        check_datacenter(fields.text("Datacenter"), self._datacenter)
+        self._context.check_datacenter(fields.text("Datacenter"))
         node = fields.text("Node") or self._context.settings.node
         authorization_of(request).require(Resource.SESSION, node, Level.WRITE)
         session = session_of(
@@ -81,7 +79,6 @@ class Sessions(Endpoints):
     )
     async def destroy(self, request: web.Request) -> Reply:
         """Destroy a session. It need not exist."""
-        self._check_datacenter(request)
         session_id = _id_of(request)
         await self._require(request, session_id)
         if self._is_missing(request, session_id):
@@ -99,7 +96,6 @@ class Sessions(Endpoints):
     )
     async def renew(self, request: web.Request) -> Reply:
         """Renew a session: its TTL starts again. 404 if it does not exist."""
-        self._check_datacenter(request)
         session_id = _id_of(request)
         await self._require(request, session_id)
         if not self._is_missing(request, session_id):

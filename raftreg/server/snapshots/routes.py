@@ -56,7 +56,7 @@ class Snapshots(Endpoints):
     )
     async def save(self, request: web.Request) -> web.StreamResponse:
         """Send state and CAs as an archive. It is linearizable unless `?stale` is given."""
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         async with self._saving:
             directory, data = self._context.settings.authority_dir, self._context.settings.data_dir
             authority = (
@@ -88,7 +88,7 @@ class Snapshots(Endpoints):
         after the restore of another cluster's archive. Otherwise audit mode does not open this: the
         tokens in the archive would be valid later. The CAs of `authority_dir` always stay.
         """
-        options_of(request, self._datacenter)
+        options_of(request)
         keep_acl = "keep-tokens" in query_of(request)
         access = authorization_of(request)
         access.require(Resource.ACL, "", Level.WRITE, strict=not keep_acl)

@@ -50,7 +50,7 @@ class Transactions(Endpoints):
     )
     async def run(self, request: web.Request) -> Reply:
         """Run a transaction. Status 200 with results, or 409 with errors."""
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         body = await self._json_body(request)
         count_max = txn.operations_max(self._context.machine.state)
         access = authorization_of(request)

@@ -318,7 +318,7 @@ class UserInterface(Endpoints):
 
     def _options(self, request: web.Request) -> ReadOptions:
         """Return the read options. The wait of a blocking query is no latency in the metrics."""
-        options = options_of(request, self._datacenter)
+        options = options_of(request)
         if options.index:
             request[UNTIMED] = True
         return options
