@@ -388,6 +388,8 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
             behind.
         quota_bytes: Size of the store above which writes that grow it are refused, the same on all
             servers. The default is lower with little memory. See docs/operations/storage.md#quota.
+        datacenter_copy_bytes_max: Largest copy of the catalog of another datacenter, counted as the
+            quota counts rows. Above it, this server keeps its last copy.
         config_entries_dir: A new cluster starts with them. Use the same files on all servers. See
             docs/guides/mesh-configuration.md#initial-entries.
     """
@@ -428,6 +430,7 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
     raft_snapshot_threshold: Count = 50_000
     raft_trailing_logs: Count = 2_000
     quota_bytes: Count = QUOTA_BYTES_DEFAULT
+    datacenter_copy_bytes_max: Count = 256 << 20
     config_entries_dir: _ConfigEntriesDir = ""
     external_checks: ExternalCheckSettings = ExternalCheckSettings()
     consul: ConsulSettings = ConsulSettings()
