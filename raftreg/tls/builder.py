@@ -26,6 +26,7 @@ def certificate_builder(
     *,
     authority: bool,
     key_encipherment: bool = False,
+    key_id: x509.SubjectKeyIdentifier | None = None,
 ) -> x509.CertificateBuilder:
     """Start a certificate; the caller adds the issuer and the names, and signs it.
 
@@ -36,7 +37,9 @@ def certificate_builder(
         ends: End of its validity.
         authority: The key may sign certificates.
         key_encipherment: The key may encrypt other keys, as RSA keys do in TLS 1.2.
+        key_id: Id of the key; None for its SHA-1 hash.
     """
+    key_id = key_id or x509.SubjectKeyIdentifier.from_public_key(public_key)
     usage = x509.KeyUsage(
         digital_signature=True,
         content_commitment=False,
@@ -57,5 +60,5 @@ def certificate_builder(
         .not_valid_after(ends)
         .add_extension(x509.BasicConstraints(ca=authority, path_length=None), critical=True)
         .add_extension(usage, critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
+        .add_extension(key_id, critical=False)
     )

@@ -144,7 +144,7 @@ def sign_leaf(
         .sign(key, hashes.SHA256())
     )
     return Leaf(
-        certificate=_pem(certificate) + root.cross_signed,
+        certificate=pem_of(certificate) + root.cross_signed,
         serial=hex_with_colons(certificate.serial_number.to_bytes(20)),
         identity=identity,
         valid_after=_epoch(certificate.not_valid_before_utc),
@@ -168,7 +168,7 @@ def _root(
         id=hex_with_colons(certificate.fingerprint(hashes.SHA1())),
         name="Raftreg CA Root Cert",
         serial=certificate.serial_number % (1 << 63),
-        certificate=_pem(certificate),
+        certificate=pem_of(certificate),
         key=SecretText(
             key.private_bytes(
                 serialization.Encoding.PEM,
@@ -176,7 +176,7 @@ def _root(
                 serialization.NoEncryption(),
             ).decode()
         ),
-        signing_key_id=hex_with_colons(_key_id(certificate).digest),
+        signing_key_id=hex_with_colons(key_id(certificate).digest),
         not_before=_epoch(certificate.not_valid_before_utc),
         not_after=_epoch(certificate.not_valid_after_utc),
         cross_signed="" if previous is None else _cross_signed(certificate, previous),
@@ -204,14 +204,14 @@ def _cross_signed(certificate: x509.Certificate, previous: Root) -> str:
         if not isinstance(extension.value, x509.AuthorityKeyIdentifier):
             builder = builder.add_extension(extension.value, critical=extension.critical)
     builder = builder.add_extension(_signed_by(issuer), critical=False)
-    return _pem(builder.sign(key, hashes.SHA256()))
+    return pem_of(builder.sign(key, hashes.SHA256()))
 
 
 def _subject(cluster_id: str) -> x509.Name:
     return common_name(f"raftreg CA {cluster_id.partition('-')[0]}")
 
 
-def _key_id(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier:
+def key_id(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier:
     """Return the id of a certificate's key.
 
     An imported certificate may hold another id than the SHA-1 hash: Consul's and Go's do.
@@ -224,7 +224,7 @@ def _key_id(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier:
 
 def _signed_by(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
     """Name the issuer's key as the issuer does, or OpenSSL does not find it (RFC 5280, 4.2.1.1)."""
-    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(_key_id(issuer))
+    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id(issuer))
 
 
 def _builder(
@@ -314,7 +314,8 @@ def _public_bytes(key: object) -> bytes:
     return raw
 
 
-def _pem(certificate: x509.Certificate) -> str:
+def pem_of(certificate: x509.Certificate) -> str:
+    """Return a certificate in PEM format."""
     return certificate.public_bytes(serialization.Encoding.PEM).decode()
 
 
