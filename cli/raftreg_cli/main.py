@@ -24,6 +24,7 @@ from raftreg.errors import (
 )
 from raftreg_cli import imports, overview
 from raftreg_cli.lazy import LazyGroup
+from raftreg_cli.output import printable
 from raftreg_cli.suggestions import COMMAND_OPTIONS, with_advice
 
 #: Names of commands with "module:attribute". Each also has a line in `overview.GROUPS`.
@@ -35,6 +36,7 @@ COMMANDS = {
     "completion": "raftreg_cli.commands.completion:completion",
     "config": "raftreg_cli.config.entry:config",
     "containers": "raftreg_cli.containers.command:containers",
+    "datacenter": "raftreg_cli.datacenters.command:datacenter",
     "demo": "raftreg_cli.demo.command:demo",
     "dev": "raftreg_cli.processes.serve:dev",
     "doctor": "raftreg_cli.doctor.command:doctor",
@@ -145,9 +147,9 @@ class Failure(click.ClickException):
             }
             click.echo(msgspec.json.encode(shape), err=True)
             return
-        click.echo(f"Error: {self.message}", err=True)
-        if self._hint:
-            click.echo(self._hint, err=True)
+        # The text may come from another datacenter.
+        for line in (*f"Error: {self.message}".split("\n"), *self._hint.splitlines()):
+            click.echo(printable(line.expandtabs()), err=True)
 
 
 class Commands(LazyGroup):

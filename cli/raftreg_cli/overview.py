@@ -54,6 +54,7 @@ GROUPS: Final = {
         "forget": "Remove a dead host and its services",
         "snapshot": "Back up and restore the whole registry",
         "operator": "Manage the servers, and recover a lost quorum",
+        "datacenter": "Join this cluster with other datacenters",
         "server": "Run a server of the cluster",
         "agent": "Run the agent of this host",
     },

@@ -16,7 +16,7 @@ import click
 SUGGESTIONS: Final[Mapping[str, str]] = {
     # consul
     "catalog": "services list",
-    "catalog datacenters": "members",
+    "catalog datacenters": "datacenter list",
     "catalog nodes": "nodes",
     "catalog services": "services list",
     "connect": "mesh",
@@ -28,6 +28,7 @@ SUGGESTIONS: Final[Mapping[str, str]] = {
     "operator raft list-peers": "operator raft peers",
     "operator raft remove-peer": "operator raft remove",
     "operator usage": "status",
+    "peering": "datacenter",
     "validate": "doctor",
     # etcdctl
     "elect": "lock",
@@ -55,6 +56,7 @@ SUGGESTIONS: Final[Mapping[str, str]] = {
     # plain words
     "audit": "history",
     "backup": "snapshot save",
+    "dc": "datacenter",
     "delete": "kv delete",
     "deregister": "services deregister",
     "discover": "lookup",
@@ -101,7 +103,8 @@ _OPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("put", "--acquire"): "`raftreg lock` holds a lock while a program runs.",
     ("put", "--cas"): "Use `raftreg kv cas KEY INDEX VALUE`.",
     ("put", "--modify-index"): "Use `raftreg kv cas KEY INDEX VALUE`.",
-    ("members", "--wan"): "There is one datacenter.",
+    ("join", "--wan"): "`raftreg datacenter invite` and `datacenter join` join two datacenters.",
+    ("join", "--as"): "`raftreg datacenter join` joins another datacenter.",
 }
 #: Options that all commands have, but `raftreg` itself has not.
 COMMAND_OPTIONS: Final = frozenset(

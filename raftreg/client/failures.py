@@ -57,6 +57,19 @@ class LockLost(RaftregError):
     exit_code = 5
 
 
+class NoPath(Rejected):
+    """Another datacenter is not joined, or does not answer. The request had no effect."""
+
+    code = "no_path_to_datacenter"
+    exit_code = 8
+
+
+class NoPathToJoin(NoPath):
+    """Two datacenters can't be joined, because one does not reach the other."""
+
+    code = "datacenter_unreachable"
+
+
 _BY_STATUS: Final[dict[int, type[RaftregError]]] = {
     400: InvalidRequest,
     401: Forbidden,
@@ -77,6 +90,8 @@ _NAMED: Final[tuple[type[RaftregError], ...]] = (
     *_BY_STATUS.values(),
     ConnectionLost,
     NoLeader,
+    NoPath,
+    NoPathToJoin,
     UnknownOutcome,
     Unreachable,
 )

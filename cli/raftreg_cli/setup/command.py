@@ -169,6 +169,7 @@ def join(
     """
     is_piped = invitation == "-"
     word = joining.read_word(sys.stdin.buffer, "stdin") if is_piped else parse_word(invitation)
+    joining.refuse_datacenter(word)
     if word.user:
         if chosen:
             raise click.UsageError("--node, --bind and --set are for hosts, not for people")

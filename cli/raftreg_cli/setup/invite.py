@@ -122,11 +122,11 @@ async def list_invitations(call: Call, with_ended: bool) -> None:
     rows = [
         (
             each.id,
-            _person(each) or ("server" if each.server else "agent"),
+            "datacenter" if each.datacenter else _person(each) or _role(each),
             each.status,
             f"{each.uses} of {each.uses_max or 'any'}",
             _end(each) if each.status == "valid" else "-",
-            " ".join(each.services) or "any",
+            " ".join(each.services) or ("-" if each.datacenter else "any"),
             "yes" if each.may_replace else "no",
             " ".join(each.used_by) or "-",
         )
@@ -142,7 +142,7 @@ async def list_invitations(call: Call, with_ended: bool) -> None:
 async def revoke(call: Call, invitation_id: str) -> None:
     """Revoke an invitation, given by its ID or its full text.
 
-    Hosts that have used it stay. A person loses the token.
+    Hosts and datacenters that have used it stay. A person loses the token.
     """
     if invitation_id.lower().startswith(PREFIX):  # its secret must not be in a URL
         invitation_id = invitations.invitation_id(
@@ -154,6 +154,10 @@ async def revoke(call: Call, invitation_id: str) -> None:
 
 def _person(invitation: InvitationJson) -> str:
     return invitation.user + (" (read-only)" if invitation.read_only else "")
+
+
+def _role(invitation: InvitationJson) -> str:
+    return "server" if invitation.server else "agent"
 
 
 def _end(invitation: InvitationJson) -> str:

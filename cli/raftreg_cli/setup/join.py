@@ -55,6 +55,15 @@ def read_word(file: BinaryIO, place: str) -> Word:
         raise ConfigurationError(f"{place}: {error}") from None
 
 
+def refuse_datacenter(word: Word) -> None:
+    """Raise `ConfigurationError` if an invitation is for a datacenter."""
+    if word.datacenter:
+        raise ConfigurationError(
+            "this invitation is for a datacenter: use it with `raftreg datacenter join`. "
+            "`raftreg invite` prints one for a host"
+        )
+
+
 async def preview(host: Host, word: Word, timeout_s: float) -> dict[str, str]:
     """Return the files that `join` would write, by path. The invitation is not used up."""
     inviter = await _inviter(host, word, timeout_s)
@@ -190,6 +199,7 @@ def _host_in_data_dir(settings: AgentSettings, read: Callable[..., AgentSettings
 def _word_for_agent(file: Path) -> Word:
     with explained_files(), file.open("rb") as opened:
         word = read_word(opened, str(file))
+    refuse_datacenter(word)
     if word.server or word.user:
         kind = "server" if word.server else "person"
         raise ConfigurationError(f"{file} invites a {kind}: use `raftreg join` for that")

@@ -1,0 +1,1 @@
+"""Commands and reports about other datacenters."""

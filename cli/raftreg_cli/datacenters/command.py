@@ -1,0 +1,219 @@
+"""`raftreg datacenter`: joins this cluster with others, and sets what they may do here."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from typing import Any, Final
+
+import click
+
+from raftreg.client.options import segment
+from raftreg.errors import ConfigurationError
+from raftreg.schema.access.joining import InvitationJson, parse_word
+from raftreg.schema.datacenters import (
+    DATACENTER_PATH,
+    DATACENTERS_PATH,
+    INVITE_PATH,
+    JOIN_PATH,
+    DatacenterGrantsBody,
+    DatacenterInviteBody,
+    DatacenterJoinBody,
+    DatacenterJoinedJson,
+    DatacenterJson,
+    DatacentersJson,
+)
+from raftreg_cli.call import Call, F, with_client
+from raftreg_cli.datacenters import text
+from raftreg_cli.lazy import LazyGroup
+from raftreg_cli.output import Output, confirm, printable, yes_option
+
+#: Time that a server may need for the handshake with the other datacenter.
+_JOIN_S: Final = 20.0
+
+
+def _grants(command: F) -> F:
+    """Add the options for the fields of `DatacenterGrantsBody`."""
+    command = click.option(
+        "--policy",
+        "policies",
+        multiple=True,
+        metavar="NAME",
+        help="Policy that says what the other datacenter may do here beyond lookups. Repeatable.",
+    )(command)
+    return click.option(
+        "--service",
+        "services",
+        multiple=True,
+        metavar="NAME",
+        help="Service here that the other datacenter's sidecars may call, or 'PREFIX*'. "
+        "Repeatable.",
+    )(command)
+
+
+def _terms(command: F) -> F:
+    """Add the options for the fields of `DatacenterInviteBody`."""
+    options = (
+        click.option(
+            "--as",
+            "name",
+            default="",
+            metavar="NAME",
+            help="Name by which others know this datacenter.  [default: its present name]",
+        ),
+        _grants,
+        click.option(
+            "--address",
+            "reached_at",
+            multiple=True,
+            metavar="HOST[:PORT]",
+            help="Address at which the other datacenter reaches a server here, such as that of a "
+            "load balancer. Repeatable.  [default: all servers]",
+        ),
+        click.option(
+            "--replace", is_flag=True, help="Replace a joined datacenter that has the same name."
+        ),
+        click.option(
+            "--insecure", is_flag=True, help="Accept clusters without HTTPS or access control."
+        ),
+    )
+    for option in reversed(options):
+        command = option(command)
+    return command
+
+
+@click.group(cls=LazyGroup)
+def datacenter() -> None:
+    """Join this cluster with other datacenters, and set what they may do here."""
+
+
+@datacenter.command()
+@_terms
+@with_client
+async def invite(call: Call, /, reached_at: tuple[str, ...], **terms: Any) -> None:
+    """Print an invitation, with which another cluster runs `raftreg datacenter join`.
+
+    That datacenter can then look up all services here; --service and --policy grant more. The
+    invitation is a secret for one use. `raftreg invite revoke ID` revokes it.
+    """
+    body = DatacenterInviteBody(addresses=reached_at, **terms)
+    response = await call.client.request("PUT", INVITE_PATH, json=body)
+    made: InvitationJson = response.json(InvitationJson)
+    if call.output is Output.TABLE:
+        if made.datacenter == "dc1":
+            click.echo(
+                "This datacenter has the default name dc1. If the other one has that setting too, "
+                "invite again with --as NAME, such as --as east.",
+                err=True,
+            )
+        step = (
+            "raftreg datacenter join --insecure"
+            if body.insecure
+            else "sudo raftreg datacenter join"
+        )
+        # Only the word goes to stdout, for `$(…)`. A terminal shows one line to copy.
+        line = f"In the other datacenter, within 1 h:   {step} "
+        is_shown = sys.stdout.isatty()
+        click.echo(line if is_shown else f"{line}INVITATION", err=True, nl=not is_shown)
+    call.show(made, made.invitation)
+
+
+@datacenter.command()
+@click.argument("invitation")
+@_terms
+@with_client
+async def join(call: Call, /, invitation: str, reached_at: tuple[str, ...], **terms: Any) -> None:
+    """Join this cluster with the datacenter that has printed INVITATION.
+
+    With `-` the invitation is read from stdin, which keeps it out of the process list. The servers
+    of both sides must reach each other (exit code 8 otherwise). No file changes, and nothing
+    restarts. A second run resumes an interrupted join.
+    """
+    from raftreg_cli.setup.join import read_word  # noqa: PLC0415  # heavy
+
+    word = read_word(sys.stdin.buffer, "stdin") if invitation == "-" else parse_word(invitation)
+    if not word.datacenter:
+        raise ConfigurationError(
+            f"this invitation is for a {'person' if word.user else 'host'}: use it with `raftreg "
+            "join`. `raftreg datacenter invite` prints one for a datacenter"
+        )
+    body = DatacenterJoinBody(invitation=word.text(), addresses=reached_at, **terms)
+    response = await call.client.request("PUT", JOIN_PATH, json=body, wait_s=_JOIN_S)
+    joined: DatacenterJoinedJson = response.json(DatacenterJoinedJson)
+    own, other = joined.name, joined.other
+    lines = (
+        f"{own} and {other} are joined. Each can look up all services of the other.",
+        f"Sidecars of {own} may call in {other}: {_names(joined.services_there)}. "
+        f"Sidecars of {other} may call here: {_names(joined.services_here)}.",
+    )
+    call.show(joined, "\n".join(map(printable, lines)))
+
+
+@datacenter.command("list")
+@with_client
+async def list_(call: Call) -> None:
+    """List the other datacenters, the nearest first, as one server here sees them.
+
+    AGE is the age of that server's copy of their catalog. A datacenter is down when that is 10 s.
+    """
+    response = await call.client.request("GET", DATACENTERS_PATH)
+    found: DatacentersJson = response.json(DatacentersJson)
+    call.show(found, text.table(found.datacenters))
+    for other in found.datacenters:
+        if call.output is Output.TABLE and other.state == "down" and other.reason:
+            click.echo(f"Warning: {text.outage(other)}.", err=True)
+
+
+@datacenter.command()
+@click.argument("name")
+@_grants
+@click.option("--no-services", is_flag=True, help="Its sidecars may call no service here.")
+@click.option("--no-policies", is_flag=True, help="It may do nothing here beyond lookups.")
+@with_client
+async def update(
+    call: Call,
+    name: str,
+    services: tuple[str, ...],
+    policies: tuple[str, ...],
+    no_services: bool,
+    no_policies: bool,
+) -> None:
+    """Change what the datacenter NAME may do here.
+
+    --service replaces the whole list of services, and --policy that of policies. A list that is
+    not mentioned stays.
+    """
+    if services and no_services:
+        raise click.UsageError("--service and --no-services exclude each other")
+    if policies and no_policies:
+        raise click.UsageError("--policy and --no-policies exclude each other")
+    body = DatacenterGrantsBody(
+        services=() if no_services else services or None,
+        policies=() if no_policies else policies or None,
+    )
+    if body == DatacenterGrantsBody():
+        raise click.UsageError("give --service, --policy, --no-services or --no-policies")
+    response = await call.client.request("PUT", f"{DATACENTER_PATH}/{segment(name)}", json=body)
+    other: DatacenterJson = response.json(DatacenterJson)
+    line = f"Sidecars of {other.name} may call here: {_names(other.services)}."
+    call.show(other, printable(f"{line} Its policies: {', '.join(other.policies) or 'none'}."))
+
+
+@datacenter.command()
+@click.argument("name")
+@yes_option
+@with_client
+async def remove(call: Call, name: str, yes: bool) -> None:
+    """Remove the datacenter NAME, which need not be reachable.
+
+    Lookups and calls end in both directions. The other side lists this datacenter as down until
+    the command is run there too.
+    """
+    confirm(f"End all lookups and calls between this datacenter and {name}?", yes=yes)
+    await call.client.request("DELETE", f"{DATACENTER_PATH}/{segment(name)}")
+    line = f"Removed {name}. If it still runs, use `raftreg datacenter remove` there too."
+    call.show({"datacenter": name, "removed": True}, line)
+
+
+def _names(services: Sequence[str]) -> str:
+    return ", ".join(services) or "nothing"

@@ -1,0 +1,47 @@
+"""Texts about other datacenters. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from raftreg.schema.datacenters import DatacenterJson
+from raftreg_cli.durations import duration_text
+from raftreg_cli.output import Columns, columns, printable
+
+
+def table(others: Sequence[DatacenterJson]) -> Columns:
+    """Return a row for each datacenter. The column of policies appears only if any is granted."""
+    headers = ("NAME", "STATE", "RTT", "INSTANCES", "AGE", "MAY CALL HERE", "POLICIES")
+    end = None if any(other.policies for other in others) else -1
+    rows = [
+        (
+            other.name,
+            state(other),
+            "-" if other.rtt_s is None else f"{other.rtt_s * 1000:.0f} ms",
+            "-" if other.age_s is None else f"{other.instances:,}",
+            "-" if other.age_s is None else age(other.age_s),
+            " ".join(other.services) or "-",
+            " ".join(other.policies) or "-",
+        )[:end]
+        for other in others
+    ]
+    empty = "No other datacenter is joined. `raftreg datacenter invite` invites one."
+    return columns(headers[:end], rows, empty)
+
+
+def state(other: DatacenterJson) -> str:
+    """Return "up", "down for 2m10s", or "down" if there is no copy of the catalog."""
+    if other.state == "up" or other.age_s is None:
+        return other.state
+    return f"down for {duration_text(other.age_s)}"
+
+
+def age(age_s: float) -> str:
+    """Format the age of a copy."""
+    return f"{age_s:.1f} s" if age_s < 10 else duration_text(age_s)
+
+
+def outage(other: DatacenterJson) -> str:
+    """Describe a datacenter that is down, with the last error."""
+    reason = other.reason and f" ({other.reason})"
+    return printable(f"datacenter {other.name} is {state(other)}{reason}")
