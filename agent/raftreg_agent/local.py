@@ -41,6 +41,8 @@ from raftreg_agent.checks.runners import Runner
 from raftreg_agent.checks.scheduler import CheckScheduler
 from raftreg_agent.cluster.server_tls import server_tls
 from raftreg_agent.coordinates import CoordinateKeeper, HttpProber, servers_of
+from raftreg_agent.datacenters.copy_client import OwnServers
+from raftreg_agent.datacenters.remote_names import RemoteNames
 from raftreg_agent.expiry.lease import LeaseKeeper
 from raftreg_agent.mesh.certificates import MeshCertificates
 from raftreg_agent.mesh.reports import ReportForwarder
@@ -86,6 +88,7 @@ class LocalAgent:
         catalog: See the argument.
         denied: Registrations that lacked the permission.
         problems: What is wrong on this host now.
+        remote: Services and nodes of other datacenters.
         requests: Changes registrations for API clients.
         servers: Returns the HTTP addresses of the servers whose distance is measured.
         tokens: Tokens of this process.
@@ -160,6 +163,7 @@ class LocalAgent:
         )
         self._loops: list[asyncio.Task[None]] = []
         self.background = BackgroundTasks()
+        self.remote = RemoteNames(OwnServers(client), self.background.start)
         self._reloader = SettingsReloader(settings)
         self._reloading = asyncio.Lock()
         self.reload_first: Callable[[], None] = lambda: None
@@ -263,6 +267,7 @@ class LocalAgent:
         for name, run in self._all_loops(tasks).items():
             self._loops.append(tasks.create_task(keep_running(name, run), name=name))
         self.background.open(tasks)
+        self.remote.follow_kept()
 
     def _all_loops(self, tasks: asyncio.TaskGroup) -> dict[str, Callable[[], Awaitable[None]]]:
         return {

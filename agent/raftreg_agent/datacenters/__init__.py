@@ -1,0 +1,1 @@
+"""Other datacenters at an agent: their rows for DNS and sidecars, and their servers."""
