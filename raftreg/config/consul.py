@@ -22,6 +22,8 @@ def _words(text: str) -> frozenset[str]:
 
 #: Definitions that may be in the same file as settings. They are read from `config_dir`.
 DEFINITIONS: Final = frozenset({"service", "services", "check", "checks", "config_entries"})
+#: The default of `zone` in `node_meta`.
+ZONE: Final = "locality.zone"
 #: Settings with the same meaning and another name.
 _NAMES: Final[Mapping[str, str]] = MappingProxyType(
     {
@@ -38,6 +40,9 @@ _NAMES: Final[Mapping[str, str]] = MappingProxyType(
         "advertise_addr": "advertise",
         "advertise_addr_ipv4": "advertise",
         "advertise_addr_ipv6": "advertise",
+        "advertise_addr_wan": "advertise_wan",
+        "advertise_addr_wan_ipv4": "advertise_wan",
+        "advertise_addr_wan_ipv6": "advertise_wan",
         "alt_domain": "dns.alt_domain",
         "bind_addr": "bind",
         "client_addr": "client",
@@ -104,7 +109,7 @@ _INSTEAD: Final[Mapping[str, str]] = MappingProxyType(
 _OTHERS: Final = _words(
     """
     acl_datacenter acl_down_policy acl_enable_key_list_policy acl_enforce_version_8
-    acl_replication_token acl_ttl advertise_addr_wan advertise_addr_wan_ipv4 advertise_addr_wan_ipv6
+    acl_replication_token acl_ttl
     advertise_reconnect_timeout audit auto_config auto_reload_config autopilot bootstrap
     bootstrap_expect cache check_update_interval cloud connect default_intention_policy
     default_query_time disable_anonymous_signature disable_coordinates disable_host_node_id
@@ -136,13 +141,16 @@ _ACL: Final = _words(
 _LEVELS: Final = MappingProxyType({"trace": "debug", "warn": "warning", "err": "error"})
 #: Settings that a more specific one overrides.
 _DEFAULTS: Final = _words(
-    "advertise_addr_ipv4 advertise_addr_ipv6 ca_file cert_file key_file verify_incoming"
+    """
+    advertise_addr_ipv4 advertise_addr_ipv6 advertise_addr_wan_ipv4 advertise_addr_wan_ipv6
+    ca_file cert_file key_file verify_incoming
+    """
 )
 #: At the top of a file of raftreg, these are the files of the Raft port.
 CERTIFICATES: Final = ("ca_file", "cert_file", "key_file")
 _OWN_TLS: Final = TlsSettings.__struct_fields__
 #: Blocks with some supported settings.
-_PARTLY: Final = _words("acl addresses dns_config limits ports tls unix_sockets")
+_PARTLY: Final = _words("acl addresses dns_config limits locality ports tls unix_sockets")
 
 
 def translated(name: str, value: Any) -> dict[str, Any]:

@@ -8,13 +8,13 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any, Final
 
-from raftreg.config.addresses import is_address
+from raftreg.config.addresses import is_address, is_wildcard
 from raftreg.config.templates import expanded
 from raftreg.errors import ConfigurationError
 
 _UNIX: Final = "unix://"
 _PROTOCOLS: Final = ("http", "https", "dns")
-_SINGLE: Final = ("bind", "advertise")
+_SINGLE: Final = ("bind", "advertise", "advertise_wan")
 #: Settings that may have templates.
 ADDRESS_SETTINGS: Final = frozenset(
     {*_SINGLE, "client", "join", "recursors", *(f"{each}_listen" for each in _PROTOCOLS)}
@@ -40,6 +40,8 @@ def address_value(name: str, value: object) -> object:
     hosts = list(dict.fromkeys(_host(name, word) for word in words))
     if name in _SINGLE and len(hosts) > 1:
         raise ConfigurationError(f"{name} takes one address, not {' '.join(hosts)}")
+    if name == "advertise_wan" and any(map(is_wildcard, hosts)):
+        raise ConfigurationError(f"other datacenters can't connect to {hosts[0]}")
     return hosts if name.endswith("_listen") else " ".join(hosts)
 
 

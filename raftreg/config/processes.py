@@ -107,6 +107,7 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
             docs/reference/configuration.md#addresses.
         found_address: Internal: address that `load` found for a process without `bind` and
             `advertise`.
+        advertise_wan: It is the tagged address `wan` of the node.
         client: Spaces also separate them, and a file may have a list. HTTPS listens on them, too.
             Without access control every client may do everything, so open it to your own network
             only.
@@ -149,6 +150,9 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     advertise: Annotated[
         str,
         Flag(help="Address that other hosts connect to.", metavar="ADDR", default="--bind"),
+    ] = ""
+    advertise_wan: Annotated[
+        str, Flag(help="Address for other datacenters.", metavar="ADDR", default="--advertise")
     ] = ""
     client: Annotated[
         str,

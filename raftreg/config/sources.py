@@ -72,7 +72,10 @@ class Sources:
         beside = self._defaults(env)
         for path in _definition_files(values.get("config_dir", "")):
             beside |= self._read(path, may_define=True)
-        found = (beside | values).items()
+        values = beside | values
+        if zone := values.pop(consul.ZONE, None):
+            values["node_meta"] = zone | values.get("node_meta", {})
+        found = values.items()
         return {name: value for name, value in found if value or name not in ADDRESS_SETTINGS}
 
     def _variables(self, env: Mapping[str, str]) -> Values:
@@ -166,6 +169,8 @@ class Sources:
         Raises:
             ConfigurationError: The name is unknown, or the value can't be used.
         """
+        if name == consul.ZONE and value and self._takes_consul:
+            return {name: self._converted("node_meta", {"zone": value}, f"{name} in {path}")}
         # `server` is set by the process itself, for the agent inside a server.
         if name in self.known and name != "server" and not self._is_consuls(name):
             return {name: self._converted(name, value, f"{name} in {path}")}

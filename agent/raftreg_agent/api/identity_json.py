@@ -64,7 +64,7 @@ def debug_config(settings: AgentSettings, node: Node) -> dict[str, Any]:
     return {
         "ACLDatacenter": settings.datacenter,
         "AdvertiseAddrLAN": node.address,
-        "AdvertiseAddrWAN": node.address,
+        "AdvertiseAddrWAN": settings.advertise_wan or node.address,
         "BindAddr": settings.bind,
         "ClientAddrs": [settings.client],
         "ConnectEnabled": True,

@@ -24,8 +24,8 @@ METRICS_PORT_META = "raftreg-metrics-port"
 def node_row(settings: AgentSettings, node_id: str) -> Node:
     """Build the catalog entry of this host."""
     address = settings.address
-    kind = "ipv6" if ":" in address else "ipv4"
-    places = dict.fromkeys(("lan", "wan"), address)
+    places = {"lan": address, "wan": settings.advertise_wan or address}
+    by_family = {f"{tag}_ipv{6 if ':' in host else 4}": host for tag, host in places.items()}
     own = {REPLACES_META: "consul"} if settings.replace_consul else {}
     if settings.forget_after_s is not None:
         own[FORGET_AFTER_META] = f"{settings.forget_after_s:g}"
@@ -36,7 +36,7 @@ def node_row(settings: AgentSettings, node_id: str) -> Node:
         id=node_id,
         address=address,
         datacenter=settings.datacenter,
-        tagged_addresses=places | {f"{place}_{kind}": address for place in places},
+        tagged_addresses=places | by_family,
         meta={**settings.node_meta, **own, "consul-network-segment": ""},
     )
 
