@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from raftreg.core.limits.rules import NODE_INSTANCES_MAX
 from raftreg.errors import InvalidRequest
+from raftreg.schema.catalog.zones import with_zone
 from raftreg_cli.kubernetes import annotations as notes
 from raftreg_cli.kubernetes.objects import Cluster, Endpoint, Key, Port, Service, Slice, subject
 from raftreg_cli.mistakes import Mistake
@@ -45,6 +46,8 @@ class Instance(msgspec.Struct, frozen=True, gc=False):
 Instances = dict[str, Instance]
 #: The id of an instance with its new state; None deletes it.
 Change = tuple[str, Instance | None]
+#: Address, port number, readiness and zone ("" if it is unknown) of an instance.
+_Target = tuple[str, int, bool, str]
 
 
 def wanted(
@@ -67,9 +70,9 @@ def wanted(
                 _claim_default_name(service, default_names)
                 mistakes += (Mistake(where, each) for each in _family_faults(cluster, service, own))
             instances: Iterable[Instance] = (
-                Instance(export.name, address, port, export.tags, export.meta, is_ready)
-                for export in exports
-                for address, port, is_ready in _targets(cluster, service, own, export.port)
+                Instance(each.name, address, port, each.tags, with_zone(each.meta, zone), is_ready)
+                for each in exports
+                for address, port, is_ready, zone in _targets(cluster, service, own, each.port)
             )
         except InvalidRequest as error:
             mistakes.append(Mistake(where, f"{error.message}. {_KEPT}"))
@@ -111,8 +114,8 @@ def _claim_default_name(service: Service, taken: dict[str, Key]) -> None:
 
 def _targets(
     cluster: Cluster, service: Service, slices: Sequence[Slice], port: Port | int
-) -> Iterator[tuple[str, int, bool]]:
-    """Yield address, port number and readiness of each instance; some may repeat."""
+) -> Iterator[_Target]:
+    """Yield the target of each instance; some may repeat. A load balancer has no zone."""
     families = _families(service, slices)
     pods = _pods((each for each in slices if each.address_type in families[:1]), port)
     match service.spec.type:
@@ -121,15 +124,15 @@ def _targets(
             is_ready = any(pod.is_ready for pod, _ in pods)
             ingresses = service.status.load_balancer.ingress
             addresses = filter(None, (each.ip or each.hostname for each in ingresses))
-            yield from ((address, number, is_ready) for address in addresses)
+            yield from ((address, number, is_ready, "") for address in addresses)
         case "NodePort":
             number = port if isinstance(port, int) else port.node_port
             for pod, _ in pods:
                 node = cluster.nodes.get(("", pod.node_name))
                 if node is not None and (address := node.address_in(families)):
-                    yield address, number, pod.is_ready
+                    yield address, number, pod.is_ready, pod.zone
         case _:
-            yield from ((pod.addresses[0], number, pod.is_ready) for pod, number in pods)
+            yield from ((pod.addresses[0], number, pod.is_ready, pod.zone) for pod, number in pods)
 
 
 def _families(service: Service, slices: Sequence[Slice]) -> list[str]:
@@ -160,11 +163,9 @@ def _pods(slices: Iterable[Slice], port: Port | int) -> Iterator[tuple[Endpoint,
             yield from ((pod, number) for pod in each.endpoints or () if pod.addresses)
 
 
-def _kept(
-    former: Iterable[Instance], targets: Iterable[tuple[str, int, bool]]
-) -> Iterator[Instance]:
+def _kept(former: Iterable[Instance], targets: Iterable[_Target]) -> Iterator[Instance]:
     """Yield the former instances of a Service whose addresses it still has, with their health."""
-    ready = {address: is_ready for address, _, is_ready in sorted(targets, key=lambda t: t[2])}
+    ready = {address: is_ready for address, _, is_ready, _ in sorted(targets, key=lambda t: t[2])}
     for instance in former:
         if instance.address in ready:
             yield replace(instance, is_ready=ready[instance.address])

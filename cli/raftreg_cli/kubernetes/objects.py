@@ -136,6 +136,7 @@ class Endpoint(_Json, frozen=True):
     addresses: tuple[str, ...]
     conditions: Conditions = Conditions()
     node_name: str = ""
+    zone: str = ""
 
     @property
     def is_ready(self) -> bool:

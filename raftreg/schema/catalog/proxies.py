@@ -24,6 +24,7 @@ from raftreg.core.config.entries.routing import AccessLogs
 from raftreg.errors import InvalidRequest
 from raftreg.model import ServiceInstance
 from raftreg.schema.config.body import typed
+from raftreg.schema.catalog.zones import sidecar_meta
 from raftreg.schema.fields import Fields
 
 CONNECT_PROXY: Final = "connect-proxy"
@@ -237,7 +238,7 @@ def as_sidecar(row: ServiceInstance, of: ServiceInstance) -> ServiceInstance:
         row,
         kind=row.kind or CONNECT_PROXY,
         tags=row.tags or of.tags,
-        meta=row.meta or of.meta,
+        meta=sidecar_meta(row.meta, of.meta),
         address=row.address or of.address,
         proxy=proxy,
     )

@@ -12,10 +12,11 @@ from typing import Final
 from raftreg.core.results import quoted
 from raftreg.durations import format_duration
 from raftreg.schema.catalog.checks import kinds_of
+from raftreg.schema.catalog.zones import locality_zone
 from raftreg.schema.fields import Fields
 from raftreg.schema.url_secrets import shown_url
 
-_INEFFECTIVE: Final = ("SocketPath", "Locality")
+_INEFFECTIVE: Final = ("SocketPath",)
 _TENANCY: Final = ("Namespace", "Partition")
 _DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter")
 #: Numbers count nanoseconds. A duration below a millisecond was probably meant in seconds.
@@ -31,6 +32,8 @@ def service_warnings(obj: object) -> list[str]:
     fields = Fields(obj)
     what = f"service {quoted(fields.text('Name', 'Service'))}"
     warnings = [*_without_effect(fields, what, _INEFFECTIVE)]
+    if fields.get("Locality") and not locality_zone(fields):
+        warnings.append(f"{what}: Locality has no effect without a valid Zone")
     if len(fields.items("Ports")) > 1:
         warnings.append(f"{what}: of Ports, only the default one is used")
     for item in (fields.get("Check"), *fields.items("Checks")):

@@ -25,6 +25,7 @@ from raftreg.schema.catalog.proxies import (
     sidecar_id,
     sidecar_registration,
 )
+from raftreg.schema.catalog.zones import locality_zone, with_zone
 from raftreg.schema.fields import (
     Fields,
     Host,
@@ -96,7 +97,7 @@ class ServiceDefinition(msgspec.Struct, frozen=True):
     sidecar: "ServiceDefinition | None" = None
 
 
-#: `Service` is another name of `Name`. The others are accepted without effect.
+#: `Service` is another name of `Name`. `service_warnings` reports the fields without effect.
 _SERVICE_FIELDS = names("Service Ports SocketPath Namespace Partition Locality", ServiceBody)
 #: Fields that only responses have. Programs register objects that they got in a response.
 _RESPONSE_FIELDS = names("ContentHash CreateIndex Datacenter ModifyIndex PeerName")
@@ -152,7 +153,7 @@ def instance_of(
         tags=fields.texts("Tags"),
         address=address if by_catalog else service_address_of(address),
         port=service_port_of(fields),
-        meta=meta_of(fields.text_map("Meta"), "Service"),
+        meta=with_zone(meta_of(fields.text_map("Meta"), "Service"), locality_zone(fields)),
         tagged_addresses=tagged_addresses_of(fields),
         weights=weights_of(fields, by_catalog=by_catalog),
         enable_tag_override=fields.boolean("EnableTagOverride"),

@@ -14,6 +14,7 @@ from raftreg.schema.catalog.checks import catalog_definition, type_of
 from raftreg.schema.catalog.json import StatusName
 from raftreg.schema.catalog.proxies import check_mesh_parts
 from raftreg.schema.catalog.service_definition import InstanceBody, instance_of
+from raftreg.schema.catalog.zones import locality_zone, with_zone
 from raftreg.schema.fields import (
     Fields,
     Host,
@@ -121,7 +122,7 @@ def node_row(fields: Fields, *, datacenter: str, meta_field: str = "NodeMeta") -
         address=name_of(fields.text("Address"), "address"),
         datacenter=datacenter,
         tagged_addresses=fields.text_map("TaggedAddresses"),
-        meta=meta_of(fields.text_map(meta_field), "Node"),
+        meta=with_zone(meta_of(fields.text_map(meta_field), "Node"), locality_zone(fields)),
     )
 
 

@@ -45,6 +45,13 @@ def test_tags_and_metadata():
     assert (instance.meta["Team"], instance.service) == ("x y", ("shop", "web"))
 
 
+def test_an_instance_has_the_zone_of_its_pod_unless_an_annotation_names_one():
+    pods = slice_(pod(A) | {"zone": "a"}, pod(B))
+    assert [each.meta.get("zone") for each in instances(WEB, pods).values()] == ["a", None]
+    annotated = service(SYNC | {f"{CONSUL}meta-zone": "b"})
+    assert [each.meta["zone"] for each in instances(annotated, pods).values()] == ["b", "b"]
+
+
 def test_all_leaves_out_refusals_imports_and_aliases():
     assert exported(service({}), POD) == ({}, [])
     assert exported(service({}), POD, export_all=True)[0]
