@@ -45,12 +45,11 @@ from raftreg.model import (
 )
 from raftreg.schema.catalog.json import health_entry_json
 from raftreg.schema.catalog.proxies import CONNECT_PROXY, steps_aside
+from raftreg.schema.catalog.zones import ZONE, sidecar_meta
 from raftreg.schema.filter import stored_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
 from raftreg.slices import Steps
 
-#: Metadata of an instance or a node that names its zone.
-ZONE: Final = "zone"
 #: `MutualTLSMode` of a service that is only called over TLS.
 STRICT: Final = "strict"
 _HEALTH: Final = {status: Health(status.value) for status in Status}
@@ -237,7 +236,7 @@ def _with_defaults(row: ServiceInstance, represented: ServiceInstance) -> Servic
     return msgspec.structs.replace(
         row,
         tags=row.tags or represented.tags,
-        meta=row.meta or represented.meta,
+        meta=sidecar_meta(row.meta, represented.meta),
         weights=represented.weights if row.weights == _EVEN else row.weights,
     )
 

@@ -23,8 +23,8 @@ from raftreg.core.config.entries.common import (
 from raftreg.core.config.entries.routing import AccessLogs
 from raftreg.errors import InvalidRequest
 from raftreg.model import ServiceInstance
-from raftreg.schema.config.body import typed
 from raftreg.schema.catalog.zones import sidecar_meta
+from raftreg.schema.config.body import typed
 from raftreg.schema.fields import Fields
 
 CONNECT_PROXY: Final = "connect-proxy"
