@@ -7,7 +7,7 @@ no peers, so no services are exported.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, TypedDict
+from typing import Any, NotRequired, TypedDict
 
 from aiohttp import web
 
@@ -18,6 +18,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.config import intentions
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.intentions import Intention
+from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.mesh import reads as mesh_reads
 from raftreg.core.mesh.reads import GatewayService
 from raftreg.core.state import State
@@ -91,6 +92,7 @@ class CallerJson(TypedDict):
     AccessControl: str
     Token: TokenNameJson | None
     IsTokenKnown: bool
+    Datacenters: NotRequired[list[str]]
 
 
 class UserInterface(Endpoints):
@@ -115,13 +117,16 @@ class UserInterface(Endpoints):
         "Shows whether access control is on, and which token the request has",
         tag="internal",
         needs=PUBLIC,
-        about="Not in Consul. `AccessControl` is `off`, `audit` or `enforce`.",
+        about="Not in Consul. `AccessControl` is `off`, `audit` or `enforce`. If others are "
+        "joined, `Datacenters` has the public names of all datacenters, the own one first.",
         answer=CallerJson,
     )
     async def caller(self, request: web.Request) -> Reply:
         """Describe the caller, without refusing any."""
         authorizer = self._context.authorizer
         found = CallerJson(AccessControl="off", Token=None, IsTokenKnown=True)
+        if (directory := directory_of(self._context.machine.state.config)).peers:
+            found["Datacenters"] = [directory.name, *sorted(directory.peers)]
         if authorizer.is_on:
             found["AccessControl"] = authorizer.mode.value
             try:

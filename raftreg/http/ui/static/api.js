@@ -7,6 +7,8 @@ const NEVER_MS = 2 ** 31 - 1; // as the age of data: the process has had no lead
 export const CALLER = "internal/ui/caller?stale";
 export const TIMEOUT_MS = 12_000;
 export const NO_ANSWER = "The registry does not respond";
+/** The other datacenter that the page shows; "" for the own one. */
+export const REMOTE = new URLSearchParams(location.search).get("dc")?.toLowerCase() ?? "";
 
 /** An answer other than 2xx. Without an answer, `status` is 0. */
 export class Refusal extends Error {
@@ -39,6 +41,16 @@ export function path(parts, ...values) {
   return String.raw({ raw: parts }, ...values.map(encodeURIComponent));
 }
 
+/** Return the URL of a request. For another datacenter, throws a Refusal unless the copy of its catalog answers. */
+function urlOf(target) {
+  const url = new URL(target, BASE);
+  if (!REMOTE || target === CALLER) return url;
+  if (!/^(catalog|health)\//.test(target)) throw new Refusal(404, `Not available for ${REMOTE}`);
+  url.searchParams.set("dc", REMOTE);
+  url.searchParams.set("stale", "");
+  return url;
+}
+
 /**
  * Send a request and return the response.
  *
@@ -47,7 +59,7 @@ export function path(parts, ...values) {
  */
 export async function send(target, { accept = [], headers, ...options }) {
   const secret = token.get();
-  const response = await fetch(new URL(target, BASE), {
+  const response = await fetch(urlOf(target), {
     cache: "no-store", ...options, headers: { ...headers, ...(secret && { "X-Consul-Token": secret }) },
   });
   if (response.ok || accept.includes(response.status)) return response;

@@ -1,17 +1,18 @@
 // Start, routes, menu and keyboard of the page.
 
 import { html, render, useEffect, useState } from "./vendor/preact.js";
-import { Account } from "./parts.js";
+import { REMOTE } from "./api.js";
+import { Account, useCaller } from "./parts.js";
 
 /** Return a function that loads a file of `views` when it is needed, and returns one of its exports. */
 const from = (file, name) => () => import(`./views/${file}.js`).then((module) => module[name]);
 
 /**
  * The views by the first part of the address, in the order of the menu. `one` shows a single object; without it,
- * `view` does. `group` begins a part of the menu.
+ * `view` does. `group` begins a part of the menu. `isCopied`: the view exists for other datacenters, too.
  */
 const VIEWS = {
-  services: { title: "Services", view: from("services", "Services"), one: from("service", "Service") },
+  services: { title: "Services", view: from("services", "Services"), one: from("service", "Service"), isCopied: true },
   map: { title: "Map", view: from("map", "Graph"), one: from("map", "Neighbours") },
   rollouts: { title: "Rollouts", view: from("rollouts", "Rollouts"), one: from("rollouts", "Rollout") },
   breakers: { title: "Breakers", view: from("breakers", "Breakers") },
@@ -19,7 +20,7 @@ const VIEWS = {
   experiments: { title: "Experiments", view: from("experiments", "Experiments"), one: from("experiments", "Experiment") },
   changes: { title: "Changes", view: from("changes", "Changes"), one: from("changes", "Change") },
   keys: { title: "Keys", view: from("keys", "Keys"), one: from("keys", "Key"), group: "Registry" },
-  nodes: { title: "Nodes", view: from("nodes", "Nodes"), one: from("nodes", "Node") },
+  nodes: { title: "Nodes", view: from("nodes", "Nodes"), one: from("nodes", "Node"), isCopied: true },
   sessions: { title: "Sessions", view: from("sessions", "Sessions") },
   tokens: { title: "Tokens", view: from("tokens", "Tokens") },
   cluster: { title: "Cluster", view: from("cluster", "Cluster") },
@@ -40,7 +41,20 @@ function place() {
   return { key, view: Object.hasOwn(VIEWS, view) ? view : "services", name, params: new URLSearchParams(query) };
 }
 
-const load = ({ view, name }) => ((name && VIEWS[view].one) || VIEWS[view].view)().catch(() => Missing);
+function load({ view, name }) {
+  if (REMOTE && !VIEWS[view].isCopied) return import("./datacenters.js").then((module) => module.Unavailable, () => Missing);
+  return ((name && VIEWS[view].one) || VIEWS[view].view)().catch(() => Missing);
+}
+
+/** Return the exports of datacenters.js with `names`; null without other datacenters. */
+function useDatacenters(caller) {
+  const [module, setModule] = useState(null);
+  const names = caller?.Datacenters ?? (REMOTE ? [] : null);
+  useEffect(() => {
+    if (names) import("./datacenters.js").then(setModule, () => {});
+  }, [caller]);
+  return names && module && { ...module, names };
+}
 
 function Missing() {
   return html`<div class="note bad" role="alert">The registry does not respond, and the browser has not loaded this view yet.
@@ -51,6 +65,8 @@ function Missing() {
 function App({ first }) {
   const [{ at, View }, setShown] = useState({ at: place(), View: first });
   const [isOpen, setOpen] = useState(false);
+  const caller = useCaller(at.key);
+  const datacenters = useDatacenters(caller);
   useEffect(() => {
     const moved = async () => {
       const next = place();
@@ -71,14 +87,15 @@ function App({ first }) {
     <a class="skip" href="#main" onClick=${toMain}>Skip to content</a>
     <header>
       <a class="brand" href="#/services"><img src=${ICON} alt="" width="24" height="24" />raftreg</a>
+      ${datacenters && html`<${datacenters.Selector} names=${datacenters.names} />`}
       <button class="menu" aria-expanded=${isOpen} aria-controls="views" onClick=${() => setOpen(!isOpen)}>${VIEWS[at.view].title}</button>
       <nav id="views" aria-label="Views" class=${isOpen ? "open" : ""}>${Object.entries(VIEWS).map(([name, { title, group }]) => html`
         ${group && html`<span class="group" key=${group}>${group}</span>`}
         <a key=${name} href="#/${name}" aria-current=${name === at.view ? "page" : null}>${title}</a>`)}
-        <${Account} turn=${at.key} />
+        <${Account} caller=${caller} />
       </nav>
     </header>
-    <main id="main" tabindex="-1"><${View} key=${at.key} name=${at.name} params=${at.params} /></main>`;
+    <main id="main" tabindex="-1"><${View} key=${at.key} name=${at.name} params=${at.params} datacenters=${!REMOTE && datacenters} /></main>`;
 }
 
 function toMain(event) {

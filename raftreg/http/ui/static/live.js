@@ -1,6 +1,6 @@
 // Live data: reads that are repeated when something has changed.
 
-import { NO_ANSWER, Refusal, TIMEOUT_MS, ask, headOf, send } from "./api.js";
+import { NO_ANSWER, REMOTE, Refusal, TIMEOUT_MS, ask, headOf, send } from "./api.js";
 
 const WAIT_S = 5; // of a blocking query; the server adds up to a sixteenth
 const POLL_MS = 5_000; // pause between reads of data that have no index
@@ -8,6 +8,7 @@ const CHANGE_MS = 500; // shortest pause between two changes
 const CATCH_UP_MS = 500; // time for missed events
 const RETRY_MS = 1_000;
 const RETRY_MAX_MS = 30_000;
+const DOWN_MS = 10_000;
 const HOLDERS_MAX = 4;
 const LEASE_MS = 15_000;
 const PAGE = (sessionStorage["raftreg-page"] ??= Math.random().toString(36).slice(2)); // the same after a reload
@@ -23,6 +24,7 @@ export const NO_LEADER = "The servers have no leader";
  *
  * A read is a path below /v1/, or an object with `path` and perhaps `accept` (see `send`). The first one may have
  * `key`: then its route is followed by events, and `key` returns the unique name of a row. The answer has the rows as `data`.
+ * With `isPolled`, it never waits for changes.
  *
  * `publish` gets `{answers, at, outage}`: for each read its answer or Refusal, the time in ms that the answers
  * are from (0: not known), and null. During an outage it gets a Refusal as `outage`, with older answers at most.
@@ -63,7 +65,9 @@ export function follow(reads, publish) {
           // An agent goes on to send events without a server. Then all other reads fail.
           const outage = (first.key && more.every((each) => each.isOutage) && more[0]) || null;
           if (!outage || !at) at = outage ? timeOf(answer) : heardAt;
-          tell({ answers, at, outage });
+          const copy = REMOTE && answer.data && (await ask("health/checks/consul", { signal })); // events have no age
+          if (copy) at = copy.ageMs === null ? 0 : Date.now() - copy.ageMs;
+          tell({ answers, at, outage: copy && isStale(copy) ? new Refusal(503, `${REMOTE} is down`) : outage });
           retryMs = RETRY_MS;
           await pause(CHANGE_MS, signal);
         }
@@ -99,6 +103,9 @@ export function follow(reads, publish) {
 /** Return the time in ms that a stale answer is from; 0 if it does not tell. An age of 0 is no age during an outage. */
 const timeOf = ({ ageMs }) => (ageMs ? Date.now() - ageMs : 0);
 
+/** Return whether an answer is from the copy of a datacenter that is down. */
+export const isStale = ({ ageMs }) => (ageMs ?? DOWN_MS) >= DOWN_MS;
+
 /** Throw a Refusal at once if there is no leader. Other reads would wait some seconds for an election. */
 async function requireLeader(signal) {
   const { data } = await ask("status/leader?stale", { signal }).catch(unlessOutage);
@@ -121,7 +128,7 @@ function changesOf(first, signal) {
       const answer = await read(first, index ? `index=${index}&wait=${WAIT_S}s` : more, signal).catch(unlessOutage);
       yield answer;
       const next = answer.index ?? 0;
-      const isLong = next && mayHold();
+      const isLong = next && !first.isPolled && mayHold();
       if (!isLong) await pause(POLL_MS, signal);
       index = isLong && next >= index ? next : 0; // a restored registry begins again
     }

@@ -1,8 +1,8 @@
 // Components and hooks that several views use.
 
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
-import { CALLER, Refusal, ask, token } from "./api.js";
-import { ago, moment, time } from "./figures.js";
+import { CALLER, REMOTE, Refusal, ask, token } from "./api.js";
+import { ago, moment, time, whole } from "./figures.js";
 import { follow } from "./live.js";
 
 const ANNOUNCE_MS = 10_000;
@@ -72,8 +72,7 @@ export function useCaller(turn) {
 }
 
 /** Who is signed in, with the way out or in. Nothing without access control. */
-export function Account({ turn }) {
-  const caller = useCaller(turn);
+export function Account({ caller }) {
   const [isAsking, setAsking] = useState(false);
   useEffect(() => setAsking(false), [token.get()]);
   if (token.get()) {
@@ -113,8 +112,8 @@ function Age({ live }) {
   if (!live.answers) return null;
   if (live.still) return html`<span class="age still">${live.still}</span>`;
   return live.outage
-    ? html`<span class="age old">Stale data</span>`
-    : html`<span class="age" title="Updates automatically">Live</span>`;
+    ? html`<span class="age old">Stale data${REMOTE && ` from ${REMOTE}`}</span>`
+    : html`<span class="age" title="Updates automatically">Live${REMOTE && ` from ${REMOTE}`}</span>`;
 }
 
 function Outage({ live, what }) {
@@ -122,7 +121,7 @@ function Outage({ live, what }) {
   const since = live.at > 0 && html` since <time datetime=${new Date(live.at).toISOString()}>${(Date.now() - live.at < HALF_DAY_MS ? time : moment)(live.at)}</time>`;
   const lead = !live.answers
     ? `${what} can't be read.`
-    : html`${live.outage.status ? "The registry can't confirm its data" : "No contact with the registry"}${since}.`;
+    : html`${!live.outage.status ? "No contact with the registry" : REMOTE ? `No data from ${REMOTE}` : "The registry can't confirm its data"}${since}${REMOTE && since && `, ${whole(Date.now() - live.at)} ago`}.`;
   return html`<div class="note bad" role="alert">
     <strong>${lead}</strong> ${live.answers && (since ? "Showing the data from that time." : "Showing data of unknown age.")} ${live.outage.message}. The page retries automatically.
   </div>`;

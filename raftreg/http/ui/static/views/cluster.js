@@ -10,13 +10,13 @@ const FREE_MIN = 0.1; // below this share, a disk is nearly full
 const SLOW_SYNC_MS = 100; // each write waits for a sync
 const size = new Intl.NumberFormat("en", { style: "unit", unit: "gigabyte", maximumSignificantDigits: 3 });
 
-export function Cluster() {
+export function Cluster({ datacenters }) {
   const live = useLive(HEALTH, "health/checks/consul"); // only the second answer tells the age of stale data
   const health = live.answers?.[0].data;
   const verdict = live.outage ? outageOf(live.outage, health) : health && verdictOf(health);
   return html`<${Page} what="Servers" live=${live} title=${verdict && html`<${Verdict} ...${verdict} />`}>
     ${() => html`<${Servers} servers=${health.Servers} isOld=${Boolean(live.outage)} />`}
-  <//>`;
+  <//>${datacenters && html`<${datacenters.Others} />`}`;
 }
 
 /** Without a leader, nobody knows the health of the servers. */

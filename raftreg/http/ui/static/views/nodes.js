@@ -1,7 +1,7 @@
 // The hosts of the catalog, and what runs on one of them.
 
 import { html, useState } from "../vendor/preact.js";
-import { path } from "../api.js";
+import { REMOTE, path } from "../api.js";
 import {
   CheckList, HOST_CHECK, Labels, LongBody, Page, Search, Some, State, Verdict, address, count, lastContact, pairs, shellWord,
   useLive, worst, worstFirst,
@@ -76,7 +76,7 @@ export function Node({ name }) {
     <${Page} what="Node" live=${live} title=${html`<${Verdict} status=${status} text=${name} about=${about} />`}>
       ${() => node && html`
         ${pairs(node.Meta).length > 0 && html`<section><${Labels} values=${pairs(node.Meta)} /></section>`}
-        ${isSilent && html`<p class="note">If this host is permanently gone, remove it with its services: <code>raftreg forget ${shellWord(name)}</code></p>`}
+        ${isSilent && !REMOTE && html`<p class="note">If this host is permanently gone, remove it with its services: <code>raftreg forget ${shellWord(name)}</code></p>`}
         <section><h2>Checks of the host</h2><div class="card"><${CheckList} checks=${ofHost} /></div></section>
         <section><h2>Instances</h2>
           ${services.length

@@ -1,7 +1,7 @@
 // One service: its last minutes, its split, its instances with the output of their checks, and its calls.
 
 import { html, useState } from "../vendor/preact.js";
-import { path } from "../api.js";
+import { REMOTE, path } from "../api.js";
 import { sum, troubleOf } from "../calls.js";
 import { percent } from "../figures.js";
 import { CheckList, Labels, Page, Some, State, Verdict, address, count, pairs, useLive, worst, worstFirst } from "../parts.js";
@@ -12,8 +12,8 @@ import { Routing, isRouted, routingChanges } from "./routing.js";
 import { statusOf } from "./services.js";
 import { CallTable, NoCalls, Rate } from "./traffic.js";
 
-export function Service({ name, params }) {
-  if (!params.get("at")) return html`<${Present} name=${name} />`;
+export function Service({ name, params, datacenters }) {
+  if (REMOTE || !params.get("at")) return html`<${Present} name=${name} datacenters=${datacenters} />`;
   return html`<${Past} name=${name} at=${params.get("at")}>${(entries) => html`
     <p class="hint">${verdictOf(name, withStatus(entries), []).about} at that time</p>
     <${Some} rows=${withStatus(entries)}>${(rows) => html`<${InstanceTable} rows=${rows} total=${entries.length} calls=${[]} />`}<//>`}<//>`;
@@ -21,7 +21,7 @@ export function Service({ name, params }) {
 
 const withStatus = (entries) => entries.map((entry) => ({ ...entry, status: worst(entry.Checks) })).sort(worstFirst);
 
-function Present({ name }) {
+function Present({ name, datacenters }) {
   const live = useLive(
     { path: path`health/service/${name}?sidecars`, key: ({ Node, Service: { ID } }) => JSON.stringify([Node.Node, ID]) },
     path`mesh/traffic?service=${name}`,
@@ -42,26 +42,28 @@ function Present({ name }) {
   const changes = routingChanges(versions?.data ?? [], name);
   const hasSidecars = instances.some((instance) => instance.Sidecar !== ""); // or may have: servers of version 0.2 don't tell
   const known = instances.map((instance) => instance.Service.Meta?.version ?? "").sort();
+  const isDead = instances.length ? instances.every(({ status }) => status === "critical") : !live.isFiltered;
   return html`
     <p class="path"><a href="#/services">Services</a></p>
     <${Page} what="Instances" live=${live} title=${html`<${Verdict} ...${verdictOf(name, health?.data && instances, callers, live.isFiltered)} />`}>
       ${() => html`
+        ${datacenters && html`<${datacenters.Failover} names=${datacenters.names} name=${name} isActive=${isDead} />`}
         ${history.data?.Points?.some((point) => point.Instances || point.Calls) && html`<${Recent} history=${history.data} hasSidecars=${hasSidecars} />`}
         ${(isRouted(splitter, changes) || isEditing) && html`<${Routing} name=${name} splitter=${splitter} changes=${changes}
           calls=${calls} version=${known.at(-1) ?? ""} reload=${live.refresh} isEditing=${isEditing} edit=${edit} />`}
         ${why.data && html`<${Reasons} why=${why.data} />`}
         <section>
-          <div class="row spread"><h2>Instances</h2><${TimeSelector} name=${name} /></div>
+          <div class="row spread"><h2>Instances</h2>${!REMOTE && html`<${TimeSelector} name=${name} />`}</div>
           ${instances.length
-            ? html`<${Some} rows=${instances}>${(rows) => html`<${InstanceTable} rows=${rows} total=${instances.length} calls=${calls} reload=${live.refresh} />`}<//>`
+            ? html`<${Some} rows=${instances}>${(rows) => html`<${InstanceTable} rows=${rows} total=${instances.length} calls=${calls} reload=${!REMOTE && live.refresh} />`}<//>`
             : html`<p class="empty">No ${live.isFiltered ? "instance of this service is visible" : "instance is registered"}.</p>`}
         </section>
-        <section>
+        ${REMOTE ? html`<p class="hint">Calls, routing and history are not available for another datacenter.</p>` : html`<section>
           <div class="row spread"><h2>Calls in the last 20 seconds</h2><span class="row">
             ${callers.length > 0 && !isRouted(splitter, changes) && !isEditing && html`<button onClick=${() => edit(true)}>Split the calls…</button>`}
             <a href=${path`#/map/${name}`}>Map</a><a href=${path`#/intentions?destination=${name}`}>Who may call ${name}?</a></span></div>
           <${Traffic} answer=${traffic} name=${name} callers=${callers} called=${called} breakers=${breakers?.data?.Edges} hasSidecars=${hasSidecars} />
-        </section>`}
+        </section>`}`}
     <//>`;
 }
 
@@ -81,7 +83,7 @@ function verdictOf(name, instances, callers, isFiltered) {
   return { status, text: name, about: about.filter(Boolean).join(", ") };
 }
 
-/** Without `reload`, the rows are of the past and have no actions. */
+/** Without `reload`, the rows are of the past or of another datacenter, and have no actions. */
 function InstanceTable({ rows, total, calls, reload }) {
   return html`<table class="checks cards" aria-rowcount=${total + 1}>
     <thead><tr><th>Instance</th><th>Status</th><th>Checks</th></tr></thead>

@@ -26,7 +26,7 @@ export const WORDS = { critical: "critical", warning: "degraded", passing: "heal
 
 export const versionsOf = ({ Name, Meta }) => (Name === SERVERS ? NONE : (Meta.version ?? NONE));
 
-export function Services({ params }) {
+export function Services({ params, datacenters }) {
   const [text, setText] = useState(params.get("filter") ?? "");
   const live = useLive(ALL, "operator/usage");
   const [all, usage] = live.answers ?? [];
@@ -42,6 +42,7 @@ export function Services({ params }) {
     <${Page} what="Services" live=${live} title=${all?.data && html`<${Verdict} ...${verdictOf(bad, services, usage?.data, live.isFiltered)} />`}>
       ${() => html`
         <${CutOff} />
+        ${datacenters && html`<${datacenters.Failovers} names=${datacenters.names} services=${services} isFiltered=${live.isFiltered} />`}
         <div class="tools"><${Search} text=${text} change=${change} what="services" hint="Name, tag, version, address or filter"
           title=${'Part of a name, address, node or instance id, or a filter such as: "prod" in Tags and "v2" in Meta.version'} /></div>
         ${search.message && html`<div class="note" role="alert">${search.message}</div>`}
