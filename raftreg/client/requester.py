@@ -31,7 +31,7 @@ import msgspec
 from raftreg.client.access.client_file import ClientFile
 from raftreg.client.access.hidden import refuse_if_hidden
 from raftreg.client.access.remedies import token_remedy
-from raftreg.client.failures import classify, transient
+from raftreg.client.failures import ERROR_HEADER, NO_PATH, classify, transient
 from raftreg.client.http import FILTERED_HEADER, HttpTransport, Response
 from raftreg.client.options import Params, encode_params
 from raftreg.client.records import duration_text
@@ -110,6 +110,11 @@ class _Attempts:
         self._longest_s = 0.0
         self._last: RaftregError | None = None
         self._indefinite: RaftregError | None = None
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """True if a failed attempt may have taken effect."""
+        return self._indefinite is not None
 
     def deadline(self, progress: Progress) -> asyncio.Timeout:
         """Return the time limit of all attempts."""
@@ -343,6 +348,8 @@ class Requester:
             self.age_s = max(self.age_s, response.age_s)
             if response.status not in _SUCCESS:
                 error = classify(response.status, response.body, response.headers)
+                if response.headers.get(ERROR_HEADER) == NO_PATH and attempts.is_in_doubt:
+                    error = UnknownOutcome(f"{error.message}; an attempt may have taken effect")
                 if response.status not in accept or (
                     accept is ANY_STATUS and transient(error) and not _is_json(response)
                 ):
@@ -485,7 +492,10 @@ class Requester:
             except RaftregError as error:
                 failing_since = asked_at if failing_since is None else failing_since
                 failing_s = self.clock.monotonic() - failing_since
-                if not transient(error) or (patience_s is not None and failing_s >= patience_s):
+                is_cut = cursor.index > 0 and error.message.startswith("No path to datacenter")
+                if not (transient(error) or is_cut) or (
+                    patience_s is not None and failing_s >= patience_s
+                ):
                     raise
                 await self.pause(idle_rounds)
                 idle_rounds += 1

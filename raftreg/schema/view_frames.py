@@ -6,6 +6,7 @@ Servers stream them (`raftreg.server.view`), and the saved view of an agent cons
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
 from typing import Any
 
 import msgspec
@@ -79,11 +80,21 @@ def content_frames(
 
     The rows are listed at once, since the tables change. They are encoded as the result is read.
     """
+    entries = [ConfigDelta(e.kind, e.name, e) for kind in OF_THE_MESH for e in config.of_kind(kind)]
+    return chain(
+        _frames("acl", index, map(encode_delta, all_rows(acl)), ROWS_PER_FRAME),
+        catalog_frames(index, catalog),
+        _frames("config", index, map(encode_config, entries), ROWS_PER_FRAME),
+    )
+
+
+def catalog_frames(index: int, catalog: Catalog) -> Iterator[bytes]:
+    """Encode only the catalog, in the same way."""
     rows = _catalog_rows(
         list(catalog.nodes.values()), list(catalog.all_services()), list(catalog.all_checks())
     )
-    entries = [ConfigDelta(e.kind, e.name, e) for kind in OF_THE_MESH for e in config.of_kind(kind)]
-    return _encoded_content(index, rows, entries, all_rows(acl))
+    encoded = batches(map(encode_row, rows), ROWS_PER_FRAME)
+    return (frame({"kind": "deltas", "index": index, "deltas": batch}) for batch in encoded)
 
 
 def _catalog_rows(
@@ -99,15 +110,6 @@ def _catalog_rows(
     for check in checks:
         index = check.modify_index
         yield CatalogDelta(kind="check", node=check.node, id=check.check_id, row=check, index=index)
-
-
-def _encoded_content(
-    index: int, rows: Iterator[CatalogDelta], entries: list[ConfigDelta], acl: list[AclDelta]
-) -> Iterator[bytes]:
-    yield from _frames("acl", index, map(encode_delta, acl), ROWS_PER_FRAME)
-    for batch in batches(map(encode_row, rows), ROWS_PER_FRAME):
-        yield frame({"kind": "deltas", "index": index, "deltas": batch})
-    yield from _frames("config", index, map(encode_config, entries), ROWS_PER_FRAME)
 
 
 def _frames(

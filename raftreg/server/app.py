@@ -67,6 +67,11 @@ from raftreg.server.config.intentions import Intentions
 from raftreg.server.config.routes import ConfigEntries
 from raftreg.server.coordinates.routes import CoordinateRoutes
 from raftreg.server.coordinates.updates import CoordinateQueue, NearSorter
+from raftreg.server.datacenters.guests import Guests
+from raftreg.server.datacenters.joining import DatacenterJoins
+from raftreg.server.datacenters.remotes import Remotes
+from raftreg.server.datacenters.router import ServerRouter
+from raftreg.server.datacenters.routes import DatacenterRoutes
 from raftreg.server.events.routes import Events
 from raftreg.server.expiry.early_renewals import EXTEND, extend_permitted
 from raftreg.server.expiry.external_ttl import ExternalTtls
@@ -140,11 +145,13 @@ class RegistryServer:
             `authorizer.default_token_changed` after each change.
         recovery: Returns the principal of the recovery token of this process; None for others.
         history_dir: Directory for the history of changes; None for no history.
+        copies_dir: Directory for the catalogs of other datacenters; None keeps them in memory.
 
     Attributes:
         authorizer: Finds the rights of callers.
         access_reports: Denials of the cluster, and agents without access control.
         backups: Writes the scheduled backups.
+        datacenters: The other datacenters.
         hub: Wakes blocking queries.
         metrics: Registry for the metrics of the whole process.
         overload: Signs that this server is overloaded.
@@ -170,9 +177,9 @@ class RegistryServer:
         default_token: Callable[[], str] = lambda: "",
         recovery: Callable[[str], Principal | None] = lambda _: None,
         history_dir: Path | None = None,
+        copies_dir: Path | None = None,
     ) -> None:
         self.settings = settings
-        own_hash = hash_secret(own_token)
         self.hub = WatchHub(settings.http.watchers_max)
         self.metrics = CollectorRegistry()
         self.port = settings.http_port
@@ -203,12 +210,8 @@ class RegistryServer:
 
         make_id = partial(new_id, rng)
 
-        def own_principal(secret: str) -> Principal | None:
-            is_own = own_token and hash_secret(secret) == own_hash
-            return _OWN if is_own else recovery(secret)
-
         leadership = Leadership(replica, clock.monotonic)
-        self._clock = clock
+        self._clock, self._rng = clock, rng
         self.expiry = KeyExpiry(replica, machine, clock)
         self.external_ttls = ExternalTtls(
             replica,
@@ -259,7 +262,7 @@ class RegistryServer:
             lambda: int(clock.wall() * 1000),
             default_token,
             settings.node,
-            own_principal,
+            partial(_own_principal, hash_secret(own_token) if own_token else b"", recovery),
             lags=lambda: not leadership.is_certain(),
             awaits_tables=tables.are_awaited,
             is_closed=tables.is_closed,
@@ -318,11 +321,17 @@ class RegistryServer:
         )
         self._views = ViewWriter(self._context.feed, replica.status, self.authorizer)
         self._coordinates = CoordinateQueue(self._context.writes)
-        self._extra_routes = list(extra_routes)
-        self._extra_endpoints = tuple(extra_endpoints)
+        self.datacenters = Remotes(self._context, rng, copies_dir)
+        self.queries.others = self.datacenters.catalogs
+        self._extra_routes, self._extra_endpoints = list(extra_routes), tuple(extra_endpoints)
         self._work: asyncio.Task[None] | None = None
         self._http: HttpListener | None = None
+        self._collect_metrics()
+
+    def _collect_metrics(self) -> None:
+        settings, replica, machine = self.settings, self._context.replica, self._context.machine
         for collector in (
+            self.datacenters,
             self.meter,
             self._views,
             QuotaCollector(self.quota),
@@ -382,6 +391,7 @@ class RegistryServer:
         """End blocking queries, close the HTTP port and cancel the background tasks."""
         self.overload.stop()
         self.hub.close(NotProposed("this server is stopping: ask another one"))
+        await self.datacenters.stop()
         if self._http is not None:
             await self._http.stop()
             self._http = None
@@ -401,6 +411,7 @@ class RegistryServer:
             "call records": self.records.run,
             "service history": self.history.run,
             "history exchange": self._exchange.run,
+            "datacenters": self.datacenters.run,
             "disks": self._disks.run,
             "backups": self.backups.run,
             "access reports": self.access_reports.run,
@@ -420,18 +431,23 @@ class RegistryServer:
 
     def application(self) -> web.Application:
         """Build the aiohttp application with all routes."""
+        context, remotes = self._context, self.datacenters
+        guests = Guests(context, remotes)
+        router = ServerRouter(context, remotes, guests)
         app = web.Application(
-            middlewares=[answer_errors(self.meter, self._clock.monotonic, self.authorizer)],
+            middlewares=[answer_errors(self.meter, self._clock.monotonic, self.authorizer, router)],
             client_max_size=self.settings.http.body_bytes_max,
         )
         app[AUTHORIZER] = self.authorizer
-        context = self._context
         # During a migration, Consul answers for the keys and sessions that it owns.
         stored = map(self._store.wrap, KV(context).routes() + Sessions(context).routes())
         past = PastRoutes(context, self.recorder)
         app.router.add_routes(map(past.wrap, stored))
         for part in (
             past,
+            guests,
+            DatacenterRoutes(context, remotes),
+            DatacenterJoins(context, remotes, self._issuer, self._rng),
             HistoryRoutes(context, self.recorder),
             WhyRoutes(context, self.recorder),
             Catalog(context, self.external_ttls),
@@ -468,11 +484,18 @@ class RegistryServer:
             app.router.add_routes(part.routes())
         follow = catalog_follower(context.streams, self.reads)
         near = NearSorter(context.machine, self.settings.node)
-        app.router.add_routes(map(past.wrap, discovery_routes(self.reads, follow, near)))
+        discovery = discovery_routes(self.reads, follow, near, remotes.catalogs)
+        app.router.add_routes(map(past.wrap, discovery))
         app.router.add_routes(service_pages_routes(self.reads, context.streams))
         app.router.add_routes(page_routes())
         app.router.add_routes(self._extra_routes)
         return app
+
+
+def _own_principal(
+    own_hash: bytes, recovery: Callable[[str], Principal | None], secret: str
+) -> Principal | None:
+    return _OWN if own_hash and hash_secret(secret) == own_hash else recovery(secret)
 
 
 def _log_syncs(replica: ReplicaAPI) -> Distribution | None:

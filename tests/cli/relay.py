@@ -22,6 +22,7 @@ class Relay:
 
     Attributes:
         refused: Number of refused connections.
+        sent: Set it to record the bytes that clients send.
     """
 
     def __init__(self, host: str, port: int) -> None:
@@ -31,6 +32,7 @@ class Relay:
         self._listening = AsyncExitStack()
         self._port = 0
         self.refused = 0
+        self.sent: bytearray | None = None
 
     async def __aenter__(self) -> Self:
         self._port = await self._listening.enter_async_context(stream_server(self._accept))
@@ -67,17 +69,23 @@ class Relay:
             return
         onward, back = await asyncio.open_connection(*self._target)
         self._open |= {writer, back}
+        if self._cut:
+            self.cut()
         try:
-            await asyncio.gather(_pump(reader, back), _pump(onward, writer))
+            await asyncio.gather(_pump(reader, back, self), _pump(onward, writer))
         finally:
             self._open -= {writer, back}
             writer.close()
             back.close()
 
 
-async def _pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _pump(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, relay: Relay | None = None
+) -> None:
     with contextlib.suppress(OSError):
         while data := await reader.read(_CHUNK_BYTES):
+            if relay and relay.sent is not None:
+                relay.sent += data
             writer.write(data)
             await writer.drain()
     writer.close()

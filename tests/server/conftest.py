@@ -86,7 +86,12 @@ class Running:
 
 @asynccontextmanager
 async def running(
-    clock: Clock, history_dir: Path | None = None, **given: Any
+    clock: Clock,
+    history_dir: Path | None = None,
+    *,
+    copies_dir: Path | None = None,
+    seed: int = 7,
+    **given: Any,
 ) -> AsyncIterator[Running]:
     """Starts a server with these settings, its own and those of HTTP, and ends it.
 
@@ -105,7 +110,15 @@ async def running(
     replica = InMemoryReplica(
         Server(id="6a3f", name="s1", address="127.0.0.1:8300"), machine, clock
     )
-    server = RegistryServer(settings, replica, machine, clock, Random(7), history_dir=history_dir)
+    server = RegistryServer(
+        settings,
+        replica,
+        machine,
+        clock,
+        Random(seed),
+        history_dir=history_dir,
+        copies_dir=copies_dir,
+    )
     async with asyncio.TaskGroup() as tasks:
         await server.start(tasks)
         server.overload.stop()  # a busy machine must not change the responses

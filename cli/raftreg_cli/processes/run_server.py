@@ -63,6 +63,7 @@ async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | N
         clock=clock,
         rng=rng,
         history_dir=raft_directory(settings.data_dir) / "history",
+        copies_dir=raft_directory(settings.data_dir) / "datacenters",
         reload=reload,
         renew_certificates=lambda: certificates.renew(replica.reload),
         problems=lambda: [_ROTATING] if certificates.is_rotating else [],

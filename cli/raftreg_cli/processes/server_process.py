@@ -86,6 +86,7 @@ class ServerParts:
         clock: Source of time.
         rng: Source of randomness.
         history_dir: Directory for the history of changes; None for no history.
+        copies_dir: Directory for the catalogs of other datacenters; None keeps them in memory.
         reload: Called first in each reload. It may raise `ConfigurationError`.
         renew_certificates: Makes the ports use changed CAs.
         problems: Returns further problems of this host.
@@ -101,6 +102,7 @@ class ServerParts:
     clock: Clock
     rng: Random
     history_dir: Path | None = None
+    copies_dir: Path | None = None
     reload: Callable[[], None] = _nothing
     renew_certificates: Callable[[], Awaitable[None]] | None = None
     problems: Callable[[], Iterable[Problem]] = tuple
@@ -212,6 +214,7 @@ async def _start(
         default_token=lambda: agent.tokens.default,
         recovery=agent.tokens.own_principal,
         history_dir=parts.history_dir,
+        copies_dir=parts.copies_dir,
     )
     server.renew_certificates = parts.renew_certificates or server.renew_certificates
     agent.problems.add_source(parts.problems)

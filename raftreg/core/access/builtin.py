@@ -125,19 +125,19 @@ TEMPLATES: Final[Mapping[str, tuple[Rule, ...]]] = {
 }
 
 
-def expanded(grants: Grants, datacenter: str) -> Iterator[Rule]:
+def expanded(grants: Grants, *names: str) -> Iterator[Rule]:
     """Return the rules of identities and templated policies, without those of linked policies.
 
-    Those that are for other datacenters are left out, and so are unknown templates.
+    Rules that are not for the datacenter with these names are left out, as are unknown templates.
     """
     for service in grants.service_identities:
-        if is_valid_in(service.datacenters, datacenter):
+        if is_valid_in(service.datacenters, *names):
             yield from _service(service.name)
     for node in grants.node_identities:
-        if is_valid_in((node.datacenter,), datacenter):
+        if is_valid_in((node.datacenter,), *names):
             yield from _node(node.name)
     for templated in grants.templated_policies:
-        if is_valid_in(templated.datacenters, datacenter):
+        if is_valid_in(templated.datacenters, *names):
             yield from rules_of_template(templated)
 
 
@@ -148,6 +148,6 @@ def rules_of_template(templated: TemplatedPolicy) -> Iterator[Rule]:
         yield msgspec.structs.replace(rule, name=name)
 
 
-def is_valid_in(datacenters: tuple[str, ...], datacenter: str) -> bool:
-    """Return whether a grant for some datacenters counts in this one; an empty list means all."""
-    return not datacenters or fold(datacenter) in map(fold, datacenters)
+def is_valid_in(datacenters: tuple[str, ...], *names: str) -> bool:
+    """Return whether a grant counts in the datacenter with these names; an empty list means all."""
+    return not datacenters or any(fold(name) in map(fold, datacenters) for name in names if name)

@@ -31,6 +31,14 @@ _ANONYMOUS_HASH: Final = hash_secret(ANONYMOUS_SECRET)
 _Rows = tuple[AclSettings | AclToken | AclRole | AclPolicy | None, ...]
 
 
+class Limit(msgspec.Struct, frozen=True):
+    """The rights that this datacenter grants to another one, with the names of both."""
+
+    rights: Rights
+    by: str
+    to: str
+
+
 class Principal(msgspec.Struct, frozen=True, eq=False):
     """A token with its rights.
 
@@ -40,6 +48,7 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
         changed_index: Registry index of the last change of a row that the rights follow from. For
             a link to a deleted row it is `AclTable.removed_index`.
         topics: Topics of these rows.
+        limit: For a caller in another datacenter. `rights` are within it.
     """
 
     accessor: str
@@ -48,6 +57,7 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
     expires_ms: int = 0
     changed_index: int = 0
     topics: tuple[Topic, ...] = ()
+    limit: Limit | None = None
 
     @property
     def is_anonymous(self) -> bool:
@@ -76,10 +86,14 @@ class Principals:
 
     Args:
         table: Returns the current tables. A restore may replace the object.
-        datacenter: The own datacenter. Grants for others have no effect.
+        datacenter: Grants for other datacenters have no effect.
+        is_own: It is that of the tables, so its public name counts too.
     """
 
-    def __init__(self, table: Callable[[], AclTable], datacenter: str) -> None:
+    def __init__(
+        self, table: Callable[[], AclTable], datacenter: str, *, is_own: bool = True
+    ) -> None:
+        self._is_own = is_own
         self._find_table = table
         self._datacenter = datacenter
         self._known: dict[str, _Known] = {}
@@ -160,16 +174,19 @@ class Principals:
 
     def _granted(self, table: AclTable, grants: Grants) -> Iterator[frozenset[Rule]]:
         """Return the rules of grants, those of each policy apart."""
-        if own := frozenset(expanded(grants, self._datacenter)):
+        if own := frozenset(expanded(grants, *self._names())):
             yield own
         for policy_id in grants.policies:
             policy = table.policies.get(policy_id)
             if policy is not None:
-                yield self._rules_of(policy)
+                yield self.rules_of(policy)
 
-    def _rules_of(self, policy: AclPolicy) -> frozenset[Rule]:
+    def _names(self) -> tuple[str, str]:
+        return self._datacenter, self._find_table().settings.datacenter if self._is_own else ""
+
+    def rules_of(self, policy: AclPolicy) -> frozenset[Rule]:
         """Return the rules of a policy; none if it is only for other datacenters."""
-        if not is_valid_in(policy.datacenters, self._datacenter):
+        if not is_valid_in(policy.datacenters, *self._names()):
             return frozenset()
         text, rules = self._rules.get(policy.id, (None, NOTHING_RULES))
         if text == policy.rules:

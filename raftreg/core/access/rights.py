@@ -158,6 +158,11 @@ class Rights:
         )
 
     @property
+    def default(self) -> Level:
+        """See the argument."""
+        return self._rules[Resource.KEY].default
+
+    @property
     def digest(self) -> str:
         """Short text that is the same in all processes for equal sets of rules."""
         if not self._digest:
@@ -236,7 +241,7 @@ class Rights:
         return self._rules[resource].most >= level
 
     def common_rules(self, other: Rights) -> Iterator[Rule]:
-        """Return rules that allow exactly what both rights allow, given the same default."""
+        """Return rules that allow exactly what both rights allow, given the lower default."""
         for resource in Resource:
             both = first, second = self._rules[resource], other._rules[resource]
             for name in first.prefixes | second.prefixes:

@@ -57,6 +57,10 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True):
         """Return whether a name, or "", means this datacenter, whose `datacenter` is `setting`."""
         return fold(name) in ("", self.name, fold(setting))
 
+    def canonical(self, name: str, setting: str) -> str:
+        """Return `setting` for a name of this datacenter, and any other name in lower case."""
+        return setting if self.is_own(name, setting) else fold(name)
+
     def entry(self, index: int) -> ConfigEntry:
         """Return the configuration entry."""
         body = msgspec.json.decode(msgspec.json.encode(self))

@@ -6,7 +6,7 @@ rendered in `raftreg.server.prepared_queries.templates` before a query is execut
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -23,6 +23,7 @@ from raftreg.model import (
     PreparedQuery,
     QueryFailover,
     QueryService,
+    QueryTarget,
     ServiceInstance,
     Status,
     worst_status,
@@ -161,45 +162,52 @@ class Selection(msgspec.Struct, frozen=True):
         service: Name of the service that the entries belong to.
         entries: Healthy instances, by node and id.
         failovers: Number of alternatives that were tried.
+        datacenter: That of the entries; "" for the local one.
     """
 
     service: str
     entries: list[ServiceEntry]
     failovers: int = 0
+    datacenter: str = ""
 
 
 def run(
-    catalog: Catalog, service: QueryService, datacenter: str, *, connect: bool = False
+    catalog: Catalog,
+    service: QueryService,
+    *own_names: str,
+    connect: bool = False,
+    others: Mapping[str, tuple[Catalog, bool]] = {},
 ) -> Selection:
     """Return the healthy instances, else those of the first failover target that has any.
 
     Args:
         catalog: The catalog.
         service: The rendered query.
-        datacenter: Name of the local datacenter. Other datacenters are unreachable: each one counts
-            as a failed attempt.
+        own_names: Names of the local datacenter.
         connect: Select mesh endpoints, even if the query does not.
+        others: The other datacenters, the nearest first: the copy, and whether it is down. Those
+            that are down are tried last. An unknown one counts as a failed attempt.
     """
-    select = _Selector(catalog, service, connect=connect)
-    for failovers, name in enumerate((service.service, *_failover_services(service, datacenter))):
-        if name is not None and (entries := select(name)):
-            return Selection(name, entries, failovers)
+    own = {"", *map(fold, own_names)}
+    targets = _failover_targets(service.failover, own, list(others))
+    targets.sort(key=lambda target: others.get(fold(target.datacenter), (None, False))[1])
+    selectors = {"": _Selector(catalog, service, connect=connect)}
+    for failovers, target in enumerate((QueryTarget(), *targets)):
+        name, where = target.service or service.service, fold(target.datacenter)
+        where = "" if where in own else where
+        if where in others and where not in selectors:
+            selectors[where] = _Selector(others[where][0], service, connect=connect)
+        if not target.peer and where in selectors and (entries := selectors[where](name)):
+            return Selection(name, entries, failovers, where)
     return Selection(service.service, [], failovers)
 
 
-def _failover_services(service: QueryService, datacenter: str) -> list[str | None]:
-    """Return the services to try next; None for each target that is unreachable.
-
-    No other datacenter is known, so `nearest_n` adds none. The local datacenter in `datacenters`
-    was tried already.
-    """
-    failover: QueryFailover = service.failover
-    named = dict.fromkeys(map(fold, failover.datacenters))
-    services: list[str | None] = [None for name in named if name != fold(datacenter)]
-    for target in failover.targets:
-        here = not target.peer and fold(target.datacenter) in ("", fold(datacenter))
-        services.append((target.service or service.service) if here else None)
-    return services
+def _failover_targets(
+    failover: QueryFailover, own: set[str], nearest: list[str]
+) -> list[QueryTarget]:
+    """Return the targets to try next. The local datacenter in `datacenters` was tried already."""
+    names = dict.fromkeys((*nearest[: failover.nearest_n], *map(fold, failover.datacenters)))
+    return [*(QueryTarget(datacenter=name) for name in names if name not in own), *failover.targets]
 
 
 class _Selector:

@@ -63,6 +63,7 @@ class _Wire(msgspec.Struct, frozen=True, array_like=True):
 _encoder = msgspec.msgpack.Encoder()
 _config_decoder = MsgpackDecoder[list[ConfigDelta]](list[ConfigDelta])
 _wire_decoder = MsgpackDecoder[list[_Wire]](list[_Wire])
+_one_decoder = MsgpackDecoder[_Wire](_Wire)
 _row_decoders: dict[str, MsgpackDecoder[Row | None]] = {
     "node": MsgpackDecoder(Node | None),
     "service": MsgpackDecoder(ServiceInstance | None),
@@ -102,13 +103,14 @@ def decode_deltas(data: bytes) -> tuple[CatalogDelta, ...]:
     Raises:
         msgspec.DecodeError: The bytes are invalid.
     """
-    return tuple(
-        CatalogDelta(
-            kind=wire.kind,
-            node=wire.node,
-            id=wire.id,
-            row=_row_decoders[wire.kind].decode(wire.row),
-            index=wire.index,
-        )
-        for wire in _wire_decoder.decode(data)
-    )
+    return tuple(map(_decoded, _wire_decoder.decode(data)))
+
+
+def decode_delta(data: bytes) -> CatalogDelta:
+    """Decode one result of `encode_row`; see `decode_deltas` for the error."""
+    return _decoded(_one_decoder.decode(data))
+
+
+def _decoded(wire: _Wire) -> CatalogDelta:
+    row = _row_decoders[wire.kind].decode(wire.row)
+    return CatalogDelta(kind=wire.kind, node=wire.node, id=wire.id, row=row, index=wire.index)

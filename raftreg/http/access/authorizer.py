@@ -37,7 +37,7 @@ TOKEN_HEADER: Final = "X-Consul-Token"
 TOKEN_FROM_HEADER: Final = "X-Raftreg-Token-From"
 _BEARER: Final = "bearer "
 #: Audit mode does not open the routes below these paths: a token that they write is valid later.
-_STRICT: Final = ("/v1/acl/", "/v1/agent/token/")
+_STRICT: Final = ("/v1/acl/", "/v1/agent/token/", "/v1/datacenters/", "/v1/datacenter/")
 
 
 class Token(NamedTuple):
@@ -47,16 +47,20 @@ class Token(NamedTuple):
         secret: "" if the request has none.
         source: "query" (`?token=`, or that of a prepared query), "header", "bearer", "body", "dns",
             "default" (the token of this process, or of the agent that forwards), "agent" (a request
-            of an agent itself, with or without a token) or "none".
+            of an agent itself, with or without a token), "datacenter" or "none".
+        guest: Returns the principal of a request that another datacenter has forwarded.
     """
 
     secret: str
     source: str
+    guest: Callable[[], Principal] | None = None
 
 
 NO_TOKEN: Final = Token("", "none")
 #: Token that a handler found in the body of a request; see `admit_by`.
 TOKEN: Final = web.RequestKey("TOKEN", Token)
+#: Marks a read of another datacenter's copy, whose indexes are not those of the tables.
+REMOTE_INDEXES: Final = web.RequestKey("REMOTE_INDEXES", bool)
 
 
 def token_of(request: web.BaseRequest, default: str = "") -> Token:
@@ -234,7 +238,7 @@ class Authorizer:
         return self._of(self._find(token), token.source, strict=strict)
 
     def _of(self, principal: Principal | None, source: str, *, strict: bool) -> Authorization:
-        mode = Mode.ENFORCE if strict else self.mode
+        mode = Mode.ENFORCE if strict or (principal and principal.limit) else self.mode
         if principal is None:
             if mode is Mode.ENFORCE:
                 raise AclNotFound
@@ -242,6 +246,8 @@ class Authorizer:
         return Authorization(principal, mode, source, self.denials)
 
     def _find(self, token: Token) -> Principal | None:
+        if token.guest is not None:
+            return token.guest()
         found = self._own(token.secret) if token.secret else None
         return found or self.principals.find(token.secret, self.now_ms())
 
@@ -397,7 +403,10 @@ class WaitingCaller:
             found: Index of the data.
             newest: Index of the whole state.
         """
-        return max(found, index_min(authorization_of(self._request), self._rights, newest))
+        access = authorization_of(self._request)
+        if access.rights is self._rights and REMOTE_INDEXES in self._request:
+            return found
+        return max(found, index_min(access, self._rights, newest))
 
 
 def index_min(access: Authorization, before: Rights, newest: int) -> int:

@@ -345,6 +345,13 @@ def denial_text(principal: Principal, resource: Resource, name: str, level: Leve
     """Return Consul's text for a missing permission."""
     of = "" if resource in UNNAMED else f' on "{name}"'
     lacks = f"lacks permission '{resource.value}:{level.name.lower()}'{of}"
+    if limit := principal.limit:
+        if limit.rights.allows(resource, name, level):
+            return f"Permission denied: the token {lacks} in {limit.by}"
+        return (
+            f"Permission denied: {limit.by} does not grant {resource.value}:{level.name.lower()}"
+            f"{of} to {limit.to}; see raftreg datacenter update"
+        )
     if principal.is_anonymous:
         return (
             f"Permission denied: anonymous token {lacks}. The anonymous token is used implicitly "

@@ -50,6 +50,8 @@ _URGENT: Final = (
     "/v1/agent/metrics",
     "/v1/agent/problems",
     "/v1/agent/self",
+    "/v1/internal/datacenter/feed",
+    "/v1/internal/datacenter/poll",
     "/v1/internal/identity",
     f"/v1/internal/node-sync?{FAILURE}",
     "/v1/internal/view",

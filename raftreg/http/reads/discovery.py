@@ -7,7 +7,7 @@ responses to the same query at the same index share their rendered bytes.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import lru_cache
 from typing import Final, Protocol
 
@@ -438,7 +438,10 @@ NearSort = Callable[[web.Request, ReadOptions, CatalogQuery], CatalogQuery]
 
 
 def discovery_routes(
-    source: CatalogSource, follow: Follower | None = None, near: NearSort | None = None
+    source: CatalogSource,
+    follow: Follower | None = None,
+    near: NearSort | None = None,
+    others: Callable[[], Iterable[str]] = tuple,
 ) -> list[web.RouteDef]:
     """Return the read endpoints of catalog and health.
 
@@ -446,6 +449,7 @@ def discovery_routes(
         source: Source of the responses.
         follow: Answers requests for a stream of events. None refuses streams.
         near: Sorts by distance. None ignores `?near`.
+        others: Returns the names of the other datacenters.
     """
 
     def handler(
@@ -469,9 +473,9 @@ def discovery_routes(
 
     @operation("Lists the datacenters", tag="catalog", needs=PUBLIC, answer=list[str])
     async def datacenters(request: web.Request) -> Reply:
-        # The name never changes, so it counts as a cache entry that is never old.
+        # The names rarely change, so they count as a cache entry that is never old.
         head = b"X-Cache: HIT\r\nAge: 0\r\n" if "cached" in query_of(request) else b""
-        return Reply(dumps([source.datacenter]), head=head)
+        return Reply(dumps([source.datacenter, *others()]), head=head)
 
     routes = [
         web.get(path, handler(path, missing, make_query, described))

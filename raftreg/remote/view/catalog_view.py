@@ -93,10 +93,11 @@ class _Content:
 
     Args:
         head: First frame of the content.
+        catalog: An empty catalog.
     """
 
-    def __init__(self, head: Frame) -> None:
-        self.catalog = PackedCatalog(index_floor=head.index)
+    def __init__(self, head: Frame, catalog: PackedCatalog) -> None:
+        self.catalog = catalog
         self.config = ConfigTable()
         self.acl = AclTable()
         self.epoch = head.epoch
@@ -126,10 +127,13 @@ class CatalogView:
         refusal: Why the servers refuse to feed this view, if it lacks a permission; "" otherwise.
     """
 
+    _new_catalog = PackedCatalog
+    _path = VIEW_PATH
+
     def __init__(
         self, client: RegistryClient, clock: Clock, rng: Random, hub: WatchHub | None = None
     ) -> None:
-        self.catalog = PackedCatalog()
+        self.catalog = self._new_catalog()
         self.config = ConfigTable()
         self.acl = AclTable()
         self.hub = hub or WatchHub()
@@ -260,13 +264,13 @@ class CatalogView:
             RaftregError: The stream ends or fails.
         """
         self._moves = False
-        params: dict[str, ParamValue] = {DECIDES: acl_rows(self.acl)}
+        params = self._query()
         # Earlier versions send no configuration entries or no rows of access control. Then ask the
         # next server for the whole content, with them.
         if self._epoch and self._is_complete:
             params |= {"index": self.catalog.index, "epoch": self._epoch}
         async with self._client.stream(
-            VIEW_PATH,
+            self._path,
             params=params,
             silence_s=SILENCE_S,
             deadline_s=OPEN_DEADLINE_S,
@@ -276,8 +280,7 @@ class CatalogView:
         ) as stream:
             async for data in stream.frames():
                 try:
-                    frame = _frames.decode(data)
-                    self._take(frame, stream.address)
+                    frame = await self._receive(data, stream.address)
                 except msgspec.DecodeError as error:
                     raise BadAnswer(
                         f"{stream.address}: invalid frame in the view stream: {error}"
@@ -288,6 +291,13 @@ class CatalogView:
                     await self._leave_if_lagging(frame, stream)
                 await self._pause_after(len(data))
             raise ConnectionLost(f"{stream.address}: the view stream ended")
+
+    def _query(self) -> dict[str, ParamValue]:
+        return {DECIDES: acl_rows(self.acl)}
+
+    async def _receive(self, data: bytes, address: str) -> Frame:
+        self._take(frame := _frames.decode(data), address)
+        return frame
 
     async def _pause_after(self, size_bytes: int) -> None:
         """Count a frame that was applied, and let other tasks run after each `SLICE_BYTES`.
@@ -310,7 +320,7 @@ class CatalogView:
         match frame.kind:
             case "reset":
                 self._refuse_older(frame, address)
-                self._building = _Content(frame)
+                self._building = _Content(frame, self._new_catalog(frame.index))
                 self._entry.clear()
             case "resume":
                 self.address = address
@@ -385,13 +395,16 @@ class CatalogView:
             self.servers, self.servers_from = frame.servers, address
         self.catalog.index = max(self.catalog.index, frame.index)
         self._leader_known = frame.leader and frame.last_contact_ms is not None
+        self._take_age(frame)
+        self.ready.set()
+
+    def _take_age(self, frame: Frame) -> None:
         if frame.last_contact_ms is not None:
             self._fresh_at_s = self._clock.monotonic() - frame.last_contact_ms / 1000
             self.is_age_known = True
         elif self._fresh_at_s is None:
             self.is_age_known = False
             self._fresh_at_s = self._clock.monotonic()
-        self.ready.set()
 
     def _replace_content(self) -> None:
         """Use the new content, if one was received."""
@@ -486,7 +499,9 @@ async def probe(client: RegistryClient) -> tuple[str, float]:
         The server's URL, and its age: infinite without an answer, or without a leader.
     """
     try:
-        response = await client.request("GET", IDENTITY_PATH, deadline_s=PROBE_S)
+        response = await client.request(
+            "GET", IDENTITY_PATH, deadline_s=PROBE_S, body_bytes_max=SLICE_BYTES
+        )
         found: Identity = response.json(Identity)
     except RaftregError:
         return "", math.inf

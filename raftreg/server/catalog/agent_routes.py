@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import cache, partial
 
 import msgspec
-from aiohttp import HttpVersion11, web
+from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.decoding import JsonDecoder, MsgpackDecoder
@@ -23,11 +23,11 @@ from raftreg.http.access.permissions import (
     authorization_of,
     denial_text,
 )
-from raftreg.http.middleware import BEGUN, UNTIMED
+from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import undocumented
 from raftreg.http.params import parse_uint
 from raftreg.http.reads.source_age import CURRENT_S
-from raftreg.http.reply import TRUE, Reply, wants_gzip
+from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import address_of, agent_of
 from raftreg.model import Node
@@ -40,8 +40,6 @@ from raftreg.server.expiry.routes import MSGPACK
 from raftreg.server.fastpath.pings import identity_body
 from raftreg.server.handlers import Context, Endpoints, read_body
 from raftreg.server.history.actors import reported_actors
-from raftreg.server.view.pieces import Coding
-from raftreg.server.view.stream import ViewStream
 from raftreg.server.view.writer import ViewWriter
 
 CONFIRM_S = 1.0  #: longest wait for a majority to confirm the state for a new view
@@ -133,31 +131,7 @@ class Internal(Endpoints):
             await self._confirm_state(has_content=bool(params.get("epoch")))
         old = self._context.access_reports.followed_by_old_agent(node)
         with contextlib.nullcontext() if DECIDES in params else old:
-            return await self._stream(request, check, resumes_at)
-
-    async def _stream(
-        self, request: web.Request, check: Callable[[], float], resumes_at: Callable[[], int | None]
-    ) -> web.StreamResponse:
-        """Send the head of a view's response, and leave its body to the writer.
-
-        Raises:
-            TooManyWatches: Too many streams and blocking queries wait.
-            RaftregError: The stream has ended; see `ViewWriter.follow`.
-        """
-        if request.transport is None:
-            raise ConnectionResetError("the agent has disconnected")
-        coding = Coding(gzip=wants_gzip(request), chunked=request.version >= HttpVersion11)
-        stream = ViewStream(request.transport, coding, check)
-        response = web.StreamResponse(headers={"Content-Encoding": "gzip"} if coding.gzip else None)
-        response.content_type = "application/octet-stream"
-        self._context.reads.hub.join(stream)
-        try:
-            await response.prepare(request)
-            request[BEGUN] = response
-            await self._views.follow(stream, resumes_at())
-        finally:
-            self._context.reads.hub.leave(stream)
-        return response
+            return await self._views.respond(request, self._context.reads.hub, check, resumes_at)
 
     @undocumented(needs=BY_HANDLER)
     async def view_index(self, request: web.Request) -> Reply:

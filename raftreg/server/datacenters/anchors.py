@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from raftreg.errors import InvalidRequest
-from raftreg.server.mesh.certificates import key_id, pem_of
+from raftreg.server.mesh.certificates import key_id, key_ids, pem_of
 from raftreg.tls.builder import certificate_builder, common_name
 
 #: Envoy sends the subjects of all trusted certificates in one handshake message.
@@ -57,8 +57,7 @@ def constrained(
     Raises:
         InvalidRequest: A root is malformed, or could disturb the verification of other peers.
     """
-    others = (x509.load_pem_x509_certificates(pem.encode()) for pem in in_use if pem)
-    taken = {key_id(each) for bundle in others for each in bundle}
+    taken = key_ids(in_use)
     try:
         checked = [_checked(pem, trust_domain) for pem in roots]
         if any(key_id(root) in taken for root in checked):

@@ -30,7 +30,13 @@ from raftreg.schema.json import dumps
 from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.history.actors import actor_of
 from raftreg.server.mesh.certificate_issuer import CertificateIssuer
-from raftreg.server.mesh.certificates import PEM_BYTES_MAX, import_root, new_root, requested_service
+from raftreg.server.mesh.certificates import (
+    PEM_BYTES_MAX,
+    import_root,
+    key_ids,
+    new_root,
+    requested_service,
+)
 
 CSR_BYTES_MAX = 16 * 1024
 LEAF_TTL_MIN_S = 60.0
@@ -176,7 +182,6 @@ class ConnectAuthority(Endpoints):
     )
     async def configure(self, request: web.Request) -> Reply:
         """Change the settings, and replace the root if they ask for it."""
-        params = query_of(request)
         data = await read_body(request, self._context.settings.http.body_bytes_max)
         body = typed(AuthorityBody, json.loads(data))
         if body.get("State"):
@@ -214,6 +219,9 @@ class ConnectAuthority(Endpoints):
             if not root.not_before <= self._context.clock.wall() < root.not_after:
                 period = f"{iso(root.not_before)} to {iso(root.not_after)}"
                 raise InvalidRequest(f"RootCert is not valid now, but from {period}")
+            others = self._context.machine.state.datacenters.values()
+            if key_ids([root.certificate]) & key_ids(each.trusted for each in others):
+                raise InvalidRequest("RootCert is a root of another datacenter: each needs its own")
             return None if root.id == active.id else root
         bits = settings.get("PrivateKeyBits") or active.key_bits
         if bits == active.key_bits and not rotate:

@@ -19,7 +19,7 @@ from raftreg.client.tls import TlsOptions
 from raftreg.clock import Clock
 from raftreg.config import ConsulSettings, HttpLimits
 from raftreg.durations import format_duration
-from raftreg.errors import NotProposed, RaftregError, Rejected, UnknownOutcome
+from raftreg.errors import Forbidden, NotProposed, RaftregError, Rejected, UnknownOutcome
 from raftreg.http.access.authorizer import AUTHORIZER
 from raftreg.http.error_responses import TooManyWatches
 from raftreg.http.reply import TEXT, Reply, header, json_reply
@@ -218,14 +218,16 @@ class Consul:
         check_not_forwarded(request)
         if self._client is None:  # another server may know it
             raise NotProposed(f"this key or session belongs to Consul, and {UNKNOWN}")
-        token = request.app[AUTHORIZER].token_of(request).secret
+        token = request.app[AUTHORIZER].token_of(request)
+        if token.guest:
+            raise Forbidden("Permission denied: data of Consul is not open to other datacenters")
         client = self._watchers if options.get("wait_s") else self._client
         return await client.request(
             method,
             path,
             params={**params, FOR_CONSUL: ""},
             # Without a token, Consul would use the default one of its server.
-            headers={TOKEN_HEADER: token or ANONYMOUS},
+            headers={TOKEN_HEADER: token.secret or ANONYMOUS},
             accept=ANY_STATUS,
             **options,
         )

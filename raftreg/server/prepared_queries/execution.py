@@ -7,14 +7,16 @@ from random import Random
 
 import msgspec
 
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.coordinates.distances import NEAR_AGENT, NEAR_IP, nearest_first, source_node
+from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.prepared_queries import operations as prepared_queries
 from raftreg.core.reads import ServiceEntry
 from raftreg.dns.backends import QueryAnswer, QueryRow
 from raftreg.errors import Forbidden, InvalidRequest
 from raftreg.http.access.authorizer import Authorizer, Token
 from raftreg.http.access.permissions import UNCHECKED, Authorization
-from raftreg.model import PreparedQuery
+from raftreg.model import PreparedQuery, QueryFailover
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.prepared_queries.json import ttl_s
 from raftreg.server.prepared_queries.templates import render
@@ -28,10 +30,12 @@ class QueryClient(msgspec.Struct, frozen=True):
     Attributes:
         agent: Node of the agent that received the request; "" for this server's node.
         address: IP address of the client; "" if unknown.
+        is_remote: It is in another datacenter, so it gets no rows of a third one.
     """
 
     agent: str = ""
     address: str = ""
+    is_remote: bool = False
 
 
 class Executed(msgspec.Struct, frozen=True):
@@ -42,12 +46,14 @@ class Executed(msgspec.Struct, frozen=True):
         service: Name of the service of the entries.
         entries: The nearest first, or in random order.
         failovers: Number of failover targets that were tried.
+        datacenter: That of the entries; "" for this one.
     """
 
     query: PreparedQuery
     service: str
     entries: Sequence[ServiceEntry]
     failovers: int
+    datacenter: str
 
 
 class QueryRunner:
@@ -62,6 +68,7 @@ class QueryRunner:
 
     Attributes:
         dns_token: Returns the secret of DNS clients; "" for anonymous ones.
+        others: Returns the other datacenters, as `Remotes.catalogs` does.
     """
 
     def __init__(
@@ -74,6 +81,7 @@ class QueryRunner:
         node: str,
     ) -> None:
         self.dns_token: Callable[[], str] = lambda: ""
+        self.others: Callable[[], dict[str, tuple[Catalog, bool]]] = dict
         self._authorizer = authorizer
         self._machine = machine
         self._rng = rng
@@ -127,14 +135,19 @@ class QueryRunner:
         query = self.resolve(id_or_name)
         if query is None:
             return None
+        others = (
+            {} if client.is_remote or query.service.failover == QueryFailover() else self.others()
+        )
         if query.token and access is not UNCHECKED:
             access = self._authorizer.authorize_stored(query.token)
+        others = {name: (access.visible(copy), down) for name, (copy, down) in others.items()}
         catalog = access.visible(self._machine.state.catalog)
-        found = prepared_queries.run(catalog, query.service, self._datacenter, connect=connect)
+        own = self._datacenter, directory_of(self._machine.state.config).name
+        found = prepared_queries.run(catalog, query.service, *own, connect=connect, others=others)
         entries = list(found.entries)
         self._rng.shuffle(entries)
         near = near or query.service.near
-        if near:
+        if near and not found.datacenter:
             agent = client.agent or self._node
             if near in (NEAR_AGENT, NEAR_IP):  # the client's own place
                 catalog = self._machine.state.catalog
@@ -144,7 +157,7 @@ class QueryRunner:
             entries = self._sorted(entries, source)
         if limit > 0:
             entries = entries[:limit]
-        return Executed(query, found.service, entries, found.failovers)
+        return Executed(query, found.service, entries, found.failovers, found.datacenter)
 
     def _sorted(self, entries: list[ServiceEntry], source: str) -> list[ServiceEntry]:
         """Sort by distance from a node. Instances on that node come first."""
@@ -176,4 +189,5 @@ class QueryRunner:
                 for entry in done.entries
             ),
             ttl_s=None if seconds is None else min(int(seconds), DNS_TTL_MAX_S),
+            datacenter=done.datacenter,
         )

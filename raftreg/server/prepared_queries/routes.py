@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import Changes
 from raftreg.core.commands import QueryDelete, QuerySet
+from raftreg.core.datacenters.catalog import remote_instance, remote_node
 from raftreg.core.prepared_queries import operations as prepared_queries
+from raftreg.core.reads import ServiceEntry
 from raftreg.core.results import Outcome, Refused
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
@@ -24,6 +28,7 @@ from raftreg.schema.fields import Fields
 from raftreg.schema.json import dumps
 from raftreg.server.access.base import CREATES, creates
 from raftreg.server.access.permissions import require_by_state
+from raftreg.server.datacenters.protocol import FROM
 from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.prepared_queries.execution import Executed, QueryClient, QueryRunner
 from raftreg.server.prepared_queries.json import (
@@ -200,17 +205,18 @@ class PreparedQueries(Endpoints):
         reading = ReadRequest(self._context, request)
         limit = _limit_of(request)
         index = await reading.ready()
+        is_remote = FROM in request.query
         done = self._runner.execute(
             request.match_info["id"],
             reading.access,
-            QueryClient(agent_of(request), address_of(request)),
+            QueryClient(agent_of(request), address_of(request), is_remote),
             near=reading.options.near,
             limit=limit,
             connect=_wants(request, "connect"),
         )
         if done is None:
             return Reply(_NOT_FOUND, 404, TEXT, reading.head(index))
-        return reading.reply(index, self._executed(done))
+        return reading.reply(index, self._executed(done, request.query["dc"] if is_remote else ""))
 
     @operation(
         "Shows the query that a name matches, with its template filled in",
@@ -234,13 +240,22 @@ class PreparedQueries(Endpoints):
             return Reply(_NOT_FOUND, 404, TEXT, reading.head(index))
         return reading.reply(index, ExplainJson(Query=query_json(query)))
 
-    def _executed(self, done: Executed) -> dict[str, object]:
-        """Return an `ExecuteJson` whose entries are made on demand."""
+    def _executed(self, done: Executed, public_name: str) -> dict[str, object]:
+        """Return an `ExecuteJson` whose entries are made on demand.
+
+        A caller in another datacenter gets the `public_name` of this one, and `wan` addresses.
+        """
+        entries: Iterable[ServiceEntry] = done.entries
+        if public_name:
+            entries = (
+                ServiceEntry(remote_node(e.node, public_name), remote_instance(e.service), e.checks)
+                for e in entries
+            )
         return {
             "Service": done.service,
-            "Nodes": map(health_json, done.entries),
+            "Nodes": map(health_json, entries),
             "DNS": {"TTL": done.query.dns_ttl},
-            "Datacenter": self._datacenter,
+            "Datacenter": done.datacenter or public_name or self._datacenter,
             "Failovers": done.failovers,
         }
 

@@ -12,7 +12,14 @@ from raftreg.core.config.entries import OF_THE_MESH
 from raftreg.core.state import State
 from raftreg.core.view.delta import CatalogDelta, ConfigDelta
 from raftreg.errors import TooLarge
-from raftreg.schema.view_frames import acl_frames, acl_rows, config_frames, deltas_frame
+from raftreg.schema.view_frames import (
+    acl_frames,
+    acl_rows,
+    catalog_frames,
+    config_frames,
+    content_frames,
+    deltas_frame,
+)
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.view.pieces import Piece
 
@@ -45,16 +52,20 @@ class ViewFeed:
     Args:
         machine: Tells about changes.
         epoch: Returns the current epoch.
+        catalog_only: Leave out entries and access control, for other datacenters.
 
     Attributes:
-        epoch: See the argument.
+        epoch, catalog_only: See the arguments.
         floor: The ring holds everything above this index.
         version: Another number after each change.
         rows_total: Number of changed rows so far.
     """
 
-    def __init__(self, machine: RegistryMachine, epoch: Callable[[], str]) -> None:
+    def __init__(
+        self, machine: RegistryMachine, epoch: Callable[[], str], *, catalog_only: bool = False
+    ) -> None:
         self.epoch = epoch
+        self.catalog_only = catalog_only
         self.version = 0
         self.rows_total = 0
         self._machine = machine
@@ -76,6 +87,13 @@ class ViewFeed:
     def newest(self) -> int:
         """Index of the last change. A view at this index is complete."""
         return self._ring[-1].indexes[-1] if self._ring else self.floor
+
+    def content(self) -> Iterator[bytes]:
+        """Return the frames of the whole content at `index`."""
+        state = self.state
+        if self.catalog_only:
+            return catalog_frames(state.index, state.catalog)
+        return content_frames(state.index, state.catalog, state.config, state.acl)
 
     def on_change(self, listener: Callable[[], None]) -> None:
         """Add a listener, which is called after each change of `version`."""
@@ -135,6 +153,7 @@ class ViewFeed:
         if ALL in topics:
             self._start_again(index)
             return
+        topics = () if self.catalog_only else topics
         entries, acl = self._entries_of(topics), self._acl_rows_of(topics)
         if not deltas and not entries and not acl:
             return

@@ -13,18 +13,22 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator
 from typing import Final
 
+from aiohttp import HttpVersion11, web
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from raftreg.background import logged_errors
 from raftreg.http.access.authorizer import Authorizer
+from raftreg.http.middleware import BEGUN
+from raftreg.http.reads.watch import WatchHub
+from raftreg.http.reply import wants_gzip
 from raftreg.raft.api import ReplicaStatus
 from raftreg.schema.view_frames import frame
 from raftreg.server.view.batch import Batch, Batches
 from raftreg.server.view.budget import SENT_BYTES_PER_S, TURN_S, WRITES_PER_S, Budget
 from raftreg.server.view.catch_up import CatchUp
 from raftreg.server.view.feed import ViewFeed
-from raftreg.server.view.pieces import Piece
+from raftreg.server.view.pieces import Coding, Piece
 from raftreg.server.view.stream import Turn, ViewStream
 
 BEAT_S = 1.0
@@ -60,6 +64,34 @@ class ViewWriter(Collector):
         #: The next turn is soon, or as soon as the budget allows.
         self._is_busy = False
         feed.on_change(self._wake)
+
+    async def respond(
+        self,
+        request: web.Request,
+        hub: WatchHub,
+        check: Callable[[], float],
+        resumes_at: Callable[[], int | None],
+    ) -> web.StreamResponse:
+        """Send the head of a view's response, and then its body; see `ViewStream` for `check`.
+
+        Raises:
+            TooManyWatches: Too many streams and blocking queries wait.
+            RaftregError: The stream has ended; see `follow`.
+        """
+        if request.transport is None:
+            raise ConnectionResetError("the client has disconnected")
+        coding = Coding(gzip=wants_gzip(request), chunked=request.version >= HttpVersion11)
+        stream = ViewStream(request.transport, coding, check)
+        response = web.StreamResponse(headers={"Content-Encoding": "gzip"} if coding.gzip else None)
+        response.content_type = "application/octet-stream"
+        hub.join(stream)
+        try:
+            await response.prepare(request)
+            request[BEGUN] = response
+            await self.follow(stream, resumes_at())
+        finally:
+            hub.leave(stream)
+        return response
 
     async def follow(self, stream: ViewStream, index: int | None) -> None:
         """Write to a stream until the task is cancelled.

@@ -1,0 +1,61 @@
+"""The rights of a forwarded request: the caller's rules, within the grants of the receiver."""
+
+from __future__ import annotations
+
+import base64
+import zlib
+from functools import lru_cache
+from typing import Final
+
+import msgspec
+
+from raftreg.core.access.rights import Level, Resource, Rights, Rule
+from raftreg.decoding import MsgpackDecoder
+from raftreg.errors import InvalidRequest, TooLarge
+
+#: Of the compressed rules. In base64 they fit a header field.
+PACKED_BYTES_MAX: Final = 24_000
+RULES_MAX: Final = 4_096
+_UNPACKED_BYTES_MAX: Final = 256 * 1024
+
+_LOOKUP_RULES: Final = tuple(
+    Rule(resource, "", True, Level.READ) for resource in (Resource.NODE, Resource.SERVICE)
+)
+_LOOKUPS: Final = Rights(_LOOKUP_RULES, Level.DENY)
+_Packed = tuple[Level, list[tuple[Resource, str, bool, Level]]]
+_decode = MsgpackDecoder[_Packed](_Packed).decode
+
+
+@lru_cache(maxsize=256)
+def packed(rights: Rights, *, only_lookups: bool) -> str:
+    """Return the rights of a caller as the value of a header. Raises `TooLarge`."""
+    rules = rights.common_rules(_LOOKUPS if only_lookups else rights)
+    rows = [(rule.resource.value, rule.name, rule.is_prefix, rule.level) for rule in rules]
+    plain = msgspec.msgpack.encode((Level.DENY if only_lookups else rights.default, sorted(rows)))
+    data = zlib.compress(plain)
+    if len(data) > PACKED_BYTES_MAX or len(plain) > _UNPACKED_BYTES_MAX or len(rows) > RULES_MAX:
+        raise TooLarge(
+            "the token has too many rules for another datacenter: limit some of its policies "
+            "by their Datacenters"
+        )
+    return base64.b64encode(data).decode()
+
+
+@lru_cache(maxsize=32)
+def granted(policies: tuple[frozenset[Rule], ...]) -> Rights:
+    """Return the most that a datacenter with these policies may do. It never includes `acl`."""
+    rules = (rule for each in policies for rule in each if rule.resource is not Resource.ACL)
+    return Rights((*_LOOKUP_RULES, *rules), Level.DENY)
+
+
+@lru_cache(maxsize=64)
+def within(most: Rights, header: str) -> Rights:
+    """Return what both a result of `granted` and one of `packed` allow. Raises `InvalidRequest`."""
+    try:
+        plain = zlib.decompressobj().decompress(base64.b64decode(header), _UNPACKED_BYTES_MAX)
+        default, rows = _decode(plain)
+    except (ValueError, zlib.error, msgspec.DecodeError) as error:
+        raise InvalidRequest("the forwarded rules are malformed or too large") from error
+    if len(rows) > RULES_MAX:
+        raise InvalidRequest(f"more than {RULES_MAX} rules were forwarded")
+    return Rights(Rights((Rule(*row) for row in rows), default).common_rules(most), Level.DENY)

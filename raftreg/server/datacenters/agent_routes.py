@@ -1,0 +1,103 @@
+"""The rows of single names in other datacenters, for agents (`raftreg.schema.remote_rows`)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Hashable
+from typing import Final
+
+import msgspec
+import structlog
+from aiohttp import web
+
+from raftreg import slices
+from raftreg.core.datacenters.directory import DOWN_S
+from raftreg.decoding import MsgpackDecoder
+from raftreg.errors import InvalidRequest
+from raftreg.http.access.authorizer import WaitingCaller
+from raftreg.http.access.permissions import BY_HANDLER
+from raftreg.http.error_responses import NoPathToDatacenter
+from raftreg.http.middleware import UNTIMED
+from raftreg.http.operation import undocumented
+from raftreg.http.reply import Reply
+from raftreg.schema.remote_rows import ROWS_PATH, Key, PackedRows, RowsQuery, RowsReply
+from raftreg.server.datacenters.catalog_copy import CatalogCopy
+from raftreg.server.datacenters.remotes import Remotes
+from raftreg.server.handlers import Context, Endpoints, read_body
+
+#: A name, and a response, end with the rows that reach this size before compression.
+ROWS_BYTES_MAX: Final = 8 << 20
+PAGE_BYTES: Final = 32 * 1024
+#: Limit of the packed rows that agents share. A name counts as `_NAME_BYTES` more.
+CACHE_BYTES_MAX: Final = 32 << 20
+_NAME_BYTES: Final = 1024
+
+_log = structlog.get_logger("raftreg.server.datacenters")
+_queries = MsgpackDecoder[RowsQuery](RowsQuery)
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class RemoteRowRoutes(Endpoints):
+    """The blocking query of agents over a copy."""
+
+    def __init__(self, context: Context, remotes: Remotes) -> None:
+        super().__init__(context)
+        self._remotes = remotes
+        #: By join and name: the version of the copy's rows, and those rows.
+        self._cache: dict[tuple[str, Key], tuple[Hashable, PackedRows]] = {}
+        self._cache_bytes = 0
+        self._jobs: dict[tuple[str, Key], asyncio.Future[PackedRows]] = {}
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        return [web.post(ROWS_PATH + "{datacenter}", self.rows)]
+
+    @undocumented(needs=BY_HANDLER)
+    async def rows(self, request: web.Request) -> Reply:
+        """Answer a `RowsQuery`. Rows are not filtered, so it needs the permissions of a view."""
+        caller, name = WaitingCaller(request), request.match_info["datacenter"]
+        _require_agent(request, caller)
+        body = await read_body(request, self._context.settings.http.body_bytes_max)
+        try:
+            query = _queries.decode(body)
+        except msgspec.DecodeError as error:
+            raise InvalidRequest(f"Request decode failed: {error}") from error
+        request[UNTIMED] = True
+        now = asyncio.get_running_loop().time
+        until_s = now() + query.wait_s
+        copy = await self._remotes.copy_of(name)
+        remote = self._remotes.by_name.get(copy.name)
+        if remote is None or remote.row.id != query.join:
+            raise NoPathToDatacenter(name, "it was replaced")
+        topics = [topic for known in query.names for topic in _topics(known.key)]
+        while True:
+            before = _version(copy, topics)
+            changed, is_complete = await self._changed(copy, query)
+            _require_agent(request, caller)
+            if changed or copy.is_down != query.is_down or now() >= until_s:
+                reply = RowsReply(copy.catalog.index, copy.is_down, changed)
+                return Reply(_encode(reply), kind=b"application/msgpack")
+            if before == _version(copy, topics):
+                wait_s = until_s - now() if is_complete else min(until_s - now(), _AGAIN_S)
+                await copy.hub.wait([*topics, *caller.topics], wait_s)
+
+    async def _changed(self, copy: CatalogCopy, query: RowsQuery) -> tuple[list[PackedRows], bool]:
+        """Return the rows that an agent lacks, and whether all names could be compared."""
+        changed, size_bytes, is_complete = [], 0, True
+        paused_s = perf_counter()
+        for known in query.names:
+            if perf_counter() - paused_s > slices.SLICE_S:
+                await slices.pause()
+                paused_s = perf_counter()
+            # A copy that was confirmed long after the agent's rows is newer, whatever its index.
+            if copy.catalog.index < known.index and copy.known_age_s + DOWN_S > known.age_s:
+                is_complete = False
+                continue
+            rows = await self._packed(copy, query.join, known.key)
+            if rows is None:
+                is_complete = False
+            elif rows.digest != known.digest:
+                changed.append(rows)
+                if (size_bytes := size_bytes + rows.size_bytes) >= ROWS_BYTES_MAX:
+                    break
+        return changed, is_complete

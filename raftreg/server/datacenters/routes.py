@@ -1,0 +1,124 @@
+"""/v1/datacenters: an operator lists, changes and removes other datacenters."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+from aiohttp import web
+
+from raftreg.core.access.rights import Level, Resource
+from raftreg.core.access.table import AclTable
+from raftreg.core.changes import fold
+from raftreg.core.datacenters.directory import directory_of
+from raftreg.core.datacenters.records import DatacenterGrant, DatacenterRemove
+from raftreg.core.results import quoted
+from raftreg.decoding import JsonDecoder
+from raftreg.errors import InvalidRequest
+from raftreg.http.access.permissions import Need
+from raftreg.http.operation import operation
+from raftreg.http.params import Consistency, ReadOptions
+from raftreg.http.reply import TRUE, Reply
+from raftreg.schema.datacenters import (
+    DATACENTER_PATH,
+    DATACENTERS_PATH,
+    DatacenterGrantsBody,
+    DatacenterJson,
+    DatacentersJson,
+)
+from raftreg.server.access.base import WRITE, AclEndpoints
+from raftreg.server.access.invitations import decoded_body
+from raftreg.server.datacenters.remote import Remote
+from raftreg.server.datacenters.remotes import Remotes
+from raftreg.server.handlers import Context
+
+_UNKNOWN = {404: "no such datacenter"}
+_grants_decoder = JsonDecoder[DatacenterGrantsBody](DatacenterGrantsBody)
+
+
+class DatacenterRoutes(AclEndpoints):
+    """Endpoints of `raftreg datacenter list`, `update` and `remove`."""
+
+    def __init__(self, context: Context, remotes: Remotes) -> None:
+        super().__init__(context)
+        self._remotes = remotes
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        return [
+            web.get(DATACENTERS_PATH, self.list_all),
+            web.put(DATACENTER_PATH + "/{name}", self.update),
+            web.delete(DATACENTER_PATH + "/{name}", self.remove),
+        ]
+
+    @operation(
+        "Lists the other datacenters with their state, as this server sees it",
+        tag="datacenter",
+        needs=Need(Resource.OPERATOR, Level.READ),
+        answer=DatacentersJson,
+    )
+    async def list_all(self, request: web.Request) -> Reply:
+        """List the datacenters, also without a leader."""
+        del request
+        await self._context.reads.ready(ReadOptions(consistency=Consistency.STALE))
+        name = directory_of(self._context.machine.state.config).name or self._datacenter
+        others = tuple(map(self._json, self._remotes.nearest_first()))
+        return Reply(msgspec.json.encode(DatacentersJson(name=name, datacenters=others)))
+
+    @operation(
+        "Changes what another datacenter may do here",
+        tag="datacenter",
+        needs=WRITE,
+        body=DatacenterGrantsBody,
+        answer=DatacenterJson,
+        also=_UNKNOWN,
+    )
+    async def update(self, request: web.Request) -> Reply:
+        """Replace the services or the policies."""
+        body, name = await decoded_body(request, _grants_decoder), fold(request.match_info["name"])
+        await self._read(request)
+        policies = None if body.policies is None else policy_ids(self.table, body.policies)
+        command = DatacenterGrant(name=name, services=body.services, policies=policies)
+        await self._context.writes.run(request, command)
+        if (remote := await self._remotes.find(name)) is None:
+            raise self._remotes.unknown(name)
+        return Reply(msgspec.json.encode(self._json(remote)))
+
+    @operation(
+        "Removes another datacenter, without contact to it",
+        tag="datacenter",
+        needs=WRITE,
+        answer=bool,
+        also=_UNKNOWN,
+    )
+    async def remove(self, request: web.Request) -> Reply:
+        """Remove a datacenter."""
+        command = DatacenterRemove(name=fold(request.match_info["name"]))
+        await self._context.writes.run(request, command)
+        return Reply(TRUE)
+
+    def _json(self, remote: Remote) -> DatacenterJson:
+        copy, terms = remote.copy, remote.row.terms
+        policies = filter(None, map(self.table.policies.get, terms.policies))
+        return DatacenterJson(
+            name=remote.name,
+            state="down" if copy.is_down else "up",
+            reason=remote.reason if copy.is_down else "",
+            rtt_s=remote.rtt_s,
+            age_s=copy.age_s,
+            instances=copy.catalog.instance_count,
+            services=terms.services,
+            policies=tuple(policy.name for policy in policies),
+            addresses=remote.row.profile.addresses,
+            insecure=terms.insecure,
+        )
+
+
+def policy_ids(table: AclTable, names: Iterable[str]) -> tuple[str, ...]:
+    """Return the ids of policies. Raises `InvalidRequest` for an unknown name."""
+    ids = []
+    for name in names:
+        if (policy := table.policy_named(name)) is None:
+            raise InvalidRequest(f"no policy {quoted(name)}: see `raftreg acl policy list`")
+        ids.append(policy.id)
+    return tuple(dict.fromkeys(ids))
