@@ -9,6 +9,7 @@ async def get(call: Call, key: str) -> None: ...
 from __future__ import annotations
 
 import functools
+import shlex
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
@@ -28,7 +29,7 @@ from raftreg.client.tls import ClientTls, TlsOptions, client_tls
 from raftreg.clock import SystemClock
 from raftreg.config import token_in
 from raftreg_cli.durations import Duration
-from raftreg_cli.hidden_rows import EMPTY, explained
+from raftreg_cli.hidden_rows import EMPTY, explained, warn_of_old_copy
 from raftreg_cli.listener import check_listener
 from raftreg_cli.output import Columns, Output, show, show_line
 from raftreg_cli.processes import process
@@ -47,6 +48,7 @@ _OF_THIS_HOST: Final = (
     "services register",
 )
 _SHORT_FORM = "raftreg.json"
+_DATACENTER = "raftreg.datacenter"
 CONNECT_S_MAX = 2.0
 #: Options for HTTPS, with their fields of `TlsOptions`.
 _TLS_OPTIONS: Final = {
@@ -85,6 +87,11 @@ class Call(msgspec.Struct, frozen=True):
     tls: TlsOptions = TlsOptions(enabled=False)
     file: ClientFile | None = None
 
+    @property
+    def where(self) -> str:
+        """End of a suggested command, by which it acts on the same datacenter as this one."""
+        return self.client.datacenter and f" --datacenter {shlex.quote(self.client.datacenter)}"
+
     async def get(self, path: str, **params: ParamValue) -> Any:
         """Send a GET request and return the JSON of the response."""
         return (await self.client.request("GET", path, params=params)).json()
@@ -97,6 +104,7 @@ class Call(msgspec.Struct, frozen=True):
 
     def show_line(self, data: Any, text: str) -> None:
         """Print an event of an endless command, as `output.show_line`."""
+        warn_of_old_copy(self.client)
         show_line(self.output, data, text)
 
 
@@ -119,6 +127,22 @@ def _remember_debug(ctx: click.Context, param: click.Parameter, value: bool) -> 
     del param
     if value:
         ctx.meta["raftreg.debug"] = True
+
+
+def _remember_datacenter(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
+    if value == "":  # an unset variable of a script must not turn a write into a local one
+        raise click.BadParameter("it is empty", ctx, param)
+    ctx.meta[_DATACENTER] = value or ""
+
+
+#: Adds `--datacenter` to a command, whose clients then send `?dc=` with every request.
+in_datacenter = click.option(
+    "--datacenter",
+    metavar="NAME",
+    expose_value=False,
+    callback=_remember_datacenter,
+    help="Datacenter to ask.  [default: this one]",
+)
 
 
 def with_output(command: F) -> F:
@@ -230,6 +254,7 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
                 timeout_s=timeout_s,
                 clock=SystemClock(),
                 rng=SystemRandom(),
+                datacenter=context.meta.get(_DATACENTER, ""),
             )
 
         async def connected() -> int | None:

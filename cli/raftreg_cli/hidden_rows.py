@@ -38,13 +38,15 @@ async def explained(
     try:
         yield
     except NotFound as error:
+        warn_of_old_copy(client)  # before the next request
         if client.was_filtered:
             raise NotFound(f"{error.message} (or the token may not read it)") from error
         if not has_token and await _checks_tokens(client):
             raise NotFound(f"{error.message} (or reading it needs a token)") from error
         raise
     finally:
-        if client.age_s > OLD_S and meta.get("raftreg.takes_stale"):
+        warn_of_old_copy(client)
+        if client.age_s > OLD_S and meta.get("raftreg.takes_stale") and not client.datacenter:
             fault = f"this answer is {age_text(client.age_s)}: there is no contact with a leader"
             click.echo(f"Warning: {fault}. `raftreg status` tells more.", err=True)
     if client.was_filtered:
@@ -54,10 +56,19 @@ async def explained(
         click.echo(text, err=True)
 
 
+def warn_of_old_copy(client: RegistryClient) -> None:
+    """State the age of the last response once, if it is old and `--datacenter` was given."""
+    age_s, client.last_age_s = client.last_age_s, 0.0
+    if client.datacenter and age_s > OLD_S:
+        cause = f"there is no contact with a leader of {client.datacenter}"
+        fault = f"this answer is {age_text(age_s)}: {cause}"
+        click.echo(f"Warning: {fault}. `raftreg status` tells more.", err=True)
+
+
 async def _checks_tokens(client: RegistryClient) -> bool:
     """Return whether access control is on; False if the registry does not tell."""
     try:
-        await client.acl.own_token()
+        await client.request("GET", "/v1/acl/token/self", params={"dc": None})
     except RaftregError:
         return False
     return True

@@ -3,7 +3,7 @@
 from raftreg.client.api import RegistryClient
 from raftreg.client.cluster import RaftServer, kv_op
 from raftreg.client.deltas import Delta
-from raftreg.client.failures import BadAnswer, LockLost
+from raftreg.client.failures import BadAnswer, LockLost, NoPath
 from raftreg.client.http import Response
 from raftreg.client.lock import LOCK_FLAGS, Lock, LockOptions
 from raftreg.client.options import Consistency, Read
@@ -35,6 +35,7 @@ __all__ = [
     "Lock",
     "LockLost",
     "LockOptions",
+    "NoPath",
     "NodeEntry",
     "QueryResult",
     "RaftServer",

@@ -39,9 +39,14 @@ class AgentAPI:
             return str((await self.self()).get("Member", {}).get("Addr", ""))
         return str(response.json(dict[str, str])["Address"])
 
-    async def members(self) -> list[dict[str, Any]]:
-        """Return the members of the cluster (servers and agents) as the agent knows them."""
-        response = await self._client.request("GET", "/v1/agent/members")
+    async def members(self, *, wan: bool = False) -> list[dict[str, Any]]:
+        """Return the members of the cluster (servers and agents) as the agent knows them.
+
+        With `wan`, return the servers of all datacenters.
+        """
+        response = await self._client.request(
+            "GET", "/v1/agent/members", params={"wan": 1} if wan else None
+        )
         found: list[dict[str, Any]] = response.json(list[dict[str, Any]])
         return found
 

@@ -63,6 +63,8 @@ class RegistryClient(Requester):
         tunnel: Carries the connections, for an agent. None: each is a TCP connection.
         may_be_empty: Accept an empty list of addresses. Requests wait until `add` is called.
         refuse_hidden: Raise `Forbidden` for a list that may be empty only because of the token.
+        datacenter: Sent as `?dc=` with each request that names no other; "": the own datacenter.
+            The calls of `agent` never go to another datacenter.
 
     Raises:
         ConfigurationError: An address is malformed, or their number is out of range.
@@ -87,6 +89,7 @@ class RegistryClient(Requester):
         tunnel: Tunnel | None = None,
         may_be_empty: bool = False,
         refuse_hidden: bool = False,
+        datacenter: str = "",
     ) -> None:
         rng = rng or SystemRandom()
         target = addresses if isinstance(addresses, Target) else find_target(addresses, tls, token)
@@ -118,6 +121,7 @@ class RegistryClient(Requester):
             hedges=hedges,
         )
         self._file, self.refuse_hidden = target.file, refuse_hidden
+        self.datacenter = datacenter
         if target.file is not None:  # a grant may come later, and a server may drop root
             self._headers = lambda: {TOKEN_HEADER: found} if (found := target.token()) else {}
         self.kv = KVAPI(self)

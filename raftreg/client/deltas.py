@@ -14,7 +14,7 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from raftreg.client.failures import BadAnswer, transient
+from raftreg.client.failures import BadAnswer, NoPath, transient
 from raftreg.client.options import Params
 from raftreg.client.requester import Requester
 from raftreg.decoding import JsonDecoder
@@ -249,11 +249,11 @@ async def deltas(
         RaftregError: An error that a repetition can't avoid, or failures for `patience_s`.
     """
     failing_since: float | None = None
-    rounds = 0
+    rounds, has_begun = 0, False
     while True:
         try:
             async for event in _events(client, path, params, table.last_id):
-                failing_since, rounds = None, 0
+                failing_since, rounds, has_begun = None, 0, True
                 delta = table.take(event)
                 if delta is not None:
                     yield delta
@@ -261,7 +261,7 @@ async def deltas(
             now_s = client.clock.monotonic()
             failing_since = now_s if failing_since is None else failing_since
             over = patience_s is not None and now_s - failing_since >= patience_s
-            if not transient(error) or over:
+            if over or not (transient(error) or (has_begun and isinstance(error, NoPath))):
                 raise
         table.restart()
         await client.pause(rounds)

@@ -31,8 +31,6 @@ from raftreg.errors import (
 )
 
 ERROR_HEADER: Final = "X-Raftreg-Error"
-#: Code of a request that has not reached another datacenter. An earlier attempt may have.
-NO_PATH: Final = "no_path_to_datacenter"
 BODY_IN_MESSAGE_MAX: Final = 500
 #: A longer JSON body is data, not an error text.
 _BODY_BYTES_MAX: Final = 16 * 1024

@@ -36,7 +36,7 @@ class Read(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         consistency: See `Consistency`.
         cached: An agent may answer from its local copy of the catalog.
-        dc: Datacenter; "": that of the server.
+        dc: Datacenter; "": that of the client, or else of the server.
         node_meta: Metadata as "key:value" texts; only nodes that have all of them.
     """
 
@@ -87,8 +87,13 @@ def flag(on: bool) -> str | None:
     return "" if on else None
 
 
-def encode_params(params: Params | None) -> str:
-    """Return the query text. None is left out, a list repeats its name, "" is a bare flag."""
+def encode_params(params: Params | None, datacenter: str = "") -> str:
+    """Return the query text. None is left out, a list repeats its name, "" is a bare flag.
+
+    `datacenter` is the default of the parameter `dc`.
+    """
+    if datacenter:
+        params = {"dc": datacenter, **(params or {})}
     pairs: list[tuple[str, str]] = []
     for name, value in (params or {}).items():
         if value is None:

@@ -31,7 +31,7 @@ import msgspec
 from raftreg.client.access.client_file import ClientFile
 from raftreg.client.access.hidden import refuse_if_hidden
 from raftreg.client.access.remedies import token_remedy
-from raftreg.client.failures import ERROR_HEADER, NO_PATH, classify, transient
+from raftreg.client.failures import NoPath, classify, transient
 from raftreg.client.http import FILTERED_HEADER, HttpTransport, Response
 from raftreg.client.options import Params, encode_params
 from raftreg.client.records import duration_text
@@ -189,7 +189,7 @@ class Requester:
         refuse_hidden: Raise `Forbidden` for a list that may be empty only because of the token.
             Streams of deltas are not checked.
         was_filtered: True once a response has lacked rows that the token may not read.
-        age_s: Greatest `Response.age_s` so far.
+        age_s: Greatest `Response.age_s` so far; `last_age_s`: that of the last response.
     """
 
     def __init__(  # noqa: PLR0913 (named arguments)
@@ -217,7 +217,8 @@ class Requester:
         self._file: ClientFile | None = None
         self.refuse_hidden = False
         self.was_filtered = False
-        self.age_s = 0.0
+        self.age_s = self.last_age_s = 0.0
+        self.datacenter = ""
         self._ids = RequestIds(new_id(rng))
 
     async def close(self) -> None:
@@ -308,7 +309,7 @@ class Requester:
         request = Request(
             method=method,
             path=path,
-            query=encode_params(params),
+            query=encode_params(params, self.datacenter),
             headers={**self._headers(), **(headers or {})},
             body=body,
             idempotent=repeat,
@@ -345,10 +346,11 @@ class Requester:
             request.progress.begin(server)
             response = await (_within(attempts, request, server, sent) if limited else sent)
             self.was_filtered |= FILTERED_HEADER in response.headers
-            self.age_s = max(self.age_s, response.age_s)
+            self.last_age_s = response.age_s
+            self.age_s = max(self.age_s, self.last_age_s)
             if response.status not in _SUCCESS:
-                error = classify(response.status, response.body, response.headers)
-                if response.headers.get(ERROR_HEADER) == NO_PATH and attempts.is_in_doubt:
+                error = self._classify(response.status, response.body, response.headers)
+                if isinstance(error, NoPath) and attempts.is_in_doubt:
                     error = UnknownOutcome(f"{error.message}; an attempt may have taken effect")
                 if response.status not in accept or (
                     accept is ANY_STATUS and transient(error) and not _is_json(response)
@@ -366,6 +368,9 @@ class Requester:
             if remedy := token_remedy(error.message, self._file, words):
                 error.add_note(remedy)
             raise
+
+    def _classify(self, status: int, body: bytes, headers: Mapping[str, str]) -> RaftregError:
+        return classify(status, body, headers)
 
     def _try_servers(
         self, send: Callable[[str], Awaitable[_Answer]], request: Request, attempts: _Attempts
@@ -454,7 +459,8 @@ class Requester:
     ) -> AsyncGenerator[Change[T], None]:
         """Yield the result of a read now and after each change; server failures don't end it.
 
-        Intermediate states may be skipped, the newest one never is.
+        Intermediate states may be skipped, the newest one never is. `NoPath` ends the watch only
+        before its first result.
 
         Args:
             path: Percent-encoded path of a read that takes `?index`.
@@ -492,7 +498,7 @@ class Requester:
             except RaftregError as error:
                 failing_since = asked_at if failing_since is None else failing_since
                 failing_s = self.clock.monotonic() - failing_since
-                is_cut = cursor.index > 0 and error.message.startswith("No path to datacenter")
+                is_cut = cursor.index > 0 and isinstance(error, NoPath)
                 if not (transient(error) or is_cut) or (
                     patience_s is not None and failing_s >= patience_s
                 ):
@@ -542,7 +548,7 @@ class Requester:
         request = Request(
             method="GET",
             path=path,
-            query=encode_params(params),
+            query=encode_params(params, self.datacenter),
             headers={**self._headers(), **(headers or {})},
             idempotent=True,
         )
@@ -565,7 +571,7 @@ class Requester:
                 stream = Stream(answer, server, silence_s)
                 if stream.status not in _SUCCESS:
                     body = await stream.head(_ERROR_BODY_BYTES_MAX)
-                    raise classify(stream.status, body, stream.headers)
+                    raise self._classify(stream.status, body, stream.headers)
                 stack.push_async_exit(own.pop_all())
             return stream
 

@@ -298,7 +298,7 @@ class RegistryClient:
         connect_timeout_s: Time limit for a connection, in seconds.
         connections_max: Connections in total; each watch occupies one.
         backoff: Waits between rounds over all servers.
-        tls, refuse_hidden: As for the async client.
+        tls, refuse_hidden, datacenter: As for the async client.
 
     Raises:
         ConfigurationError: An address is malformed, or their number is out of range.
@@ -316,6 +316,7 @@ class RegistryClient:
         backoff: Backoff | None = None,
         tls: SSLContext | TlsOptions | None = None,
         refuse_hidden: bool = False,
+        datacenter: str = "",
     ) -> None:
         client = self._client = AsyncClient(
             addresses,
@@ -327,6 +328,7 @@ class RegistryClient:
             backoff=backoff,
             tls=tls,
             refuse_hidden=refuse_hidden,
+            datacenter=datacenter,
         )
         loop = self._loop = BackgroundLoop(client.close)
         self.kv = KV(loop, client.kv)

@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from raftreg.client.options import Read, segment
-from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.output import columns
 
 _STATES = ("any", "passing", "warning", "critical")
@@ -27,6 +27,7 @@ _OUTPUT_LENGTH_MAX = 80
 )
 @click.option("--fail", is_flag=True, help="Exit with code 1 when a check is critical.")
 @reads
+@in_datacenter
 @with_client
 async def health(
     call: Call, node: str | None, service: str | None, state: str, fail: bool, read: Read

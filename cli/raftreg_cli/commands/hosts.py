@@ -11,7 +11,7 @@ from raftreg.core.coordinates.vivaldi import round_trip_s
 from raftreg.errors import Conflict, NotFound
 from raftreg.model import KUBERNETES_TIMES, SERF_HEALTH, Coordinate, NodeCoordinate
 from raftreg.schema.access.joining import HOSTS_PATH
-from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.kubernetes.names import CLUSTER_META, LOCKS, NODE_PREFIX
 from raftreg_cli.output import columns
 
@@ -20,10 +20,11 @@ _MEMBER_STATUS = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 
 
 @click.command()
+@click.option("--wan", is_flag=True, help="List the servers of all datacenters.")
 @with_client
-async def members(call: Call) -> None:
+async def members(call: Call, wan: bool) -> None:
     """List servers and agents, as seen by the agent or server that answers."""
-    found = await call.client.agent.members()
+    found = await call.client.agent.members(wan=wan)
     rows = sorted(_member_row(member) for member in found)
     headers = ("NODE", "ADDRESS", "STATUS", "ROLE", "DC")
     call.show(found, columns(headers, rows))
@@ -43,6 +44,7 @@ def _member_row(member: dict[str, Any]) -> tuple[str, ...]:
     "--node-meta", multiple=True, metavar="KEY:VALUE", help="Only hosts with this metadata."
 )
 @reads
+@in_datacenter
 @with_client
 async def nodes(call: Call, node_meta: tuple[str, ...], read: Read) -> None:
     """List the hosts of the catalog. LEASE is critical when the lease of a host has expired."""
@@ -124,6 +126,7 @@ async def _forget_registrar(call: Call, host: str) -> bool:
 @click.argument("node")
 @click.argument("other", required=False)
 @reads
+@in_datacenter
 @with_client
 async def rtt(call: Call, node: str, other: str | None, read: Read) -> None:
     """Estimate the round-trip time between NODE and OTHER (default: the host that answers).
@@ -132,6 +135,8 @@ async def rtt(call: Call, node: str, other: str | None, read: Read) -> None:
     coordinates yet.
     """
     if other is None:
+        if call.client.datacenter:
+            raise click.UsageError("--datacenter needs two hosts of that datacenter")
         own = await call.client.agent.self()
         other = str(own["Config"]["NodeName"])
     first, second = [await call.client.coordinate.node(name, read=read) for name in (node, other)]

@@ -17,7 +17,7 @@ from raftreg.config import join_host_port
 from raftreg.errors import Forbidden, NotFound
 from raftreg.model import Status
 from raftreg.wording import counted
-from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.history.reading import moment_option, read_past, reads_history
 from raftreg_cli.output import Columns, columns, printable
 
@@ -89,6 +89,7 @@ def _pairs(
 @click.option("--plain", is_flag=True, help="Print only HOST:PORT, one per line, for scripts.")
 @moment_option("--at", "Show the instances at this time")
 @reads
+@in_datacenter
 @with_client
 @reads_history
 async def lookup(call: Call, /, everything: bool, one: bool, plain: bool, **wishes: Any) -> None:
@@ -144,9 +145,10 @@ async def _reason(call: Call, wanted: _Wanted) -> str:
         (check for check in matching[0].checks if check.status is not Status.PASSING), None
     )
     output = " ".join(failing.output.split())[:_OUTPUT_CHARS_MAX] if failing else ""
+    details = "services show" if call.client.datacenter else "why"
     return (
         f"{service!r} has {count}, none healthy{': ' if output else ''}{printable(output)} "
-        f"(details: `raftreg why {shlex.quote(printable(service))}`)"
+        f"(details: `raftreg {details} {shlex.quote(printable(service))}{call.where}`)"
     )
 
 

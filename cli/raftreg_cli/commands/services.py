@@ -15,9 +15,9 @@ from raftreg.client.records import HealthEntry
 from raftreg.config import join_host_port
 from raftreg.errors import Forbidden, NotFound, RaftregError
 from raftreg.wording import counted
-from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.lazy import LazyGroup
-from raftreg_cli.output import columns
+from raftreg_cli.output import columns, printable
 
 _PARALLEL = 16
 _NAMED_MAX = 20
@@ -32,6 +32,7 @@ def services() -> None:
 
 @services.command("list")
 @reads
+@in_datacenter
 @with_client
 async def list_(call: Call, read: Read) -> None:
     """List services with their tags and the health of their instances.
@@ -100,6 +101,7 @@ def _summary(name: str, tags: list[str], entries: list[_Entry]) -> dict[str, Any
 @services.command("show")
 @click.argument("name")
 @reads
+@in_datacenter
 @with_client
 async def show_(call: Call, name: str, read: Read) -> None:
     """Show the instances of a service and their checks; exit code 4 when there is none.
@@ -108,7 +110,8 @@ async def show_(call: Call, name: str, read: Read) -> None:
     """
     found = await _instances(call, name, read)
     if not found:
-        raise NotFound(f"no service {name!r} is registered; `raftreg services list` lists services")
+        command = f"raftreg services list{call.where}"
+        raise NotFound(f"no service {name!r} is registered; `{command}` lists services")
     headers = ("INSTANCE", "NODE", "ADDRESS", "VERSION", "CHECK", "STATUS", "OUTPUT")
     rows = [row for entry in found for row in _check_rows(entry)]
     call.show(found, columns(headers, rows))
@@ -117,6 +120,7 @@ async def show_(call: Call, name: str, read: Read) -> None:
 @services.command("deregister")
 @click.argument("service_id", metavar="ID")
 @click.option("--node", help="Remove it from the catalog of this host, not from an agent.")
+@in_datacenter
 @with_client
 async def deregister(call: Call, service_id: str, node: str | None) -> None:
     """Remove an instance. It is no error if ID is not registered.
@@ -124,6 +128,8 @@ async def deregister(call: Call, service_id: str, node: str | None) -> None:
     With --node, an instance returns if the agent of that host still has it: agents register their
     services again.
     """
+    if call.client.datacenter and not node:
+        raise click.UsageError("--datacenter needs --node, a host of that datacenter")
     if node:
         found = await _has(call, node, service_id)
         await call.client.catalog.deregister(node, service_id=service_id)
@@ -145,9 +151,9 @@ async def _missing(call: Call, service_id: str, node: str | None) -> str:
         return text
     ids = ", ".join(f"{row['ServiceID']} on {row['Node']}" for row in rows[:_NAMED_MAX])
     return (
-        f"{text}\nThe service {service_id!r} has {counted(len(rows), 'instance')}: {ids}"
+        f"{text}\nThe service {service_id!r} has {counted(len(rows), 'instance')}: {printable(ids)}"
         f"{', …' if len(rows) > _NAMED_MAX else ''}\nRemove one by its ID, on its host: "
-        f"raftreg services deregister {shlex.quote(rows[0]['ServiceID'])}"
+        f"raftreg services deregister {shlex.quote(printable(rows[0]['ServiceID']))}"
     )
 
 
@@ -155,6 +161,7 @@ async def _missing(call: Call, service_id: str, node: str | None) -> str:
 @click.argument("name")
 @click.option("--tag", "tags", multiple=True, help="Only instances with this tag.")
 @click.option("--passing", is_flag=True, help="Only healthy instances.")
+@in_datacenter
 @with_client
 async def watch(call: Call, name: str, tags: tuple[str, ...], passing: bool) -> None:
     """Print changes of a service's instances, until Ctrl-C.
@@ -241,4 +248,4 @@ def _delta_text(
         for kind, shapes in delta.items()
         for shape in shapes
     ]
-    return "\n".join([f"[{index}] {name}: {total} instances", *lines])
+    return "\n".join([f"[{index}] {name}: {total} instances", *map(printable, lines)])

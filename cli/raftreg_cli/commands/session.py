@@ -9,10 +9,10 @@ import click
 from raftreg.client.options import Read, segment
 from raftreg.errors import NotFound
 from raftreg.model import SessionBehavior
-from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.lazy import LazyGroup
-from raftreg_cli.output import columns
+from raftreg_cli.output import columns, printable
 
 _HEADERS = ("ID", "NAME", "NODE", "TTL", "BEHAVIOR", "LOCK DELAY", "CHECKS")
 
@@ -47,11 +47,14 @@ def session() -> None:
     help="Time after the session's end before its keys can be locked again.",
 )
 @click.option("--node", default="", help="Host of the session (default: the agent's).")
+@in_datacenter
 @with_client
 async def create(
     call: Call, name: str, ttl_s: float | None, behavior: str, lock_delay_s: float, node: str
 ) -> None:
     """Create a session and print its id."""
+    if call.client.datacenter and not node:
+        raise click.UsageError("--datacenter needs --node, a host of that datacenter")
     found = await call.client.session.create(
         name=name,
         ttl_s=ttl_s or 0.0,
@@ -59,12 +62,13 @@ async def create(
         lock_delay_s=lock_delay_s,
         node=node,
     )
-    call.show({"ID": found}, found)
+    call.show({"ID": found}, printable(found))
 
 
 @session.command("list")
 @click.option("--node", help="Only sessions of this host.")
 @reads
+@in_datacenter
 @with_client
 async def list_(call: Call, node: str | None, read: Read) -> None:
     """List sessions."""
@@ -75,6 +79,7 @@ async def list_(call: Call, node: str | None, read: Read) -> None:
 @session.command("info")
 @click.argument("session_id", metavar="ID")
 @reads
+@in_datacenter
 @with_client
 async def info(call: Call, session_id: str, read: Read) -> None:
     """Show a session; exit code 4 when it does not exist."""
@@ -86,6 +91,7 @@ async def info(call: Call, session_id: str, read: Read) -> None:
 
 @session.command("renew")
 @click.argument("session_id", metavar="ID")
+@in_datacenter
 @with_client
 async def renew(call: Call, session_id: str) -> None:
     """Restart the TTL of a session; exit code 4 when the session has ended."""
@@ -98,6 +104,7 @@ async def renew(call: Call, session_id: str) -> None:
 
 @session.command("destroy")
 @click.argument("session_id", metavar="ID")
+@in_datacenter
 @with_client
 async def destroy(call: Call, session_id: str) -> None:
     """End a session and release its locks. It is no error if the session has ended already."""

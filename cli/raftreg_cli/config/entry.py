@@ -13,8 +13,9 @@ from raftreg.client.options import Read, segment
 from raftreg.errors import Conflict, RaftregError
 from raftreg.schema.config.files import FILE_BYTES_MAX, FiledEntry, entries_in, read_entries
 from raftreg.schema.config.warnings import config_warnings, datacenters
+from raftreg.schema.datacenters import DATACENTERS_PATH, DatacentersJson
 from raftreg_cli.author import with_author
-from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.config import by_call
 from raftreg_cli.config.batch import change_lines, send
 from raftreg_cli.lazy import LazyGroup
@@ -66,14 +67,26 @@ async def write(
         await _write_one(call, entries[0], cas, author_headers)
     else:
         await _write_all(call, entries, cas, author_headers, check=check)
-    datacenter = ""
-    if any(True for entry in entries for _ in datacenters(entry.body)):
-        datacenter = (await call.client.agent.self())["Config"]["Datacenter"]
+    known = await _known(call, {name for entry in entries for _, name in datacenters(entry.body)})
     for entry in entries:
-        for sentence in config_warnings(entry.body, datacenter):
+        for sentence in config_warnings(entry.body, known):
             click.echo(printable(f"Warning: {entry.place}: {sentence}"), err=True)
     for line in await by_call.warnings(call, (entry.body for entry in entries)):
         click.echo(printable(line), err=True)
+
+
+async def _known(call: Call, named: set[str]) -> list[str]:
+    """Return the names of all datacenters; empty if none is named, or if they can't be read."""
+    if not named:
+        return []
+    try:
+        known = list(await call.client.catalog.datacenters())
+        if len(known) > 1:  # the list lacks the public name of this datacenter
+            response = await call.client.request("GET", DATACENTERS_PATH)
+            known.append(response.json(DatacentersJson).name)
+    except RaftregError:
+        return []
+    return known
 
 
 async def _write_all(
@@ -114,6 +127,7 @@ async def _write_one(
 @click.argument("kind")
 @click.argument("name")
 @reads
+@in_datacenter
 @with_client
 async def read(call: Call, kind: str, name: str, read: Read) -> None:
     """Show an entry as JSON; exit code 4 when it does not exist."""
@@ -124,6 +138,7 @@ async def read(call: Call, kind: str, name: str, read: Read) -> None:
 @config.command("list")
 @click.argument("kind")
 @reads
+@in_datacenter
 @with_client
 async def list_(call: Call, kind: str, read: Read) -> None:
     """List the entries of a KIND, such as service-defaults or service-splitter."""

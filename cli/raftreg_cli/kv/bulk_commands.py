@@ -8,7 +8,7 @@ import click
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import TlsOptions
-from raftreg_cli.call import Call, with_client
+from raftreg_cli.call import Call, in_datacenter, with_client
 from raftreg_cli.kv import bulk as kv_bulk
 from raftreg_cli.kv import etcd_import
 from raftreg_cli.kv.etcd import Etcd
@@ -20,6 +20,7 @@ from raftreg_cli.output import progress
 @click.option(
     "--file", "target", type=click.Path(path_type=Path), help="File to write instead of stdout."
 )
+@in_datacenter
 @with_client
 async def export(call: Call, prefix: str, target: Path | None) -> None:
     """Write all entries under PREFIX as JSON, in the format of `consul kv export`.
@@ -40,6 +41,7 @@ async def export(call: Call, prefix: str, target: Path | None) -> None:
 @click.option("--etcd-cert", default="", metavar="FILE", help="Client certificate for etcd.")
 @click.option("--etcd-key", default="", metavar="FILE", help="Private key of that certificate.")
 @click.option("--follow", is_flag=True, help="With --etcd: keep importing later changes.")
+@in_datacenter
 @with_client
 async def import_(
     call: Call,

@@ -20,7 +20,7 @@ from raftreg.client.records import duration_text
 from raftreg.errors import Conflict, NotFound, RaftregError, TooLarge
 from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
 from raftreg.wording import counted
-from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.history.reading import moment_option, note, read_past, reads_history
 from raftreg_cli.lazy import LazyGroup
@@ -65,6 +65,7 @@ def kv() -> None:
 @click.option("--detailed", is_flag=True, help="Also show indexes, flags and session.")
 @moment_option("--at", "Print the value at this time")
 @reads
+@in_datacenter
 @with_client
 @reads_history
 async def get(call: Call, key: str, detailed: bool, at: Moment | None, read: Read) -> None:
@@ -75,10 +76,15 @@ async def get(call: Call, key: str, detailed: bool, at: Moment | None, read: Rea
         raise NotFound(f"there was no key {key!r} at that time")
     if entry is None:
         folder = await _folder(call, key, read)
-        hint = f", but keys under it: `raftreg kv list {shlex.quote(folder)}`" if folder else ""
+        command = f"raftreg kv list {shlex.quote(folder)}{call.where}"
+        hint = f", but keys under it: `{command}`" if folder else ""
         raise NotFound(f"there is no key {key!r}{hint}")
     if call.output is Output.JSON or detailed:
         call.show(entry_shape(entry), columns(("FIELD", "VALUE"), _fields(entry)))
+        return
+    if call.client.datacenter and sys.stdout.isatty():  # the value must not control the terminal
+        lines = entry.value.decode(errors="replace").expandtabs().splitlines()
+        click.echo("\n".join(map(printable, lines)))
         return
     sys.stdout.buffer.write(entry.value)
     if sys.stdout.isatty():
@@ -90,6 +96,7 @@ async def get(call: Call, key: str, detailed: bool, at: Moment | None, read: Rea
 @click.argument("value", default="")
 @flags_option
 @ttl_option
+@in_datacenter
 @with_client
 async def put(call: Call, key: str, value: str, flags: int, ttl_s: float | None) -> None:
     """Set KEY to VALUE. @FILE reads the value from a file, - from stdin."""
@@ -104,6 +111,7 @@ async def put(call: Call, key: str, value: str, flags: int, ttl_s: float | None)
 @kv.command("renew")
 @click.argument("key")
 @ttl_option
+@in_datacenter
 @with_client
 async def renew(call: Call, key: str, ttl_s: float | None) -> None:
     """Restart the TTL of KEY; exit code 4 when the key does not exist."""
@@ -118,6 +126,7 @@ async def renew(call: Call, key: str, ttl_s: float | None) -> None:
 @click.argument("value", default="")
 @flags_option
 @ttl_option
+@in_datacenter
 @with_client
 async def cas(
     call: Call, key: str, index: int, value: str, flags: int, ttl_s: float | None
@@ -142,6 +151,7 @@ async def cas(
     "--cas", type=click.IntRange(min=0), help="Delete only if the ModifyIndex of KEY is this."
 )
 @yes_option
+@in_datacenter
 @with_client
 async def delete(call: Call, key: str, recurse: bool, cas: int | None, yes: bool) -> None:
     """Delete KEY; a key that does not exist is no error.
@@ -151,7 +161,8 @@ async def delete(call: Call, key: str, recurse: bool, cas: int | None, yes: bool
     if recurse and cas is not None:
         raise click.UsageError("--recurse and --cas exclude each other")
     if recurse and not key:
-        confirm("KEY is empty: delete ALL keys of the registry?", yes=yes)
+        place = call.client.datacenter or "the registry"
+        confirm(f"KEY is empty: delete ALL keys of {place}?", yes=yes)
     existed = recurse or await call.client.kv.get(key) is not None
     index = 0
     if recurse:
@@ -163,10 +174,10 @@ async def delete(call: Call, key: str, recurse: bool, cas: int | None, yes: bool
     if recurse:
         text = f"Deleted all keys under {printable(key)!r}."
     elif not existed and (folder := await _folder(call, key, DEFAULT_READ)):
-        command = f"raftreg kv delete --recurse {shlex.quote(printable(folder))}"
+        command = f"raftreg kv delete --recurse {shlex.quote(printable(folder))}{call.where}"
         text += f" To delete the keys under it: `{command}`"
     call.show({"key": key, "deleted": existed, "recurse": recurse}, text)
-    if index and call.output is Output.TABLE:
+    if index and call.output is Output.TABLE and not call.client.datacenter:
         await _offer_undo(call, index)
 
 
@@ -178,6 +189,7 @@ async def delete(call: Call, key: str, recurse: bool, cas: int | None, yes: bool
 )
 @moment_option("--at", "List the entries at this time")
 @reads
+@in_datacenter
 @with_client
 @reads_history
 async def list_(
@@ -207,6 +219,7 @@ async def list_(
 @kv.command("watch")
 @click.argument("key")
 @click.option("--recurse", is_flag=True, help="Watch all keys that begin with KEY.")
+@in_datacenter
 @with_client
 async def watch(call: Call, key: str, recurse: bool) -> None:
     """Print the value of KEY now and after each change, until Ctrl-C.

@@ -11,7 +11,7 @@ import click
 
 from raftreg.errors import ConfigurationError
 from raftreg.extras import install_command
-from raftreg_cli.call import Call, with_patient_client
+from raftreg_cli.call import Call, in_datacenter, with_patient_client
 from raftreg_cli.processes import logs, process
 from raftreg_cli.template import spec as specs
 from raftreg_cli.template.spec import Plan
@@ -54,6 +54,7 @@ from raftreg_cli.template.spec import Plan
     show_default=True,
     help="Lowest level of log lines on stderr.",
 )
+@in_datacenter
 @with_patient_client
 async def template(
     call: Call,

@@ -10,8 +10,9 @@ import click
 import msgspec
 
 from raftreg import stderr
-from raftreg_cli.call import Call, with_patient_client
+from raftreg_cli.call import Call, in_datacenter, with_patient_client
 from raftreg_cli.durations import Duration
+from raftreg_cli.hidden_rows import warn_of_old_copy
 from raftreg_cli.processes import process
 from raftreg_cli.supervise.invoke import Ended, invoke
 from raftreg_cli.watch.plan import Kind, Pending, WatchOptions, blocking_read, check
@@ -47,6 +48,7 @@ from raftreg_cli.watch.plan import Kind, Pending, WatchOptions, blocking_read, c
     help="Stop a handler that runs longer (default: no limit).",
 )
 @click.argument("handler", nargs=-1, type=click.UNPROCESSED)
+@in_datacenter
 @with_patient_client
 async def watch(
     call: Call,
@@ -140,6 +142,7 @@ class _Watcher:
 
     async def _handle(self, index: int, value: Any) -> int:
         """Run the handler with the data on stdin, or print the data. Return the exit code."""
+        warn_of_old_copy(self._call.client)
         data = msgspec.json.encode(value)
         if not self._handler:
             click.echo(data)
