@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
-from raftreg.schema.datacenters import DatacenterJson
 from raftreg_cli.durations import duration_text
 from raftreg_cli.output import Columns, columns, printable
+
+if TYPE_CHECKING:
+    from raftreg.schema.datacenters import DatacenterJson
 
 
 def table(others: Sequence[DatacenterJson]) -> Columns:
@@ -39,6 +42,12 @@ def state(other: DatacenterJson) -> str:
 def age(age_s: float) -> str:
     """Format the age of a copy."""
     return f"{age_s:.1f} s" if age_s < 10 else duration_text(age_s)
+
+
+def summary(other: DatacenterJson) -> str:
+    """Return the state of a datacenter, and the age of its copy."""
+    copy = "no copy yet" if other.age_s is None else f"copy {age(other.age_s)} old"
+    return f"datacenter {other.name}: {other.state}, {copy}"
 
 
 def outage(other: DatacenterJson) -> str:

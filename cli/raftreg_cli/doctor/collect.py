@@ -20,6 +20,7 @@ from raftreg_cli.call import CONNECT_S_MAX, Call
 from raftreg_cli.config.by_call import passed_as_tcp
 from raftreg_cli.doctor import host, remote
 from raftreg_cli.doctor.acl import access_of
+from raftreg_cli.doctor.datacenters import other_datacenters
 from raftreg_cli.doctor.facts import (
     Access,
     Clock,
@@ -71,6 +72,7 @@ async def collect(call: Call, settings: SettingsFile | None, tls: ClientTls) -> 
     others = await _ask_others(call, report, members)
     away = None if _is_here(url) else Unknown(f"run the command on {urlsplit(url).hostname}")
     directory = _data_dir(settings, away or report.process)
+    datacenters, targets = ((), ()) if is_cut_off else await other_datacenters(call, away=away)
     return Facts(
         now_s=call.client.clock.wall(),
         process=report.process,
@@ -80,6 +82,8 @@ async def collect(call: Call, settings: SettingsFile | None, tls: ClientTls) -> 
         wide_rules=_NO_SERVER if is_cut_off else await wide_rules(call.client),
         misplaced=() if away or is_closed else await misplaced(call.client),
         passed_as_tcp=() if is_cut_off else await passed_as_tcp(call),
+        datacenters=datacenters,
+        remote_services=targets,
         servers=members or Unknown("no server answers, or the token lacks operator:read"),
         others=tuple(each.process for each in others),
         clocks=_clocks([report, *others]),

@@ -10,6 +10,7 @@ import msgspec
 
 from raftreg.config import AgentSettings, ServerSettings, is_loopback
 from raftreg.config.addresses import join_host_port
+from raftreg.schema.datacenters import DatacenterJson
 from raftreg_cli.status.host import HostProblem
 from raftreg_cli.status.observation import Member
 
@@ -175,6 +176,14 @@ class SettingsFile(msgspec.Struct, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()
 
 
+class RemoteService(msgspec.Struct, frozen=True):
+    """A service in another datacenter, with its sidecars that accepted no connection."""
+
+    datacenter: str
+    name: str
+    unreachable: tuple[str, ...]
+
+
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """All facts. Each one may be `Unknown`.
 
@@ -189,6 +198,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
         wide_rules: Ignored limits of stored intentions and policies.
         misplaced: Instances that don't listen at their published address.
         passed_as_tcp: Findings of the servers about gRPC behind `raftreg proxy`.
+        datacenters: The other datacenters.
+        remote_services: Sample of the services there that calls from here may go to.
     """
 
     now_s: float
@@ -199,6 +210,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     wide_rules: tuple[str, ...] | Unknown = ()
     misplaced: tuple[str, ...] = ()
     passed_as_tcp: tuple[Mapping[str, str], ...] = ()
+    datacenters: tuple[DatacenterJson, ...] | Unknown = ()
+    remote_services: tuple[RemoteService | Unknown, ...] = ()
     servers: tuple[Member, ...] | Unknown
     others: tuple[Process | Unknown, ...]
     clocks: tuple[Clock, ...] | Unknown

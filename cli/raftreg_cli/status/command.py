@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Collection, Coroutine, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 import msgspec
@@ -37,6 +37,9 @@ from raftreg_cli.status.observation import (
     Observation,
 )
 from raftreg_cli.status.problems import exit_code
+
+if TYPE_CHECKING:
+    from raftreg.schema.datacenters import DatacenterJson
 
 _HEALTH: Final = "/v1/operator/autopilot/health"
 _OUTPUT_CHARS_MAX: Final = 100
@@ -124,6 +127,7 @@ async def _observe_all(
         members = await _begun(group, servers(call))
         own_host = await _begun(group, _host(call))
         history = await _begun(group, _history(call))
+        datacenters = await _begun(group, _datacenters(call))
     leader, nodes, names, critical, warning = (task.result() for task in tasks)
     host, here_s = own_host.result()
     rows = [*_json(critical, []), *_json(warning, [])]
@@ -152,6 +156,7 @@ async def _observe_all(
         clock_of=clock_of,
         history=history.result(),
         history_text=status_text(history.result()),
+        datacenters=datacenters.result(),
     )
 
 
@@ -161,6 +166,17 @@ async def _history(call: Call) -> HistoryStatus | None:
         async with asyncio.timeout(_PART_S_MAX):
             return await call.client.history.status()
     return None
+
+
+async def _datacenters(call: Call) -> tuple[DatacenterJson, ...]:
+    """Return the other datacenters; none after an error."""
+    response = await _get(call, "/v1/datacenters")
+    if response is None or not _json(response, {}).get("Datacenters"):
+        return ()
+    from raftreg.schema.datacenters import DatacentersJson  # noqa: PLC0415  # heavy
+
+    found: DatacentersJson = response.json(DatacentersJson)
+    return found.datacenters
 
 
 async def _registrars(call: Call, hosts: list[dict[str, Any]]) -> dict[str, float | None]:

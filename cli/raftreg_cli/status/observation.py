@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -12,6 +12,9 @@ from raftreg.quota import StoreUsage
 from raftreg_cli.durations import duration_text
 from raftreg_cli.hidden_rows import OLD_S
 from raftreg_cli.status.host import HostProblem
+
+if TYPE_CHECKING:
+    from raftreg.schema.datacenters import DatacenterJson
 
 #: Time without contact after which a server counts as silent; heartbeats come every 0.1 s.
 SILENT_S: Final = 2.0
@@ -130,6 +133,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         clock_of: The other clock: "the servers'" or "this host's".
         history: History of a server; None: unknown.
         history_text: Its description, with local times.
+        datacenters: The other datacenters; empty if they are unknown.
     """
 
     asked: str
@@ -153,6 +157,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     clock_of: str = "the servers'"
     history: HistoryStatus | None = None
     history_text: str = ""
+    datacenters: tuple[DatacenterJson, ...] = ()
 
     @property
     def leader(self) -> str | None:

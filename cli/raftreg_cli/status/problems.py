@@ -9,6 +9,7 @@ from raftreg.config.addresses import is_loopback
 from raftreg.core import levels
 from raftreg.errors import NoLeader
 from raftreg.quota import WARNING_SHARE
+from raftreg_cli.datacenters.text import outage
 from raftreg_cli.durations import age_text, duration_text
 from raftreg_cli.hidden_rows import OLD_S
 from raftreg_cli.status.host import NO_LEADER
@@ -254,7 +255,8 @@ def warnings(seen: Observation) -> list[str]:
         if server.backup is not None and server.backup.problem
     )
     held = held_level(seen.servers)
-    return [*own, *backups, *([f"{held} {LEVEL_REMEDY}"] if held else [])]
+    down = (f"The {outage(other)}." for other in seen.datacenters if other.state == "down")
+    return [*own, *backups, *down, *([f"{held} {LEVEL_REMEDY}"] if held else [])]
 
 
 def held_level(servers: Iterable[Member]) -> str:

@@ -8,6 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from raftreg.wording import counted
+from raftreg_cli.datacenters.text import summary
 from raftreg_cli.durations import duration_text
 from raftreg_cli.status.observation import Observation, newest_backup, state
 from raftreg_cli.status.problems import (
@@ -64,6 +65,7 @@ def _parts(seen: Observation) -> Iterator[str]:
         ("Backup", _backup(seen)),
         ("History", [seen.history_text] if seen.history_text else []),
         ("Registrar", [_registrar(*each) for each in seen.registrars.items()]),
+        ("Joined", [summary(other) for other in seen.datacenters]),
         ("Warnings", warned),
         ("Paused", seen.maintenance),
     ):
@@ -120,6 +122,7 @@ def shape(seen: Observation) -> dict[str, Any]:
         "checks": [msgspec.structs.asdict(check) for check in seen.checks],
         "maintenance": seen.maintenance,
         "registrar_ages_s": seen.registrars,
+        **({"datacenters": msgspec.to_builtins(seen.datacenters)} if seen.datacenters else {}),
         "age_s": seen.age_s,
         "current": seen.is_current and not seen.failure_code,
         "asked": {

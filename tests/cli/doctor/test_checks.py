@@ -107,7 +107,8 @@ def _found(facts: Facts) -> dict[str, Result]:
 def test_a_well_configured_host_passes_every_check() -> None:
     results = diagnose(_WELL, ALL)
     only_warn = {"passed-as-tcp", "published-address"}
-    assert {each.check.name for each in results} == {each.name for each in ALL} - only_warn
+    of_one_datacenter = {each.name for each in ALL if not each.name.startswith("datacenters-")}
+    assert {each.check.name for each in results} == of_one_datacenter - only_warn
     assert not [each for each in results if each.findings or each.skipped]
     assert exit_code(results) == 0
     assert next(lines(_WELL.process, results)) == f"Server s1: {len(results)} checks passed."
