@@ -24,6 +24,7 @@ import msgspec
 
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic, fold
+from raftreg.core.config.entries import DATACENTERS
 from raftreg.core.config.entry_history import Version
 from raftreg.core.config.entry_table import CHAIN_KINDS
 from raftreg.core.events import Event
@@ -389,7 +390,7 @@ def topics_config(kind: str) -> tuple[Topic, ...]:
 
 def topics_chain() -> tuple[Topic, ...]:
     """Return the topics of everything that affects a compiled discovery chain."""
-    kinds = ("service-defaults", "proxy-defaults", *CHAIN_KINDS)
+    kinds = ("service-defaults", "proxy-defaults", DATACENTERS, *CHAIN_KINDS)
     return (*(("config", kind) for kind in kinds), connect_ca.TOPIC)
 
 

@@ -9,26 +9,25 @@ from __future__ import annotations
 import asyncio
 import math
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from random import Random
 from typing import Any, Final
-
-import msgspec
 
 from raftreg.client.failures import BadAnswer
 from raftreg.client.http import Response
 from raftreg.client.options import segment
 from raftreg.client.retry import Backoff
 from raftreg.clock import Clock, SystemClock
-from raftreg.config.certificates import in_memory
 from raftreg.core.changes import fold
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.clock_faults import clock_fault
 from raftreg.dataplane.log import get_logger
+from raftreg.dataplane.tls_contexts import TlsContexts
 from raftreg.errors import Forbidden, RaftregError, Unreachable
 from raftreg.mesh.clock_offset import Validity, offset_text
 from raftreg.mesh.intention import source_of
+from raftreg.mesh.proxy_config import PeerBody
 from raftreg.schema.certificate_json import LeafJson, RootsJson
 
 ROOTS_PATH: Final = "/v1/agent/connect/ca/roots"
@@ -38,7 +37,6 @@ WAIT_S: Final = 60.0
 AGAIN_S: Final = 60.0
 _SET_CLOCK: Final = "calls fail because of this: correct the clock, and check that NTP runs"
 BACKOFF: Final = Backoff(first_s=0.1, max_s=5.0)
-_PROTOCOLS: Final = ["http/1.1"]
 
 _log = get_logger(__name__)
 
@@ -55,14 +53,6 @@ class WrongPeer(RaftregError):
 
     code = "wrong_peer"
     http_status = 502
-
-
-class _Contexts(msgspec.Struct, frozen=True):
-    """TLS contexts for one certificate and one set of roots."""
-
-    incoming: ssl.SSLContext
-    outgoing: ssl.SSLContext
-    trust_domains: frozenset[str]
 
 
 class ServiceCertificates:
@@ -86,7 +76,8 @@ class ServiceCertificates:
         self._log_after_s = -math.inf  # for clock faults, in monotonic seconds
         self._leaf: LeafJson | None = None
         self._roots: RootsJson | None = None
-        self._contexts: _Contexts | None = None
+        self._peers: Mapping[str, PeerBody] = {}
+        self._contexts: TlsContexts | None = None
         self._available = asyncio.Event()
         self._watches = (
             _Watch(agent, ROOTS_PATH, self._take_roots, rng),
@@ -108,6 +99,12 @@ class ServiceCertificates:
         for watch in self._watches:
             watch.restart()
 
+    def trust(self, peers: Mapping[str, PeerBody]) -> None:
+        """Set the other datacenters, from the configuration of the proxy."""
+        self._peers = peers
+        if self._contexts is not None:
+            self._contexts.trust(peers)
+
     @property
     def valid_before(self) -> str:
         """End of the certificate's validity in RFC 3339 format; "" without a certificate."""
@@ -126,39 +123,43 @@ class ServiceCertificates:
         Raises:
             NoCertificate: There is no certificate yet.
         """
-        return self._current().incoming
+        return self._current().incoming()
 
-    def outgoing(self) -> ssl.SSLContext:
+    def outgoing(self, datacenter: str = "") -> ssl.SSLContext:
         """Return the context for a connection to an instance. Call `check` after the handshake.
 
-        Raises:
-            NoCertificate: There is no certificate yet.
-        """
-        return self._current().outgoing
+        Args:
+            datacenter: Datacenter of the instance; "" for this one.
 
-    def check(self, certificate: dict[str, Any] | None, service: str) -> None:
+        Raises:
+            NoCertificate: There is no certificate yet, or the datacenter is not joined.
+        """
+        if datacenter and datacenter not in self._peers:
+            raise NoCertificate(f"the datacenter {datacenter!r} is not joined")
+        return self._current().outgoing(datacenter)
+
+    def check(self, certificate: dict[str, Any] | None, service: str, datacenter: str = "") -> None:
         """Check that an instance's certificate names the service that was called.
 
         Args:
             certificate: The certificate, as `SSLObject.getpeercert` returns it.
             service: The service.
+            datacenter: Its datacenter; "" for this one.
 
         Raises:
-            WrongPeer: It names another service, or none of this mesh.
+            WrongPeer: It names another service, or none of that datacenter.
         """
-        found = self.source(certificate)
+        found = _service(certificate, self._current().domains_of(datacenter))
         if fold(found) != fold(service):  # the registry ignores the letter case of service names
             raise WrongPeer(f"called {service!r}, and {found or 'a stranger'!r} answered")
 
     def source(self, certificate: dict[str, Any] | None) -> str:
-        """Return the service that a certificate names; "" if it names none of this mesh."""
-        uris = [
-            name for kind, name in (certificate or {}).get("subjectAltName", ()) if kind == "URI"
-        ]
-        # An X509-SVID has exactly one URI. With several it would be unclear which one counts.
-        if len(uris) != 1 or self._contexts is None:
-            return ""
-        return source_of(uris[0], trust_domains=self._contexts.trust_domains)
+        """Return the service of a caller; "" unless it is local or its datacenter may call."""
+        return "" if self._contexts is None else _service(certificate, self._contexts.callers)
+
+    def refuses(self, certificate: dict[str, Any] | None) -> bool:
+        """Return whether a caller has a certificate without a `source`. None: it has no TLS."""
+        return certificate is not None and not self.source(certificate)
 
     def explain(self, error: Exception) -> str:
         """Describe a failed connection, and name clocks that differ if they are the cause.
@@ -174,7 +175,7 @@ class ServiceCertificates:
             _log.error("clocks_differ", service=self._service, reason=fault, remedy=_SET_CLOCK)
         return fault or str(error) or type(error).__name__
 
-    def _current(self) -> _Contexts:
+    def _current(self) -> TlsContexts:
         if self._contexts is None:
             raise NoCertificate(f"there is no certificate for {self._service!r} yet")
         return self._contexts
@@ -199,7 +200,7 @@ class ServiceCertificates:
             return
         if leaf is not None and roots is not None:
             try:
-                self._contexts = _contexts(leaf, roots)
+                self._contexts = TlsContexts(leaf, roots, self._peers)
             except (ssl.SSLError, OSError, ValueError) as error:
                 raise BadAnswer(f"the certificate or its roots can't be used: {error}") from error
             self._available.set()
@@ -307,30 +308,11 @@ class _Watch:
         self._index = response.index
 
 
-def _contexts(leaf: LeafJson, roots: RootsJson) -> _Contexts:
-    """Create TLS contexts.
-
-    Raises:
-        ssl.SSLError, OSError, ValueError: The certificate or the roots can't be used.
-    """
-    # Cross-signed roots are not loaded as trusted: each peer sends its own with its certificate.
-    trusted = "\n".join(root["RootCert"] for root in roots["Roots"])
-    contexts = []
-    own = leaf["CertPEM"] + "\n" + leaf.get("PrivateKeyPEM", "")
-    with in_memory(own.encode()) as path:
-        for side in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT):
-            context = ssl.SSLContext(side)
-            context.minimum_version = ssl.TLSVersion.TLSv1_2
-            context.check_hostname = False  # identities are SPIFFE ids: see `check`
-            context.verify_mode = ssl.CERT_REQUIRED
-            context.load_verify_locations(cadata=trusted)
-            context.load_cert_chain(path)
-            context.set_alpn_protocols(_PROTOCOLS)
-            contexts.append(context)
-    # Without session tickets, a client must show its certificate for each connection.
-    contexts[0].num_tickets = 0
-    contexts[0].options |= ssl.OP_NO_TICKET
-    return _Contexts(contexts[0], contexts[1], frozenset({roots["TrustDomain"]}))
+def _service(certificate: dict[str, Any] | None, trust_domains: frozenset[str]) -> str:
+    """Return the service that a certificate names; "" if it names none of these trust domains."""
+    uris = [name for kind, name in (certificate or {}).get("subjectAltName", ()) if kind == "URI"]
+    # An X509-SVID has exactly one URI. With several it would be unclear which one counts.
+    return source_of(uris[0], trust_domains=trust_domains) if len(uris) == 1 else ""
 
 
 def _unix_s(text: str) -> float:

@@ -72,12 +72,12 @@ async def connect(
         return
     if identity is None:
         raise NoCertificate("the instance needs mutual TLS, and this proxy has no certificate")
-    channel = TlsChannel(identity.outgoing(), server=False, name=_server_name(target))
+    channel = TlsChannel(identity.outgoing(target.peer), server=False, name=_server_name(target))
     secured = TlsTransport(channel, lambda: protocol, identity.explain)
     await _connect(secured, instance)
     try:
         await secured.ready
-        identity.check(channel.certificate, target.service)
+        identity.check(channel.certificate, target.service, target.peer)
     except BaseException:
         secured.abort()
         raise

@@ -256,6 +256,7 @@ class ConfigFollower:
             upstreams=(*base.upstreams, *asked),
             revision=self._engine.config.revision if self._engine.config is not None else "",
             refused=self._refused,
+            datacenters=True,
             error=self.refusal[:ERROR_CHARS_MAX],
         )
 
@@ -266,12 +267,28 @@ class ConfigFollower:
         if revision == self._refused or (current is not None and revision == current.revision):
             return False
         if config is not None:
-            problem = self._apply(config)
+            problem = self._apply(self._completed(config) if config.pending else config)
         self._refused, self.refusal = (revision, problem) if problem else ("", "")
         if problem:
             _log.error("configuration_refused", revision=revision, reason=problem)
         self._notify()
         return True
+
+    def _completed(self, config: ProxyConfig) -> ProxyConfig:
+        """Keep the known endpoints of pending targets, as after a restart of the agent.
+
+        A new upstream on demand that needs such a target is left out, so that its first call waits.
+        """
+        before = self._engine.config or config
+        kept = {id_: before.endpoints.get(id_, ()) for id_ in config.pending}
+        new = self._asked.keys() - self._engine.outbound.upstreams.keys()
+        upstreams = {
+            name: each
+            for name, each in config.upstreams.items()
+            if name not in new or not config.awaits_rows(each.chain["Targets"])
+        }
+        endpoints = {**config.endpoints, **kept}
+        return msgspec.structs.replace(config, upstreams=upstreams, endpoints=endpoints)
 
     def _apply(self, config: ProxyConfig) -> str:
         """Apply a configuration; return the reason if the engine refuses it, else ""."""

@@ -33,8 +33,10 @@ def missing(targets: Sequence[Target]) -> str:
     far = [f"{each.name!r} of datacenter {each.datacenter!r}" for each in targets if each.remote]
     if not far:
         return ",".join(near)
-    why = f"{' and '.join(far)} can't be called from here: other datacenters are not reached"
-    return f"no healthy instance of {' or '.join(near)}, and {why}" if near else why
+    return (
+        f"there is no healthy instance of {' or '.join((*near, *far))}; another datacenter must be "
+        "joined, and its instances need a sidecar with an IP address"
+    )
 
 
 def _in_attempts(attempts: int) -> str:

@@ -39,6 +39,7 @@ from raftreg.mesh.events import (
     Result,
     VersionCalled,
 )
+from raftreg.mesh.failover import gives_up_on, rest_of
 from raftreg.mesh.resilience.adaptive import Sample
 from raftreg.mesh.resilience.bulkhead import Stage as PlaceStage
 from raftreg.mesh.resilience.bulkhead import Ticket
@@ -250,6 +251,12 @@ class CallMachine:
         verdict = tries.ended(outcome, now_s, headers=headers, replayable=replayable)
         if isinstance(verdict, Settled):  # the most common case
             self.step = self._settle(outcome, now_s)
+        elif gives_up_on(
+            state, tries.avoid, outcome, verdict, self.deadline_s - now_s
+        ) and self._leave(state, now_s):
+            tries.abandoned()  # a success elsewhere is no recovery of this target
+            self._release(outcome, now_s)
+            self.step = self._schedule_retry(0.0, now_s)
         elif isinstance(verdict, Again):
             self._release(outcome, now_s)
             self.step = self._schedule_retry(verdict.wait_s, now_s)
@@ -445,6 +452,8 @@ class CallMachine:
         assignment = state.take(self._call, now_s, tries.avoid)
         if assignment is None:
             self._leave_bulkhead(Sample.IGNORED, now_s)
+            if self._leave(state, now_s):
+                return self._attempt(now_s)
             return self._fail_unavailable((state,), now_s)
         self._assignment = assignment
         self._stage = _SENT
@@ -464,6 +473,14 @@ class CallMachine:
             self.deadline_s,
             self._bandwidth,
         )
+
+    def _leave(self, state: TargetState, now_s: float) -> bool:
+        """Send further attempts to the other targets (`failover`); False if there are none."""
+        rest = self._leg and rest_of(self._leg, state, self.attempts, now_s)
+        if rest is not None:
+            self._leg = rest
+            self._report_version(None, refused=True)
+        return rest is not None
 
     def _schedule_retry(self, wait_s: float, now_s: float) -> Step:
         """Wait before a retry."""

@@ -15,6 +15,7 @@ those that need a token, and those with permissions that are not HTTP.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Final
 
@@ -29,6 +30,7 @@ from raftreg.mesh.match import Condition, always, http_condition
 from raftreg.mesh.types import Call
 
 INTENTIONS_MAX: Final = 8192
+_CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -157,14 +159,15 @@ def source_of(uri: str, *, trust_domains: frozenset[str]) -> str:
 
     Args:
         uri: SPIFFE id from a verified certificate.
-        trust_domains: Trust domains of this mesh; two during a change of the certificate authority.
+        trust_domains: The accepted trust domains.
     """
     try:
         identity = parse_service(uri)
     except ValueError:
         return ""
     ours = identity.trust_domain in trust_domains and identity.namespace == "default"
-    return identity.service if ours else ""
+    # Another datacenter can sign any name, and the name is written into a header.
+    return identity.service if ours and not _CONTROL.search(identity.service) else ""
 
 
 def lenient_path(path: str) -> str:

@@ -9,7 +9,7 @@ protocol: https://www.envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol).
 from __future__ import annotations
 
 import enum
-from collections.abc import Generator, Mapping
+from collections.abc import Collection, Generator, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -59,6 +59,7 @@ class ConfigRequest(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", 
             this. "": none.
         error: Cause of the refusal.
         admin: Address of the proxy's admin port, "host:port"; "": none.
+        datacenters: Whether the proxy can verify peers in other datacenters.
     """
 
     service: str
@@ -69,6 +70,7 @@ class ConfigRequest(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", 
     refused: str = ""
     error: str = ""
     admin: str = ""
+    datacenters: bool = False
 
 
 class Health(enum.Enum):
@@ -83,7 +85,7 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_
     """An instance of a target.
 
     Attributes:
-        key: `node/service id`.
+        key: `node/service id`; `@datacenter/node/service id` in another datacenter.
         address: IP address or host name; that of the instance's sidecar if `secure`.
         port: TCP port, in the same way.
         weight: Weight for its present health; 0: it gets no calls, not even in panic.
@@ -185,6 +187,21 @@ class InboundBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
     withdrawn: bool = False
 
 
+class PeerBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
+    """Another datacenter that a proxy calls, or that may call it.
+
+    Attributes:
+        trust_domain, setting: Trust domain and datacenter in the SPIFFE ids of its services.
+        trusted: Certificates in PEM format that verify only identities of that trust domain.
+        may_call: Whether its services may call the proxy's service, as far as intentions allow.
+    """
+
+    trust_domain: str
+    setting: str
+    trusted: str
+    may_call: bool = False
+
+
 class ProxyConfig(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
     """Complete configuration of a proxy.
 
@@ -200,6 +217,10 @@ class ProxyConfig(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
         inbound: Calls to the own service; None for a program without a sidecar.
         access_log: Whether each call is logged.
         access_log_to: "stdout", "stderr", or the path of a file.
+        peers: Other datacenters by name.
+        down: Names of those that are down.
+        pending: Ids of remote targets whose instances the agent does not know yet. A proxy keeps
+            the endpoints that it has for them.
     """
 
     revision: str
@@ -213,6 +234,19 @@ class ProxyConfig(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
     inbound: InboundBody | None = None
     access_log: bool = False
     access_log_to: str = "stdout"
+    peers: Mapping[str, PeerBody] = {}
+    down: tuple[str, ...] = ()
+    pending: tuple[str, ...] = ()
+
+    @property
+    def callers(self) -> list[PeerBody]:
+        """The other datacenters that may call the proxy's service."""
+        return [peer for peer in self.peers.values() if peer.may_call]
+
+    def awaits_rows(self, targets: Collection[str]) -> bool:
+        """Return whether targets have no instance to call, while one of them is `pending`."""
+        callable_ = (each.weight for id_ in targets for each in self.endpoints.get(id_, ()))
+        return any(id_ in targets for id_ in self.pending) and not any(callable_)
 
 
 read_config: Final[JsonDecoder[ProxyConfig]] = JsonDecoder(ProxyConfig)
@@ -235,7 +269,9 @@ def outbound_table(config: ProxyConfig) -> Generator[None, None, MeshTable]:
         yield
     for name, each in config.upstreams.items():
         sticky = _of(settings, each.chain.get("ServiceName", name)).sticky
-        routes = compile_routes(each.chain, sticky=sticky, datacenter=config.datacenter)
+        routes = compile_routes(
+            each.chain, sticky=sticky, datacenter=config.datacenter, down=config.down
+        )
         upstreams[name] = UpstreamConfig(routes=routes)
         yield
     return MeshTable(
@@ -262,13 +298,13 @@ def _settings(config: ProxyConfig, service: str, *, secured: bool) -> ServiceSet
 
 
 def _with_sidecars(config: ProxyConfig) -> set[str]:
-    """Return the services of which some known instance has a sidecar, in any subset."""
+    """Return the services of which some local instance has a sidecar, in any subset."""
     secure = {id_ for id_, rows in config.endpoints.items() if any(each.secure for each in rows)}
     return {
         target.get("Service", "")
         for upstream in config.upstreams.values()
         for id_, target in upstream.chain.get("Targets", {}).items()
-        if id_ in secure
+        if id_ in secure and target.get("Datacenter") not in config.peers
     }
 
 

@@ -28,6 +28,8 @@ from raftreg.mesh.types import Call, Instance, Randomness
 
 #: Default time limit of a connection to an instance.
 CONNECT_S: Final = 5.0
+#: TCP and TLS take up to three round trips to another datacenter.
+REMOTE_CONNECT_S_MIN: Final = 2.0
 _GOLDEN: Final = 0x9E37_79B9_7F4A_7C15
 _MASK: Final = (1 << 64) - 1
 
@@ -46,8 +48,8 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
         connect_timeout_s: Time limit of a connection.
         sni: Server name in TLS.
         external: Whether it is outside the mesh.
-        remote: Whether it is in another datacenter than the caller, so that its instances are
-            unknown.
+        remote: Whether it is in another datacenter than the caller.
+        down: Whether that datacenter is down, so that failover tries the target last.
     """
 
     id: str
@@ -60,11 +62,17 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     sni: str = ""
     external: bool = False
     remote: bool = False
+    down: bool = False
 
     @property
     def name(self) -> str:
         """Name for messages: `api`, or `v2.api` for a subset."""
         return f"{self.subset}.{self.service}" if self.subset else self.service
+
+    @property
+    def peer(self) -> str:
+        """Its datacenter if that is another one; otherwise ""."""
+        return self.datacenter if self.remote else ""
 
     def members(self, instances: Sequence[Instance]) -> Sequence[Instance]:
         """Return the instances of the target, out of those that meet its `filter`."""
@@ -235,7 +243,11 @@ class RoutingTable:
 
 
 def compile_routes(
-    chain: object, *, sticky: Sequence[HashPolicy] = (), datacenter: str = ""
+    chain: object,
+    *,
+    sticky: Sequence[HashPolicy] = (),
+    datacenter: str = "",
+    down: Sequence[str] = (),
 ) -> RoutingTable:
     """Compile the routing table of a service.
 
@@ -243,6 +255,7 @@ def compile_routes(
         chain: Its discovery chain, as in the response of `/v1/discovery-chain`.
         sticky: Parts of a call by which a split always chooses the same leg; empty: random legs.
         datacenter: Datacenter of the caller; "": unknown.
+        down: Datacenters that are down.
 
     Raises:
         MeshConfigError: The chain is invalid; the text names the place.
@@ -252,7 +265,8 @@ def compile_routes(
     except (msgspec.ValidationError, RecursionError) as error:
         raise MeshConfigError(f"the discovery chain can't be read: {error}") from error
     check_policies(sticky)
-    return _Compiler(found, tuple(sticky), datacenter).compile()
+    targets = {key: _target(found, key, datacenter, down) for key in found["Targets"]}
+    return _Compiler(found, tuple(sticky), targets).compile()
 
 
 def direct_routes(
@@ -286,11 +300,13 @@ def exposed_routes(name: str, paths: Mapping[str, str]) -> RoutingTable:
 class _Compiler:
     """Compilation of one routing table."""
 
-    def __init__(self, chain: Chain, sticky: tuple[HashPolicy, ...], datacenter: str) -> None:
+    def __init__(
+        self, chain: Chain, sticky: tuple[HashPolicy, ...], targets: dict[str, Target]
+    ) -> None:
         self._chain = chain
         self._sticky = sticky
         self._destinations: dict[str, Destination] = {}
-        self._targets = {key: _target(chain, key, datacenter) for key in chain["Targets"]}
+        self._targets = targets
 
     def compile(self) -> RoutingTable:
         start = self._chain["StartNode"]
@@ -350,7 +366,7 @@ class _Compiler:
             request=header_changes(given.get("RequestHeaders")).then(base.request),
             response=header_changes(given.get("ResponseHeaders")).then(base.response),
             timeout_s=destination.request_timeout_s if timeout_s is None else timeout_s,
-            version=Leg(version) if version else None,
+            version=Leg(version) if version and not destination.targets[0].remote else None,
         )
 
     def _destination(self, key: str) -> Destination:
@@ -386,9 +402,11 @@ def _target_ids(resolver: ChainResolver) -> list[str]:
     return list(dict.fromkeys([resolver["Target"], *others]))
 
 
-def _target(chain: Chain, key: str, datacenter: str) -> Target:
+def _target(chain: Chain, key: str, datacenter: str, down: Sequence[str]) -> Target:
     """Read a target. `datacenter` is that of the caller; "": no target counts as remote."""
     given = chain["Targets"][key]
+    remote = bool(datacenter) and given["Datacenter"].lower() != datacenter.lower()
+    connect_s = seconds(given.get("ConnectTimeout"), f"Targets[{key}].ConnectTimeout") or CONNECT_S
     return Target(
         id=key,
         service=given["Service"],
@@ -396,11 +414,11 @@ def _target(chain: Chain, key: str, datacenter: str) -> Target:
         datacenter=given["Datacenter"],
         filter=given["Subset"].get("Filter", ""),
         only_passing=given["Subset"].get("OnlyPassing", False),
-        connect_timeout_s=seconds(given.get("ConnectTimeout"), f"Targets[{key}].ConnectTimeout")
-        or CONNECT_S,
+        connect_timeout_s=max(connect_s, REMOTE_CONNECT_S_MIN) if remote else connect_s,
         sni=given["SNI"],
         external=given.get("External", False),
-        remote=bool(datacenter) and given["Datacenter"].lower() != datacenter.lower(),
+        remote=remote,
+        down=given["Datacenter"] in down,
     )
 
 

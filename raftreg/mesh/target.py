@@ -218,6 +218,10 @@ class TargetState:
         breaker = self._breaker
         return breaker is None or breaker.state is _CLOSED or breaker.would_admit(now_s)
 
+    def has_only(self, keys: Collection[str]) -> bool:
+        """Return whether `keys` contains all instances that get calls."""
+        return self._pool.within(keys)
+
     def retry_after_s(self, now_s: float) -> float:
         """Return the seconds until the target's breaker can admit a call; 0 if it can now."""
         return 0.0 if self._breaker is None else self._breaker.retry_after_s(now_s)

@@ -8,6 +8,9 @@ from typing import Final, Protocol
 
 import msgspec
 
+#: Start of the keys of instances in other datacenters: `@east/node/service id`.
+REMOTE_KEY: Final = "@"
+
 
 class Instance(msgspec.Struct, frozen=True, kw_only=True):
     """An instance of a service, as the registry has it now.

@@ -220,7 +220,7 @@ class Upstream:
             routed=routed,
             states=tuple(
                 self._target_state(target, destination, known, now_s)
-                for target in destination.targets
+                for target in sorted(destination.targets, key=lambda each: each.down)
             ),
             retry=RetryPolicy(settings, self.budget, self._environment.rng, self.learner),
             timeouts=timeouts_of_route(self.settings, routed.timeout_s, routed.idle_timeout_s),

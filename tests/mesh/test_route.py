@@ -206,7 +206,7 @@ def test_a_target_of_another_datacenter_is_marked() -> None:
     assert not any(each.remote for each in compile_routes(chain, datacenter="DC2").targets.values())
     assert "'web' of datacenter 'dc2'" in missing([target])
     near = msgspec.structs.replace(target, service="spare", remote=False)
-    assert missing([near, target]).startswith("no healthy instance of spare, and 'web' of")
+    assert missing([near, target]).startswith("there is no healthy instance of spare or 'web' of")
     assert missing([near]) == "spare"
 
 

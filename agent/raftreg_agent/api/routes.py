@@ -8,6 +8,7 @@ from functools import cache
 from aiohttp import web
 
 from raftreg.core.catalog.table import Catalog
+from raftreg.core.config.entry_table import ConfigTable
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC
 from raftreg.http.error_responses import method_not_allowed
 from raftreg.http.operation import undocumented
@@ -47,6 +48,7 @@ def agent_routes(
         join: Adds the address of a server; None on a server, which refuses `/v1/agent/join`.
         proxy_configs: Builds the configurations of proxies; None leaves the routes for proxies out.
     """
+    entries = ConfigTable if proxy_configs is None else proxy_configs.registry.entries
     table = [
         *IdentityRoutes(local, catalog, stats or dict).table(),
         *CheckRoutes(local).table(),
@@ -55,7 +57,7 @@ def agent_routes(
         *ProblemRoutes(local).table(),
         *ChaosRoutes(local).table(),
         *Administration(local, catalog, join).table(),
-        *ConnectRoutes(local.certificates, local.client, local.settings.datacenter).table(),
+        *ConnectRoutes(local.certificates, local.client, entries).table(),
     ]
     if proxy_configs is not None:
         metrics = ProxyMetrics(proxy_configs.proxies, local.node.address)

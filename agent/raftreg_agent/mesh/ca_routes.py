@@ -6,6 +6,7 @@ See https://developer.hashicorp.com/consul/api-docs/agent/connect.
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Callable
 from typing import Any, TypedDict
 
 import msgspec
@@ -14,7 +15,9 @@ from aiohttp import web
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import TOKEN_HEADER
 from raftreg.core.changes import fold
+from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.intentions import WILDCARD
+from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.mesh.spiffe import ServiceIdentity, parse_service
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC
@@ -59,15 +62,18 @@ class ConnectRoutes:
     Args:
         certificates: Root and leaf certificates.
         client: Client for the servers.
-        datacenter: Name of this datacenter.
+        entries: Returns the configuration entries, with the grants to other datacenters.
     """
 
     def __init__(
-        self, certificates: MeshCertificates, client: RegistryClient, datacenter: str
+        self,
+        certificates: MeshCertificates,
+        client: RegistryClient,
+        entries: Callable[[], ConfigTable],
     ) -> None:
         self._certificates = certificates
         self._client = client
-        self._datacenter = datacenter
+        self._entries = entries
         self._known: OrderedDict[str, list[MatchedIntention]] = OrderedDict()
 
     def table(self) -> HandlerTable:
@@ -122,7 +128,7 @@ class ConnectRoutes:
         answer=AuthorizeJson,
     )
     async def authorize(self, request: web.Request) -> web.Response:
-        """Decide by the intentions of the target."""
+        """Decide by the intentions of the target. Another datacenter needs a grant first."""
         options = options_of(request)
         body = typed(AuthorizeBody, json.loads(await request.read()))
         target = body.get("Target", "")
@@ -135,8 +141,9 @@ class ConnectRoutes:
             raise InvalidRequest("ClientCertURI not a valid Connect identifier") from error
         token = ProxyCaller(request, target).token
         roots = await self._certificates.roots()
-        domain = roots.json["TrustDomain"]
-        if caller.trust_domain != domain:
+        peers = directory_of(self._entries()).peers.values()
+        granted = (peer.trust_domain for peer in peers if peer.may_call(target))
+        if caller.trust_domain not in (roots.json["TrustDomain"], *granted):
             reason = f"Identity from an external trust domain: {caller.trust_domain}"
             return self._answer(
                 AuthorizeJson(Authorized=False, Reason=reason), roots.index, options

@@ -19,12 +19,14 @@ from raftreg.core.config.entries import OF_THE_MESH, PROXY_DEFAULTS
 from raftreg.core.config.entries.routing import AccessLogs, UpstreamConfig
 from raftreg.core.config.entries.settings import MeshConfigError
 from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.datacenters.directory import directory_of
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.proxy_config import (
     UPSTREAMS_MAX,
     ConfigRequest,
     Endpoint,
     InboundBody,
+    PeerBody,
     ProxyConfig,
     SettingsBody,
     UpstreamBody,
@@ -33,6 +35,7 @@ from raftreg.mesh.route import compile_routes
 from raftreg.mesh.settings_reader import merged, service_settings, with_upstream_config
 from raftreg.model import Node, ServiceInstance
 from raftreg.slices import Steps
+from raftreg_agent.datacenters.remote_names import RemoteRows
 from raftreg_agent.mesh.endpoints import (
     STRICT,
     Endpoints,
@@ -43,6 +46,7 @@ from raftreg_agent.mesh.endpoints import (
 )
 from raftreg_agent.mesh.inbound import inbound_of
 from raftreg_agent.mesh.parts import Part, PartCache, digest_of, encode, part_of
+from raftreg_agent.mesh.remote_endpoints import remote_endpoints
 from raftreg_agent.mesh.upstreams import (
     Upstream,
     chain_of,
@@ -50,6 +54,7 @@ from raftreg_agent.mesh.upstreams import (
     proxy_protocol,
     registered_settings,
     registered_upstreams,
+    settings_blocks,
     upstream_named,
 )
 
@@ -69,6 +74,9 @@ class ProxyContext(msgspec.Struct, frozen=True):
         trust_domain: Trust domain of the mesh's identities; "" while it is unknown.
         shows: Returns whether the proxy may read a service. A hidden upstream counts as one
             without entries of its own.
+        remote: Returns the rows of a service (second argument) in another datacenter; None while
+            they are unknown.
+        visible: Returns the part of such rows that the proxy may read.
     """
 
     catalog: Catalog
@@ -78,6 +86,8 @@ class ProxyContext(msgspec.Struct, frozen=True):
     trust_domain: str = ""
     readable: Catalog | None = None
     shows: Callable[[str], bool] = lambda _: True
+    remote: Callable[[str, str], RemoteRows | None] = lambda *_: None
+    visible: Callable[[Catalog], Catalog] = lambda catalog: catalog
 
 
 class Compiled(msgspec.Struct, frozen=True):
@@ -154,6 +164,12 @@ class _Compilation:
         self._services: dict[str, None] = {}
         self._errors: dict[str, str] = {}
         self._registered: dict[str, UpstreamConfig] = {}
+        self._directory = parts.get("directory", self._stamp, lambda: directory_of(self._entries))
+        peers = self._directory.peers if request.datacenters else {}
+        self._peers = {name: peer for name, peer in sorted(peers.items()) if peer.trusted}
+        #: Whether each datacenter with a target is down.
+        self._called: dict[str, bool] = {}
+        self._pending: set[str] = set()
 
     def run(self) -> Steps[Compiled]:
         """Compile all parts. Equal content has the same revision at every agent."""
@@ -187,6 +203,9 @@ class _Compilation:
             inbound=None if inbound is None else inbound.value,
             access_log=access_logs.get("Enabled", False),
             access_log_to=_log_target(access_logs),
+            peers=self._peer_bodies(),
+            down=tuple(sorted(name for name, is_down in self._called.items() if is_down)),
+            pending=tuple(sorted(self._pending)),
             **{
                 field: {key: part.value for key, part in own.items()}
                 for field, own in parts.items()
@@ -260,7 +279,15 @@ class _Compilation:
         return ConfigTable(self._entries.of_kind(PROXY_DEFAULTS))
 
     def _named(self, name: str, protocol: str = "") -> Upstream:
-        """Return the upstream for a name, which may have a subset before the service."""
+        """Return the upstream for a name: `api`, `v2.api`, or either with `.service.east`."""
+        service, _, datacenter = name.partition(".service.")
+        if (
+            service
+            and datacenter
+            and fold(datacenter) in (self._directory.name, *self._directory.peers)
+        ):
+            found = self._named(service, protocol)
+            return msgspec.structs.replace(found, key=name, datacenter=datacenter)
         entries = self._entries_of(name.partition(".")[2]) if "." in name else self._entries
         return upstream_named(name, entries, protocol=protocol.lower())
 
@@ -273,7 +300,12 @@ class _Compilation:
         if upstream.service not in self._requested:
             return upstream
         named = self._named(upstream.service)
-        return msgspec.structs.replace(upstream, service=named.service, subset=named.subset)
+        return msgspec.structs.replace(
+            upstream,
+            service=named.service,
+            subset=named.subset,
+            datacenter=upstream.datacenter or named.datacenter,
+        )
 
     def _body(self, upstream: Upstream, entries: ConfigTable) -> UpstreamBody:
         """Compile an upstream. Upstreams that differ only in their listener share the chain."""
@@ -285,6 +317,7 @@ class _Compilation:
                 entries,
                 datacenter=context.datacenter,
                 trust_domain=context.trust_domain,
+                directory=self._directory,
             )
             compile_routes(found)  # raises an error for a chain that proxies would refuse
             return found
@@ -300,9 +333,7 @@ class _Compilation:
         )
 
     def _endpoints_of(self, target: ChainTarget) -> Steps[Part[tuple[Endpoint, ...]]]:
-        """Return the instances of a target. Those of other datacenters are unknown here."""
-        if fold(target["Datacenter"]) != fold(self._context.datacenter):
-            return _NO_ENDPOINTS
+        """Return the instances of a target."""
         subset, catalog = target["Subset"], self._context.catalog
         self._add_settings(target["Service"])
         block = merged(self._settings[target["Service"]].value.blocks)
@@ -313,6 +344,8 @@ class _Compilation:
             strict=self._entries.mutual_tls(target["Service"]) == STRICT,
             panics=bool(block.get("Balance", {}).get("PanicThreshold")),
         )
+        if target["Datacenter"] != self._context.datacenter:
+            return (yield from self._remote_endpoints(target, wanted))
         readable = self._context.readable
         if readable is not None and readable is not catalog:
             return part_of((yield from Endpoints(wanted).read(readable)))  # not shared with others
@@ -320,6 +353,43 @@ class _Compilation:
         index = catalog.last_change(topics_endpoints(wanted.service))
         found = () if self._parts.has(wanted, index) else (yield from known.read(catalog))
         return self._parts.get(wanted, index, lambda: part_of(found))
+
+    # -- other datacenters ---------------------------------------------------------------------
+
+    def _remote_endpoints(
+        self, target: ChainTarget, wanted: Instances
+    ) -> Steps[Part[tuple[Endpoint, ...]]]:
+        """Return the instances of a target in another datacenter, as far as they are known."""
+        context, datacenter = self._context, target["Datacenter"]
+        if datacenter not in self._peers or not context.shows(wanted.service):
+            return _NO_ENDPOINTS
+        self._called.setdefault(datacenter, False)
+        rows = context.remote(datacenter, wanted.service)
+        if rows is None:
+            self._pending.add(target["ID"])
+            return _NO_ENDPOINTS
+        self._called[datacenter] |= rows.is_down
+        readable = context.visible(rows.catalog)
+        steps = remote_endpoints(readable, wanted, datacenter, context.node)
+        if readable is not rows.catalog:
+            return part_of((yield from steps))  # not shared with others
+        key, source = (datacenter, wanted), rows.version
+        found = () if self._parts.has(key, source) else (yield from steps)
+        return self._parts.get(key, source, lambda: part_of(found))
+
+    def _peer_bodies(self) -> dict[str, PeerBody]:
+        """Return the datacenters that the proxy calls, and those that may call its service."""
+        found = {}
+        for name, peer in self._peers.items():
+            may_call = self._sidecar is not None and peer.may_call(self._request.service)
+            if may_call or name in self._called:
+                found[name] = PeerBody(
+                    trust_domain=peer.trust_domain,
+                    setting=peer.setting,
+                    trusted=peer.trusted,
+                    may_call=may_call,
+                )
+        return found
 
     # -- settings ------------------------------------------------------------------------------
 
@@ -339,8 +409,7 @@ class _Compilation:
         self, service: str, overrides: list[UpstreamConfig]
     ) -> Part[SettingsBody] | str:
         """Return the settings of a service, or the text of the error in them."""
-        shared, own = self._entries.proxy_defaults(), self._entries_of(service).defaults(service)
-        blocks = tuple(each["Raftreg"] for each in (shared, own) if each.get("Raftreg"))
+        blocks = settings_blocks(self._entries_of(service), service)
         try:
             settings = service_settings(*blocks)
             for each in overrides:

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
+from itertools import starmap
 from typing import Final
 
 import structlog
@@ -22,6 +23,7 @@ from raftreg.core.catalog.frozen import frozen
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic, fold
 from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.datacenters.directory import directory_of
 from raftreg.errors import InvalidRequest, NoLeader, NotFound, NotProposed, RaftregError
 from raftreg.http.access.permissions import UNCHECKED, Authorization
 from raftreg.http.reads.watch import WatchHub
@@ -29,6 +31,7 @@ from raftreg.mesh.proxy_config import ERROR_CHARS_MAX, ConfigRequest, ProxyConfi
 from raftreg.model import Node, ServiceInstance
 from raftreg.schema.catalog.proxies import CONNECT_PROXY
 from raftreg.slices import finish
+from raftreg_agent.datacenters.remote_names import RemoteRows
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.compile import Compiled, Compiler, ProxyContext
 from raftreg_agent.mesh.endpoints import CoverageJson, coverage
@@ -48,6 +51,8 @@ PAUSE_PER_INSTANCE_S: Final = 0.000_25
 ERRORS_MAX: Final = 1024
 #: Published when the trust domain may have changed.
 ROOTS: Final[Topic] = ("mesh-roots", "")
+#: A remote service is followed for this time after its last use. Proxies wait less for a change.
+KEEP_S: Final = 900.0
 
 _log = structlog.get_logger(__name__)
 
@@ -90,6 +95,9 @@ class ProxyConfigService:
         self._errors: dict[str, str] = {}
         #: Registrations of sidecars from which their proxies' configurations were compiled.
         self._rows: dict[str, ServiceInstance] = {}
+        #: Time of the last use of each remote service, by datacenter and folded name.
+        self._used_s: dict[tuple[str, str], float] = {}
+        local.remote.on_change(lambda *name: registry.hub.publish([_remote_topic(*name)]))
         local.on_change(self._check_sidecars)
         local.state.on_registered(self._log_ignored_settings)
         local.certificates.on_roots(lambda: registry.hub.publish([ROOTS]))
@@ -200,30 +208,51 @@ class ProxyConfigService:
         Returns:
             The configuration, and False if its sources have changed since it was begun.
         """
+        used: dict[tuple[str, str], object] = {}
+
+        def remote(datacenter: str, service: str) -> RemoteRows | None:
+            used.setdefault((datacenter, fold(service)), self._version(datacenter, service))
+            return self._local.remote.find(datacenter, "service", service)
+
         async with self._compiling:
             access = UNCHECKED if caller is None else caller.check()
-            context, sidecar = self._context(access), self._sidecar(request)
+            context, sidecar = replace(self._context(access), remote=remote), self._sidecar(request)
             index, writes = context.catalog.index, context.entries.writes
             compiled = await finish(self._compiler.compile(context, request, sidecar))
             if context.entries.writes != writes:  # it may mix two versions of the entries
                 unchanging = replace(context, entries=context.entries.fork())
                 compiled = await finish(Compiler().compile(unchanging, request, sidecar))
         self._log_errors(compiled.errors)
+        self._keep(used)
         now = self._context(UNCHECKED)
-        return compiled, (
+        return replace(compiled, topics=(*compiled.topics, *starmap(_remote_topic, used))), (
             now.catalog is context.catalog
             and now.entries.writes == writes
             and now.catalog.last_change(compiled.topics) <= max(index, 1)
             and now.trust_domain == context.trust_domain
+            and all(self._version(*name) == version for name, version in used.items())
             and self._sidecar(request) == sidecar
             and (caller is None or caller.check().rights is access.rights)
         )
+
+    def _version(self, datacenter: str, service: str) -> object:
+        rows = self._local.remote.find(datacenter, "service", service)
+        return None if rows is None else rows.version
+
+    def _keep(self, used: Iterable[tuple[str, str]]) -> None:
+        """Have the agent follow the remote services of all recent configurations."""
+        before, now_s = self._used_s, self._local.now()
+        self._used_s = {name: at_s for name, at_s in before.items() if now_s < at_s + KEEP_S}
+        self._used_s |= dict.fromkeys(used, now_s)
+        if self._used_s.keys() != before.keys():
+            self._local.remote.keep(self._used_s)
 
     def _context(self, access: Authorization) -> ProxyContext:
         local, catalog = self._local, self.registry.catalog()
         return ProxyContext(
             catalog=catalog,
             readable=access.visible(catalog),
+            visible=lambda rows: rows if access.view is None else access.view.of(rows),
             shows=lambda service: access.rights.allows(Resource.SERVICE, service, Level.READ),
             entries=self.registry.entries(),
             node=local.node,
@@ -266,7 +295,9 @@ class ProxyConfigService:
         """Log the settings of a sidecar that have no effect."""
         if row.kind != CONNECT_PROXY:
             return
-        if named := "; ".join(ignored_settings(row, self._local.settings.datacenter)):
+        directory = directory_of(self.registry.entries())
+        known = (self._local.settings.datacenter, directory.name, *directory.peers)
+        if named := "; ".join(ignored_settings(row, *known)):
             _log.warning("sidecar_settings_ignored", sidecar=row.id, settings=named)
 
     def _log_errors(self, errors: Mapping[str, str]) -> None:
@@ -281,6 +312,10 @@ class ProxyConfigService:
 
 def _pause_s(config: ProxyConfig) -> float:
     return PAUSE_S + PAUSE_PER_INSTANCE_S * sum(map(len, config.endpoints.values()))
+
+
+def _remote_topic(datacenter: str, service: str) -> Topic:
+    return ("mesh-remote", f"{datacenter}/{service}")
 
 
 def _sidecar_topic(proxy_id: str) -> Topic:

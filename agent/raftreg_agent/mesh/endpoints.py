@@ -111,7 +111,7 @@ class Endpoints:
             key = (rows[1].node, rows[1].id)
             known = before.get(key)
             if known is None or known[0] != rows:
-                known = (rows, self._endpoint(*rows))
+                known = (rows, self.endpoint(*rows))
             after[key] = known
             if (found := known[1]) is not None:
                 ended = found.health is Health.CRITICAL and _lease_has_ended(rows[3])
@@ -120,7 +120,7 @@ class Endpoints:
         self._known = after
         return tuple(live or dead)
 
-    def _endpoint(
+    def endpoint(
         self,
         node: Node,
         row: ServiceInstance,
@@ -166,12 +166,13 @@ def _called(catalog: Catalog, wanted: Instances) -> Iterator[_Rows]:
     ):
         node = catalog.nodes.get(row.node)
         if node is not None and row.port:
-            yield node, row, other, _checks(catalog, row, other)
+            yield node, row, other, checks_of(catalog, row, other)
 
 
-def _checks(
+def checks_of(
     catalog: Catalog, row: ServiceInstance, other: ServiceInstance | None
 ) -> tuple[Check, ...]:
+    """Return the checks of a row, of its node, and of its counterpart (see `Pair`)."""
     return (
         *catalog.checks_of_node_itself(row.node),
         *catalog.checks_of_instance(row.node, row.id),
@@ -183,7 +184,7 @@ def is_withdrawn(catalog: Catalog, sidecar: ServiceInstance) -> bool:
     """Return whether the instance behind a sidecar is deregistered or in maintenance."""
     found = sidecars.represented(catalog, sidecar, sidecar.proxy["DestinationServiceName"], ())
     other = found[0] if len(found) == 1 else None
-    return _is_withdrawn(sidecar, other, _checks(catalog, sidecar, other))
+    return _is_withdrawn(sidecar, other, checks_of(catalog, sidecar, other))
 
 
 def _is_withdrawn(

@@ -34,12 +34,12 @@ _UPSTREAM_CONFIG: Final = frozenset(
 _NO_GATEWAYS: Final = "there are no mesh gateways"
 
 
-def ignored_settings(sidecar: ServiceInstance, datacenter: str) -> Iterator[str]:
+def ignored_settings(sidecar: ServiceInstance, *datacenters: str) -> Iterator[str]:
     """Yield each ignored setting of a sidecar's registration, with the reason.
 
     Args:
         sidecar: The registration.
-        datacenter: Datacenter of the agent.
+        datacenters: Names of this datacenter and of the joined ones.
     """
     proxy = sidecar.proxy
     yield from _unknown("Config", proxy.get("Config"), _CONFIG)
@@ -51,7 +51,7 @@ def ignored_settings(sidecar: ServiceInstance, datacenter: str) -> Iterator[str]
         yield "EnvoyExtensions: extensions are not loaded"
     yield from _of_expose(proxy.get("Expose") or {})
     for at, upstream in enumerate(proxy.get("Upstreams") or ()):
-        yield from _of_upstream(f"Upstreams[{at}]", upstream, datacenter)
+        yield from _of_upstream(f"Upstreams[{at}]", upstream, datacenters)
 
 
 def _of_expose(expose: Mapping[str, Any]) -> Iterator[str]:
@@ -64,14 +64,16 @@ def _of_expose(expose: Mapping[str, Any]) -> Iterator[str]:
             yield f"Expose.Paths[{at}]: needs ListenerPort and a Path that begins with /"
 
 
-def _of_upstream(where: str, upstream: Mapping[str, Any], datacenter: str) -> Iterator[str]:
+def _of_upstream(
+    where: str, upstream: Mapping[str, Any], datacenters: tuple[str, ...]
+) -> Iterator[str]:
     yield from _unknown(f"{where}.Config", upstream.get("Config"), _UPSTREAM_CONFIG)
     if upstream.get("DestinationType") == "prepared_query":
         yield f"{where}: prepared queries can't be called, only services"
     if upstream.get("LocalBindSocketPath"):
         yield f"{where}.LocalBindSocketPath: sidecars listen on ports only"
-    if upstream.get("Datacenter", "").lower() not in ("", datacenter.lower()):
-        yield f"{where}.Datacenter: services of other datacenters can't be called"
+    if upstream.get("Datacenter", "").lower() not in ("", *map(str.lower, datacenters)):
+        yield f"{where}.Datacenter: calls fail until that datacenter is joined"
     if (upstream.get("MeshGateway") or {}).get("Mode"):
         yield f"{where}.MeshGateway: {_NO_GATEWAYS}"
 

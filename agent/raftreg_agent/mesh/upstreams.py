@@ -16,8 +16,10 @@ from raftreg.core.config.chain_graph import Chain
 from raftreg.core.config.entries import SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER
 from raftreg.core.config.entries.routing import UpstreamConfig
 from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.datacenters.directory import Directory
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
+from raftreg.mesh.settings_reader import merged
 from raftreg.model import ServiceInstance
 from raftreg.schema.catalog.proxies import LOCAL_ADDRESS
 from raftreg.schema.config.body import typed
@@ -128,8 +130,29 @@ def fallbacks(blocks: Iterable[Mapping[str, Any]]) -> list[str]:
     ]
 
 
+def settings_blocks(entries: ConfigTable, service: str) -> tuple[Mapping[str, Any], ...]:
+    """Return the `Raftreg` blocks of a service, the most general first.
+
+    Consul's `PrioritizeByLocality` becomes `Balance.NearFirst`, unless that is written.
+    """
+    shared = entries.proxy_defaults()
+    blocks = [
+        each["Raftreg"] for each in (shared, entries.defaults(service)) if each.get("Raftreg")
+    ]
+    places = (each for each in (entries.resolver(service), shared) if each)
+    modes = (each.get("PrioritizeByLocality", {}).get("Mode") for each in places)
+    if next(filter(None, modes), "") != "failover":
+        return tuple(blocks)
+    return (*blocks, {"Balance": {"NearFirst": True, **merged(blocks).get("Balance", {})}})
+
+
 def chain_of(
-    upstream: Upstream, entries: ConfigTable, *, datacenter: str, trust_domain: str
+    upstream: Upstream,
+    entries: ConfigTable,
+    *,
+    datacenter: str,
+    trust_domain: str,
+    directory: Directory,
 ) -> Chain:
     """Compile the discovery chain of an upstream with the caller's settings.
 
@@ -138,6 +161,7 @@ def chain_of(
         entries: All configuration entries.
         datacenter: Name of this datacenter.
         trust_domain: Trust domain of the mesh.
+        directory: The datacenters.
 
     Raises:
         ChainError: The entries form no valid chain.
@@ -146,7 +170,8 @@ def chain_of(
     return compile_chain(
         table,
         upstream.service,
-        datacenter=upstream.datacenter or datacenter,
+        datacenter=upstream.datacenter,
+        canonical=lambda name: directory.canonical(name, datacenter),
         trust_domain=trust_domain,
         overrides=Overrides(protocol=upstream.protocol, connect_timeout=upstream.connect_timeout),
     )

@@ -12,7 +12,8 @@ number of splits.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 import msgspec
 
@@ -31,14 +32,7 @@ from raftreg.core.config.chain_graph import (
     targets_of,
 )
 from raftreg.core.config.entries.common import MeshGateway
-from raftreg.core.config.entries.routing import (
-    Failover,
-    FailoverTarget,
-    Redirect,
-    Route,
-    ServiceResolver,
-    Split,
-)
+from raftreg.core.config.entries.routing import Failover, Route, ServiceResolver, Split
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.results import quoted
 
@@ -93,6 +87,7 @@ def compile_chain(
     trust_domain: str,
     overrides: Overrides = NO_OVERRIDES,
     spend: Callable[[int], None] = lambda steps: None,
+    canonical: Callable[[str], str] = str,
 ) -> Chain:
     """Compile the discovery chain of a service.
 
@@ -104,11 +99,14 @@ def compile_chain(
         overrides: Settings that replace the configured ones.
         spend: Called with the steps of work: one for each reference that is followed, and for each
             nested split. It may raise an error to stop the work.
+        canonical: Returns one name for all names of a datacenter.
 
     Raises:
         ChainError: The entries do not form a valid chain.
     """
-    return _Compiler(entries, service, datacenter, trust_domain, overrides, spend=spend).compile()
+    return _Compiler(
+        entries, service, datacenter, trust_domain, overrides, spend=spend, canonical=canonical
+    ).compile()
 
 
 class _Compiler:
@@ -123,11 +121,13 @@ class _Compiler:
         overrides: Overrides,
         *,
         spend: Callable[[int], None],
+        canonical: Callable[[str], str],
     ) -> None:
+        self._canonical = canonical
         self._spend = spend
         self._entries = entries
         self._service = service
-        self._datacenter = datacenter
+        self._datacenter = canonical(datacenter)
         self._trust_domain = trust_domain
         self._overrides = overrides
         self._not_http = bool(overrides.protocol) and not is_http(overrides.protocol)
@@ -358,7 +358,7 @@ class _Compiler:
                     "redirects"
                 )
             entry = self._resolver_entry(ref.service)
-            following = _next_ref(ref, entry)
+            following = _next_ref(ref, entry, self._canonical)
             if following == ref:
                 return self._checked(ref, entry)
             ref = following
@@ -393,7 +393,8 @@ class _Compiler:
     def _fail_over(self, resolver: ChainResolver, ref: TargetRef, failover: Failover) -> None:
         """Add the failover targets to a resolver, unless all of them are the target itself."""
         targets: list[str] = []
-        for other in _failover_refs(ref, failover):
+        for place in _failover_places(failover):
+            other = _rewritten(ref, place, self._canonical)
             if other.id == ref.id:
                 self._spend(1)
                 continue
@@ -495,11 +496,11 @@ def _first(*gateways: MeshGateway) -> str:
     return next((str(each["Mode"]) for each in gateways if each.get("Mode")), "")
 
 
-def _next_ref(ref: TargetRef, entry: ServiceResolver) -> TargetRef:
+def _next_ref(ref: TargetRef, entry: ServiceResolver, canonical: Callable[[str], str]) -> TargetRef:
     """Return the next reference: the redirect, else the default subset, else the same reference."""
     redirect = entry.get("Redirect")
     if redirect:
-        following = _rewritten(ref, redirect)
+        following = _rewritten(ref, redirect, canonical)
         if following != ref:
             return following
     if not ref.subset and entry.get("DefaultSubset"):
@@ -508,7 +509,7 @@ def _next_ref(ref: TargetRef, entry: ServiceResolver) -> TargetRef:
 
 
 def _rewritten(
-    ref: TargetRef, other: Redirect | Failover | FailoverTarget, datacenter: str = ""
+    ref: TargetRef, other: Mapping[str, Any], canonical: Callable[[str], str]
 ) -> TargetRef:
     """Replace the parts of a reference that a redirect or failover names.
 
@@ -518,21 +519,17 @@ def _rewritten(
     subset = other.get("ServiceSubset", "")
     if not subset and service == ref.service:
         subset = ref.subset
-    named = str(other.get("Datacenter") or "")
-    return TargetRef(service, subset, datacenter or named or ref.datacenter)
+    return TargetRef(service, subset, canonical(other.get("Datacenter") or ref.datacenter))
 
 
-def _failover_refs(ref: TargetRef, failover: Failover) -> list[TargetRef]:
-    """Return the references to try after a target, in order.
+def _failover_places(failover: Failover) -> Sequence[Mapping[str, Any]]:
+    """Return the places to try after a target, in order.
 
-    `Datacenters` excludes `Targets`; without both, the failover itself names the reference.
+    `Datacenters` excludes `Targets`; without both, the failover itself names the place.
     """
-    datacenters, targets = failover.get("Datacenters", ()), failover.get("Targets", ())
-    if datacenters:
-        return [_rewritten(ref, failover, datacenter) for datacenter in datacenters]
-    if targets:
-        return [_rewritten(ref, target) for target in targets]
-    return [_rewritten(ref, failover)]
+    if datacenters := failover.get("Datacenters"):
+        return [{**failover, "Datacenter": datacenter} for datacenter in datacenters]
+    return failover.get("Targets") or [failover]
 
 
 def _refuse_for_external(service: str, entry: ServiceResolver) -> None:

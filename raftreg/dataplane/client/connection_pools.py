@@ -65,7 +65,7 @@ class TargetPool:
             limit=0,
             socket_factory=lambda row: probing(socket.socket(*row[:3])),
             keepalive_timeout=KEEPALIVE_S,
-            ssl=tls if identity is None else _IdentityCheck(identity, target.service),
+            ssl=tls if identity is None else _IdentityCheck(identity, target),
         )
         protocol: Any = partial(_EarlyResponses, asyncio.get_running_loop())
         connector._factory = protocol  # noqa: SLF001  # aiohttp has no argument for it
@@ -96,7 +96,7 @@ class TargetPool:
             with suppress(TimeoutError):
                 async with asyncio.timeout(connect_timeout_s(step)):
                     await identity.first()
-        return identity.outgoing()
+        return identity.outgoing(step.target.peer)
 
     def tls_failure(self, error: BaseException) -> str:
         """Explain a failure of TLS, such as a wrong clock; "" if the error has another cause."""
@@ -192,10 +192,10 @@ class _IdentityCheck(aiohttp.Fingerprint):
     aiohttp calls `check` for each new TLS connection before it sends anything.
     """
 
-    def __init__(self, identity: ServiceCertificates, service: str) -> None:
+    def __init__(self, identity: ServiceCertificates, target: Target) -> None:
         super().__init__(bytes(32))  # an unused SHA-256 fingerprint
         self._identity = identity
-        self._service = service
+        self._target = target
 
     def check(self, transport: asyncio.Transport) -> None:
         """Check that the instance's certificate names the service.
@@ -205,7 +205,7 @@ class _IdentityCheck(aiohttp.Fingerprint):
         """
         certificate: dict[str, Any] | None = transport.get_extra_info("peercert")
         try:
-            self._identity.check(certificate, self._service)
+            self._identity.check(certificate, self._target.service, self._target.peer)
         except RaftregError:
             transport.abort()
             raise

@@ -97,6 +97,7 @@ class AgentSource:
         await self._agent.close()
 
     def _configured(self, config: ProxyConfig) -> None:
+        self.identity.trust(config.peers)
         if any(each.secure for found in config.endpoints.values() for each in found):
             self._certificate_needed.set()
 

@@ -18,8 +18,8 @@ from raftreg.errors import RaftregError
 from raftreg.mesh.route import Target
 from raftreg.mesh.types import Instance
 
-#: Address, port, and the service that the instance's certificate must name; "" without TLS.
-PoolKey = tuple[str, int, str]
+#: Address, port, the service that the certificate must name ("" without TLS), and `Target.peer`.
+PoolKey = tuple[str, int, str, str]
 #: Receives the new connection, or None and the reason.
 OnConnected = Callable[[UpstreamConnection | None, str], None]
 
@@ -57,7 +57,8 @@ class Pools:
         known = self._by_id.get(id(instance))
         if known is not None:
             return known[1]
-        key = (instance.address, instance.port, target.service if instance.secure else "")
+        service = target.service if instance.secure else ""
+        key = (instance.address, instance.port, service, target.peer)
         pool = self._pools.get(key)
         if pool is None:
             pool = self._pools[key] = Pool(self._limits, join_host_port(*key[:2]))
@@ -93,7 +94,7 @@ class Pools:
 
     def uses(self) -> Iterator[PoolUse]:
         """Yield the number of idle and opened connections per pool, for metrics."""
-        for (address, port, _), pool in self._pools.items():
+        for (address, port, *_), pool in self._pools.items():
             yield PoolUse(address=join_host_port(address, port), idle=len(pool), opened=pool.opened)
 
     def close(self) -> None:

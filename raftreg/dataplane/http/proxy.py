@@ -89,6 +89,7 @@ class HttpProxy:
         self._waiting: dict[DownstreamConnection, str] = {}
         self._connection_closed = asyncio.Event()
         self._draining = False
+        self._callers: set[str] = set()  # trust domains of other datacenters
 
     # -- listeners -----------------------------------------------------------------------------
 
@@ -126,7 +127,8 @@ class HttpProxy:
         """Apply a new configuration of the engine.
 
         This retires the connections of deregistered instances, continues requests that waited for
-        an upstream, and ends tunnels that an intention now denies.
+        an upstream, and ends tunnels that an intention now denies, and all connections of a
+        datacenter that may no longer call.
         """
         config = self._engine.config
         if config is None:
@@ -142,8 +144,16 @@ class HttpProxy:
             if name in connection.policy.mesh.upstreams:
                 del self._waiting[connection]
                 connection.upstream_available()
+        before, self._callers = self._callers, {peer.trust_domain for peer in config.callers}
+        if before - self._callers:
+            for connection in list(filter(self._is_refused, self._connections)):
+                connection.abort()
         if config.inbound is not None:
             self._end_denied_tunnels(self._engine.inbound.upstreams[config.inbound.service])
+
+    def _is_refused(self, connection: DownstreamConnection) -> bool:
+        certificate = connection.transport.get_extra_info("peercert")
+        return self._identity is not None and self._identity.refuses(certificate)
 
     def _end_denied_tunnels(self, service: Upstream) -> None:
         """Abort tunnels of callers that are no longer allowed: a tunnel has no later requests."""
@@ -191,7 +201,10 @@ class HttpProxy:
     # -- ProxyContext --------------------------------------------------------------------------
 
     def opened(self, connection: DownstreamConnection) -> bool:
-        """Register a new connection; return False if there are too many."""
+        """Register a new connection; return False if there are too many, or it was aborted."""
+        if not connection.source and self._is_refused(connection):
+            connection.abort()
+            return False
         self._connections.add(connection)
         connection.closing = self._draining
         return len(self._connections) <= self.limits.connections_max

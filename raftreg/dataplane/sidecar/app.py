@@ -284,6 +284,7 @@ class Sidecar:
 
     def _configured(self, config: ProxyConfig) -> None:
         """Apply a configuration that the engine has accepted."""
+        self._identity.trust(config.peers)
         self._observer.apply(config)
         self._log_empty_upstreams(config)
         self._inbound.configured()
@@ -299,6 +300,7 @@ class Sidecar:
             name
             for name in names & config.upstreams.keys()
             if not any(map(config.endpoints.get, config.upstreams[name].chain["Targets"]))
+            and not config.awaits_rows(config.upstreams[name].chain["Targets"])
         }
         for name in sorted(empty - self._empty_upstreams):
             targets = list(self._engine.outbound.upstreams[name].config.routes.targets.values())

@@ -92,6 +92,7 @@ class TcpProxy:
         #: Logged refusals, with the time after which they are logged again.
         self._refused: dict[tuple[str, str, Reason], float] = {}
         self._http_upstreams: set[str] = set()  # logged as HTTP that is proxied as TCP
+        self._callers: set[str] = set()  # trust domains of other datacenters
 
     # -- listeners -----------------------------------------------------------------------------
 
@@ -136,7 +137,12 @@ class TcpProxy:
 
         Connection pools keep connections for days, so an intention must apply to existing ones too.
         """
+        callers = () if self._engine.config is None else self._engine.config.callers
+        before, self._callers = self._callers, {peer.trust_domain for peer in callers}
+        is_narrowed = bool(before - self._callers)
         for connection in self._connections:
+            if is_narrowed and self._identity.refuses(connection.client.certificate):
+                connection.deny()
             upstream = connection.mesh.upstreams.get(connection.upstream)
             intentions = upstream.config.intentions if upstream is not None else None
             if intentions is not None and not intentions.decide(connection.source).allowed:
@@ -203,8 +209,9 @@ class TcpProxy:
     # -- one connection ------------------------------------------------------------------------
 
     def _begin(self, connection: _Connection) -> None:
-        """Start to proxy a connection; close it at once if there are too many."""
-        if len(self._connections) >= self._limits.connections_max:
+        """Start to proxy a connection; close it at once if it is refused or one too many."""
+        is_refused = not connection.source and self._identity.refuses(connection.client.certificate)
+        if is_refused or len(self._connections) >= self._limits.connections_max:
             connection.client.abort()
             return
         self._connections.add(connection)

@@ -17,6 +17,7 @@ from raftreg.core.config.entries.chaos import CallerPoint, ObjectiveSettings, Po
 from raftreg.mesh.histogram import Histogram
 from raftreg.mesh.stats.instance_calls import InstanceRow
 from raftreg.mesh.stats.traffic import Sums
+from raftreg.mesh.types import REMOTE_KEY
 
 WINDOW_S: Final = 5.0
 #: For the longest experiment, with the minutes before and after it.
@@ -86,7 +87,9 @@ class ServiceCalls:
             self.heard_s = now_s
 
     def add_instance(self, row: InstanceRow, now_s: float) -> None:
-        """Add the attempts at an instance. Beyond `INSTANCES_MAX` they count under "*"."""
+        """Add the attempts at a local instance. Beyond `INSTANCES_MAX` they count under "*"."""
+        if row.instance.startswith(REMOTE_KEY):
+            return
         known = self._present(now_s).instances
         key = row.instance if row.instance in known or len(known) < INSTANCES_MAX else _OTHERS
         known[key] = _sum(known.get(key, CallerPoint(0, 0)), CallerPoint(row.calls, row.errors))

@@ -13,6 +13,8 @@ from raftreg.mesh.rollout.split_plan import OTHERS, plan, unmarked
 
 #: Versions without calls and instances that stay in the split.
 UNUSED_MAX: Final = 8
+#: Failover targets of a version in other datacenters.
+REMOTE_TARGETS_MAX: Final = 32
 
 Body = dict[str, Any]
 
@@ -119,29 +121,47 @@ def _subsets(splits: Iterable[Mapping[str, Any]]) -> list[str]:
 def _failovers(known: Mapping[str, Any], before: Sequence[str], subsets: Sequence[str]) -> Body:
     """Return the failovers of a resolver: from each version to all others.
 
-    Those that a person has defined stay.
+    Those that a person has defined stay. If the failover of all subsets only names datacenters,
+    these follow the local versions.
 
     Args:
         known: The present failovers.
         before: Subsets of the split before the rollout.
         subsets: Subsets of the split, those with the most calls first.
     """
-    if "*" in known:
+    datacenters = _datacenters(known.get("*", {}))
+    if "*" in known and not datacenters:
         return dict(known)
+    far = [{"Datacenter": name, "ServiceSubset": each} for name in datacenters for each in subsets]
     ours = {
-        subset: {"Targets": [{"ServiceSubset": other} for other in subsets if other != subset]}
+        subset: {
+            "Targets": [
+                *({"ServiceSubset": other} for other in subsets if other != subset),
+                *far[:REMOTE_TARGETS_MAX],
+            ]
+        }
         for subset in subsets
     }
     theirs = {
         subset: each
         for subset, each in known.items()
-        if not _leads_to_all(each, {*before} - {subset})
+        if not _leads_to_all(each, {*before} - {subset}, datacenters)
     }
     return ours | theirs
 
 
-def _leads_to_all(failover: Mapping[str, Any], others: AbstractSet[str]) -> bool:
-    """Return whether a failover leads to all other versions, as those of an earlier rollout do."""
+def _datacenters(failover: Mapping[str, Any]) -> list[str]:
+    """Return the datacenters of a failover; empty if it also names a service or a subset."""
     targets = failover.get("Targets") or ()
+    if any(each.get("Service") or each.get("ServiceSubset") for each in (failover, *targets)):
+        return []
+    return failover.get("Datacenters") or [to["Datacenter"] for to in targets if "Datacenter" in to]
+
+
+def _leads_to_all(
+    failover: Mapping[str, Any], others: AbstractSet[str], far: Sequence[str]
+) -> bool:
+    """Return whether a failover leads to all other versions, as those of an earlier rollout do."""
+    targets = [to for to in failover.get("Targets") or () if to.get("Datacenter") not in far]
     found = {each.get("ServiceSubset") for each in targets if each.keys() == {"ServiceSubset"}}
     return bool(targets) and len(found) == len(targets) and found == others

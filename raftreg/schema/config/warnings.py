@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -29,7 +29,6 @@ _FIELDS: Final[Mapping[str, str]] = MappingProxyType(
         "EnvoyExtensions": "",
         "MaxRequestHeadersKB": "",
         "MeshGateway": "",
-        "PrioritizeByLocality": "Raftreg.Balance.NearFirst in service-defaults",
         "RateLimits": "Raftreg.RateLimit",
         "TransparentProxy": "",
     }
@@ -50,13 +49,12 @@ _FOLDED: Final = MappingProxyType({fold(name): name for name in _FIELDS})
 _WITH_FIELDS: Final = frozenset({"service-defaults", "proxy-defaults", "service-resolver", "mesh"})
 
 
-def config_warnings(entry: Mapping[str, Any], datacenter: str = "") -> Iterator[str]:
+def config_warnings(entry: Mapping[str, Any], known: Sequence[str] = ()) -> Iterator[str]:
     """Describe each setting without effect in a sentence.
 
     Args:
         entry: A valid entry, as written.
-        datacenter: Name of the datacenter; "" if unknown, which omits warnings about other
-            datacenters.
+        known: Names of this datacenter and of the joined ones; empty omits warnings about others.
     """
     named = {fold(key): value for key, value in entry.items()}
     kind = named.get("kind", "")
@@ -65,8 +63,8 @@ def config_warnings(entry: Mapping[str, Any], datacenter: str = "") -> Iterator[
         yield f"{kind} is stored, but has no effect on requests{why}."
     if kind in _WITH_FIELDS:
         yield from _fields(kind, named)
-    if kind == "service-resolver" and datacenter:
-        yield from _other_datacenters(named, datacenter)
+    if kind == "service-resolver" and known:
+        yield from _other_datacenters(named, known)
     spaces = {name for each in named.values() for _, name in _texts(each, "", _TENANCY)}
     if others := sorted(spaces - {"default"}):
         yield f"{kind}: there is only one namespace and partition; {', '.join(others)} is ignored."
@@ -101,13 +99,13 @@ def _fields(kind: str, named: Mapping[str, Any]) -> Iterator[str]:
             yield f"{kind}: {name} has no effect{instead}."
 
 
-def _other_datacenters(named: Mapping[str, Any], datacenter: str) -> Iterator[str]:
-    """Describe redirects and failovers to other datacenters."""
+def _other_datacenters(named: Mapping[str, Any], known: Sequence[str]) -> Iterator[str]:
+    """Describe redirects and failovers to datacenters that are not joined."""
     for field, other in datacenters(named):
-        if other.lower() != datacenter.lower():
+        if other.lower() not in map(str.lower, known):
             yield (
                 f"service-resolver: {field} leads to the datacenter {other}; there is only "
-                f"{datacenter}, and such calls fail."
+                f"{', '.join(dict.fromkeys(filter(None, known)))}, and such calls fail."
             )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Literal, TypedDict
 
 from aiohttp import web
@@ -11,6 +12,7 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.config.chain import Overrides, compile_chain
 from raftreg.core.config.chain_graph import Chain, ChainError
 from raftreg.core.config.entries.common import Duration, MeshGateway
+from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
@@ -24,7 +26,7 @@ from raftreg.schema.config.body import typed
 from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.mesh.certificate_issuer import CertificateIssuer
 
-_COMPILE_DC = Param("compile-dc", "datacenter to compile for; must be that of this cluster")
+_COMPILE_DC = Param("compile-dc", "datacenter to compile for, by the entries of this one")
 
 
 class ChainBody(TypedDict, total=False):
@@ -97,7 +99,9 @@ class DiscoveryChains(Endpoints):
     async def _answer(self, request: web.Request, overrides: Overrides) -> Reply:
         """Compile the chain. The trust domain in it is created first, unless the read is stale."""
         service = request.match_info["service"]
-        self._context.check_datacenter(query_of(request).get("compile-dc", ""))
+        datacenter = query_of(request).get("compile-dc", "")
+        if datacenter.lower() not in directory_of(self._context.machine.state.config).peers:
+            self._context.check_datacenter(datacenter)
         reading = ReadRequest(self._context, request)
         if reading.options.consistency is not Consistency.STALE:
             await self._issuer.ensure()  # the trust domain is part of the answer
@@ -106,7 +110,8 @@ class DiscoveryChains(Endpoints):
             chain = compile_chain(
                 state.config,
                 service,
-                datacenter=self._datacenter,
+                datacenter=datacenter,
+                canonical=partial(directory_of(state.config).canonical, setting=self._datacenter),
                 trust_domain=state.connect.trust_domain,
                 overrides=overrides,
             )

@@ -352,7 +352,7 @@ class ConfigHistory(Endpoints):
             raise Conflict(f"Operations[0]: the entry is not at index {batch[0].cas}")
         for one in batch:
             if isinstance(one, ConfigSet):
-                log_ineffective(one.entry, self._datacenter)
+                log_ineffective(one.entry, self._datacenter, self._context.machine.state.config)
         return _batch_json(self._context.reads.state, batch, outcome.index), write_head(outcome)
 
     async def _run(self, request: web.Request, command: Operation | ConfigBatch) -> Outcome:

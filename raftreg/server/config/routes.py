@@ -12,6 +12,8 @@ from raftreg.core import reads
 from raftreg.core.access.rights import Level
 from raftreg.core.commands import ConfigDelete, ConfigSet
 from raftreg.core.config.entries import KINDS
+from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.datacenters.directory import directory_of
 from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.operation import DATACENTER, AnyOf, Param, Unsigned, operation
 from raftreg.http.params import parse_uint
@@ -43,10 +45,11 @@ _CAS = Param(
 _ENTRY = AnyOf(tuple(KINDS.values()))
 
 
-def log_ineffective(entry: ConfigEntry, datacenter: str) -> None:
+def log_ineffective(entry: ConfigEntry, datacenter: str, config: ConfigTable) -> None:
     """Log the settings of an entry that have no effect. `raftreg config write` prints them."""
     written = {**entry.body, "Kind": entry.kind}
-    for sentence in config_warnings(written, datacenter):
+    directory = directory_of(config)
+    for sentence in config_warnings(written, (datacenter, directory.name, *directory.peers)):
         _log.warning("config_entry_without_effect", name=entry.name, reason=sentence)
 
 
@@ -96,7 +99,7 @@ class ConfigEntries(Endpoints):
         command = ConfigSet(entry=entry, cas=self._cas(request), stamp=stamp)
         outcome = await self._context.writes.run(request, command)
         if outcome.result:
-            log_ineffective(entry, self._datacenter)
+            log_ineffective(entry, self._datacenter, self._context.machine.state.config)
         return Reply(TRUE if outcome.result else FALSE, head=write_head(outcome))
 
     @operation(

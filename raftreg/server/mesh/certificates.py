@@ -8,6 +8,7 @@ X.509 by RFC 5280; identities by SPIFFE's X509-SVID
 from __future__ import annotations
 
 import datetime
+from collections.abc import Iterable
 
 import msgspec
 from cryptography import x509
@@ -220,6 +221,12 @@ def key_id(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier:
         return certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     except x509.ExtensionNotFound:
         return x509.SubjectKeyIdentifier.from_public_key(certificate.public_key())
+
+
+def key_ids(bundles: Iterable[str]) -> set[x509.SubjectKeyIdentifier]:
+    """Return the key ids of all certificates in texts of PEM format."""
+    parsed = (x509.load_pem_x509_certificates(pem.encode()) for pem in bundles if pem)
+    return {key_id(each) for bundle in parsed for each in bundle}
 
 
 def _signed_by(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier:

@@ -111,6 +111,7 @@ class UpdateOrder:
         #: Clusters that Envoy has, and those whose endpoints it has.
         self._clusters: frozenset[str] = frozenset()
         self._with_endpoints: set[str] = set()
+        self._pending: frozenset[str] = frozenset()
 
     # -- input ---------------------------------------------------------------------------------
 
@@ -127,7 +128,7 @@ class UpdateOrder:
                 self._removed.pop(name, None)
             else:
                 self._removed.setdefault(name, now_s + KEEP_S)
-        self._wanted = wanted
+        self._wanted, self._pending = wanted, resources.pending
         self._changed_s = now_s
         self._release(now_s)
 
@@ -179,7 +180,7 @@ class UpdateOrder:
         if not found and request.kind not in WHOLE:
             return None
         version = _version(found.values())
-        if version == request.version:
+        if version == request.version or self._knows_more(request):
             return None
         topic = (request.kind, request.names)
         sent = self._sent.get(topic)
@@ -190,6 +191,11 @@ class UpdateOrder:
                 return None
             sent.repeat_s = now_s + REPEAT_S
         return DiscoveryResponse(version, tuple(each.resource for each in found.values()))
+
+    def _knows_more(self, request: DiscoveryRequest) -> bool:
+        """Return whether Envoy has endpoints of a pending cluster from an earlier agent process."""
+        is_inherited = bool(request.version) and (request.kind, request.names) not in self._sent
+        return is_inherited and not self._pending.isdisjoint(request.names)
 
     def due_s(self) -> float:
         """Return the monotonic time of the next change without a request; infinite for never."""

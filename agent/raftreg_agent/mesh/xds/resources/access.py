@@ -20,9 +20,9 @@ from raftreg.core.changes import fold
 from raftreg.core.config.entries.access import HTTPPermission, Permission
 from raftreg.core.config.entries.common import HeaderMatch
 from raftreg.core.config.intentions import WILDCARD, Intention
-from raftreg.mesh.proxy_config import InboundBody
+from raftreg.mesh.proxy_config import InboundBody, ProxyConfig
 from raftreg_agent.mesh.xds.resources.matching import one_of, path_matcher, value_matcher
-from raftreg_agent.mesh.xds.resources.messages import FILTERS, Json, typed
+from raftreg_agent.mesh.xds.resources.messages import FILTERS, SPIFFE, Json, typed
 
 NAME: Final = "raftreg.intentions"
 _READ: Final = "raftreg.intentions.read"
@@ -53,11 +53,12 @@ def intentions_filters() -> list[Json]:
     ]
 
 
-def intentions_of(inbound: InboundBody, trust_domain: str) -> dict[str, Json]:
+def intentions_of(inbound: InboundBody, config: ProxyConfig) -> dict[str, Json]:
     """Return the rules of an HTTP service, by the names of the filters."""
 
     def rules(path: str) -> Json:
-        matcher = _rules(inbound, trust_domain, path)
+        # Also without a grant: routes and the listener with its roots change at different times.
+        matcher = _only_granted(config, _rules(inbound, config, path))
         return typed(f"{_HTTP}.RBACPerRoute", rbac={"matcher": matcher})
 
     if not any(each.permissions for each in inbound.intentions):
@@ -66,22 +67,35 @@ def intentions_of(inbound: InboundBody, trust_domain: str) -> dict[str, Json]:
     return {_PATHS: on, NAME: rules(PATH_HEADER), _READ: rules(READ_HEADER)}
 
 
-def connection_filter(inbound: InboundBody, trust_domain: str) -> Json:
+def connection_filter(inbound: InboundBody, config: ProxyConfig) -> Json:
     """Return the filter of a TCP listener, which decides about connections."""
-    config = typed(
+    rules = _rules(inbound, config, "")
+    message = typed(
         f"{FILTERS}.network.rbac.v3.RBAC",
         stat_prefix="intentions",
-        matcher=_rules(inbound, trust_domain, ""),
+        matcher=_only_granted(config, rules) if config.callers else rules,
     )
-    return {"name": NAME, "typed_config": config}
+    return {"name": NAME, "typed_config": message}
 
 
-def _rules(inbound: InboundBody, trust_domain: str, path: str) -> Json:
+def _only_granted(config: ProxyConfig, rules: Json) -> Json:
+    """Deny identities of datacenters without a grant, and malformed ones, before other rules."""
+    if not config.trust_domain:  # not known yet, so the rule would deny all local callers
+        return rules
+    identified = _single(typed(_INPUTS), "peer", {"contains": SPIFFE})
+    row = {
+        "predicate": _all([identified, _not(_caller(WILDCARD, config))]),
+        "on_match": _action(allow=False, name="the datacenter has no grant"),
+    }
+    return _tree([row, *rules.get("matcher_list", {}).get("matchers", ())], rules["on_no_match"])
+
+
+def _rules(inbound: InboundBody, config: ProxyConfig, path: str) -> Json:
     """Build a tree of rules that decides about every caller.
 
     Args:
         inbound: Inbound configuration of the service.
-        trust_domain: Trust domain of the mesh.
+        config: Configuration of the proxy.
         path: Header with the path; "" if there is none to check.
     """
     if inbound.needs_token:
@@ -95,7 +109,7 @@ def _rules(inbound: InboundBody, trust_domain: str, path: str) -> Json:
     for source, own in by_source.items():
         covering = own if source == WILDCARD else own + shared
         ruling = _rulings(sorted(covering, key=lambda one: -one.precedence), default, path)
-        row = {"predicate": _caller(source, trust_domain), "on_match": ruling}
+        row = {"predicate": _caller(source, config), "on_match": ruling}
         (rows.append if source == WILDCARD else rows.appendleft)(row)
     # If an intention covers all services, only callers without an identity match no rule.
     stranger = _action(allow=False, name="the source has no identity")
@@ -144,11 +158,14 @@ def _action(*, allow: bool, name: str) -> Json:
 # -- predicates ------------------------------------------------------------------------------------
 
 
-def _caller(source: str, trust_domain: str) -> Json:
-    """Match a service of this mesh, in any letter case and any datacenter."""
+def _caller(source: str, config: ProxyConfig) -> Json:
+    """Match a service in any letter case, of this datacenter or of one that may call."""
     service = "[^/]+" if source == WILDCARD else f"(?i:{re.escape(quote(source, safe=''))})"
-    uri = f"spiffe://{re.escape(trust_domain)}(/ap/default)?/ns/default/dc/[^/]+/svc/{service}"
-    return _single(typed(_INPUTS), "peer", {"safe_regex": {"regex": uri}})
+    path = f"(/ap/default)?/ns/default/dc/[^/]+/svc/{service}"
+    domains = (config.trust_domain, *(peer.trust_domain for peer in config.callers))
+    uris = ({"safe_regex": {"regex": SPIFFE + re.escape(domain) + path}} for domain in domains)
+    found = [_single(typed(_INPUTS), "peer", uri) for uri in uris]
+    return found[0] if len(found) == 1 else {"or_matcher": {"predicate": found}}
 
 
 def _request(http: HTTPPermission, path: str) -> Json:

@@ -41,11 +41,13 @@ class Resources(msgspec.Struct, frozen=True, kw_only=True):
         needs: Clusters that must exist before a resource is used, by kind and name.
         until_unix_s: Time at which the resources change by themselves, in seconds since the Unix
             epoch; None: never.
+        pending: Clusters that have no instance to call while remote rows are not known yet.
     """
 
     by_kind: Mapping[Kind, Mapping[str, Json]]
     needs: Mapping[tuple[Kind, str], frozenset[str]] = {}
     until_unix_s: float | None = None
+    pending: frozenset[str] = frozenset()
 
     def __repr__(self) -> str:
         """Return the number of resources, without secrets."""
@@ -79,14 +81,17 @@ def resources(
     builder.add_inbound()
     yield
     if certificates is not None:
-        builder.by_kind[Kind.SECRET] = secrets(certificates)
+        builder.by_kind[Kind.SECRET] = secrets(certificates, config)
     ends = [
         end_s
         for settings in table.settings.values()
         if (end_s := next_end_s(settings.faults, unix_s)) is not None
     ]
     return Resources(
-        by_kind=builder.by_kind, needs=builder.needs, until_unix_s=min(ends, default=None)
+        by_kind=builder.by_kind,
+        needs=builder.needs,
+        until_unix_s=min(ends, default=None),
+        pending=frozenset(builder.pending),
     )
 
 
@@ -98,6 +103,7 @@ class _Builder:
     ) -> None:
         self.by_kind: dict[Kind, dict[str, Json]] = {kind: {} for kind in Kind}
         self.needs: dict[tuple[Kind, str], frozenset[str]] = {}
+        self.pending: set[str] = set()
         self._config = config
         self._source = source
         self._log_path = log_path
@@ -113,6 +119,8 @@ class _Builder:
             self._add(Kind.CLUSTER, made)
             if made["type"] == "EDS":
                 self.by_kind[Kind.ENDPOINTS][spec.name] = assignment(spec)
+            if config.awaits_rows([target.id for target, _ in spec.instances]):
+                self.pending.add(spec.name)
         if body.protocol != "tcp":
             logs = bool(self._log_path)
             routes = outbound_routes(name, config, table, found, unix_s, logs_versions=logs)

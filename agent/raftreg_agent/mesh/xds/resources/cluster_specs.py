@@ -43,6 +43,18 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
         """True if there are fallback targets."""
         return len(self.instances) > 1
 
+    @property
+    def has_remote(self) -> bool:
+        """True if a target is in another datacenter."""
+        return any(target.remote for target, _ in self.instances)
+
+    @property
+    def priorities_before_remote(self) -> int:
+        """Most priorities that a call tries before another datacenter; 0 if none is up."""
+        up = [target for target, _ in self.instances if not target.down]
+        first = next((at for at, target in enumerate(up) if target.peer != up[0].peer), 0)
+        return first * (len(self.pool.locality.zones) + 1)
+
     def endpoints(self) -> list[Endpoint]:
         """Return the instances of all targets."""
         return [each for _, members in self.instances for each in members]

@@ -11,7 +11,7 @@ https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/upstream/load_ba
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, assert_never
 
 import msgspec
@@ -44,7 +44,7 @@ from raftreg_agent.mesh.xds.resources.messages import (
     span,
     typed,
 )
-from raftreg_agent.mesh.xds.resources.secrets import in_the_clear, to_service
+from raftreg_agent.mesh.xds.resources.secrets import in_the_clear, roots_of, to_service
 from raftreg_agent.mesh.xds.resources.version_log import NAME, STANDS_IN
 
 #: In percent: one healthy instance of a hundred is enough for a priority to keep all calls.
@@ -72,10 +72,12 @@ def cluster(spec: ClusterSpec, config: ProxyConfig, source: Json, *, certified: 
             would be called without it.
     """
     endpoints = spec.endpoints()
+    timed = [spec.target, *(target for target, _ in spec.instances if target.remote)]
+    fails_over = spec.has_remote and spec.has_fallback
     made: Json = {
         "name": spec.name,
-        "connect_timeout": span(spec.target.connect_timeout_s),
-        "circuit_breakers": limits(spec.settings.bulkhead, spec.budget),
+        "connect_timeout": span(max(target.connect_timeout_s for target in timed)),
+        "circuit_breakers": limits(spec.settings.bulkhead, spec.budget, retries_all=fails_over),
         "upstream_bind_config": {"socket_options": probes("STATE_PREBIND")},
         **load_balancing(spec.pool),
         **http_options(spec.protocol),
@@ -87,7 +89,7 @@ def cluster(spec: ClusterSpec, config: ProxyConfig, source: Json, *, certified: 
     outlier = outlier_settings(spec.settings, has_fallback=spec.has_fallback)
     if outlier is not None:
         made["outlier_detection"] = outlier_detection(outlier)
-    if certified or any(each.secure for each in endpoints):
+    if certified or spec.has_remote or any(each.secure for each in endpoints):
         made["transport_socket_matches"] = _transport_sockets(spec, config, source)
     return made
 
@@ -102,10 +104,7 @@ def assignment(spec: ClusterSpec) -> Json:
     localities = [
         {
             "priority": at,
-            "lb_endpoints": [
-                _endpoint(target.service, each, stands_in=target is not spec.target)
-                for target, each in members
-            ],
+            "lb_endpoints": [_endpoint(spec, target, each) for target, each in members],
         }
         for at, members in enumerate(priorities)
     ]
@@ -159,7 +158,7 @@ def _priorities(spec: ClusterSpec) -> list[list[tuple[Target, Endpoint]]]:
     if capacity < len(near) and not spec.has_fallback:
         zones = ()  # Envoy does not see the missing instances, and would overload the others
     priorities: list[list[tuple[Target, Endpoint]]] = []
-    for target, members in spec.instances:
+    for target, members in _in_order(spec):
         for rank in range(len(zones) + 1):
             found = [
                 (target, each)
@@ -171,14 +170,34 @@ def _priorities(spec: ClusterSpec) -> list[list[tuple[Target, Endpoint]]]:
     return priorities
 
 
+def _in_order(spec: ClusterSpec) -> Iterator[tuple[Target, Sequence[Endpoint]]]:
+    """Yield the targets with their instances, those of datacenters that are down last.
+
+    Envoy identifies the hosts of a cluster by address, so a remote one must not repeat another's.
+    """
+    near = (members for target, members in spec.instances if not target.remote)
+    taken = {(each.address, each.port) for members in near for each in members}
+    for target, members in sorted(spec.instances, key=lambda each: each[0].down):
+        if not target.remote:
+            yield target, members
+            continue
+        places = {(each.address, each.port): each for each in members if each.weight}
+        yield target, [each for place, each in places.items() if place not in taken]
+        taken.update(places)
+
+
 def _zone_rank(zone: str, zones: Sequence[str]) -> int:
     """Return the rank of a zone: the named zones in their order, then all others."""
     return zones.index(zone) if zone in zones else len(zones)
 
 
-def _endpoint(service: str, endpoint: Endpoint, *, stands_in: bool) -> Json:
-    metadata: Json = {_MATCH: {"service": service}} if endpoint.secure else {}
-    if stands_in:
+def _endpoint(spec: ClusterSpec, target: Target, endpoint: Endpoint) -> Json:
+    metadata: Json = {_MATCH: {"service": target.service}} if endpoint.secure else {}
+    if target.remote:
+        # Endpoints may arrive before their cluster knows the target. Then they match the TLS of the
+        # first target, and not plaintext.
+        metadata = {_MATCH: {"service": spec.target.service, "remote": target.id}}
+    if target is not spec.target:
         metadata[NAME] = {STANDS_IN: True}
     made: Json = {
         "endpoint": {"address": socket(endpoint.address, endpoint.port)},
@@ -193,8 +212,15 @@ def _endpoint(service: str, endpoint: Endpoint, *, stands_in: bool) -> Json:
 def _transport_sockets(spec: ClusterSpec, config: ProxyConfig, source: Json) -> list[Json]:
     """Return the transport of each instance: TLS with the identity of its service, or none."""
     matches: list[Json] = []
+    for target, _ in spec.instances:
+        if (peer := config.peers.get(target.peer)) is not None:
+            identity = ServiceIdentity(peer.trust_domain, peer.setting, target.service)
+            tls = to_service(identity, target.sni, source, roots_of(peer))
+            matches.append(
+                {"name": target.id, "match": {"remote": target.id}, "transport_socket": tls}
+            )
     for target in {each.service: each for each, _ in reversed(spec.instances)}.values():
-        identity = ServiceIdentity(config.trust_domain, target.datacenter, target.service)
+        identity = ServiceIdentity(config.trust_domain, config.datacenter, target.service)
         tls = to_service(identity, target.sni, source)
         matches.append(
             {
@@ -251,14 +277,18 @@ def _slow_start(settings: SlowStart | None) -> Json:
     return {"slow_start_config": ramp}
 
 
-def limits(bulkhead: BulkheadSettings, budget: BudgetSettings) -> Json:
+def limits(
+    bulkhead: BulkheadSettings, budget: BudgetSettings, *, retries_all: bool = False
+) -> Json:
     """Return the limits on concurrent calls, waiting calls and retries.
 
     Envoy calls them "circuit breakers". In Envoy a call also waits for its connection, so more
     calls may wait than `queue_max`. With a queue the number of connections is limited, and calls
     wait for one. Without a queue the number of calls is limited, and further calls are refused.
+    With `retries_all`, all calls may be retried at once, as a failover to another datacenter needs.
     """
     concurrent_max = bulkhead.concurrent_max
+    retries_min = concurrent_max if retries_all else math.ceil(budget.per_second_min * _RETRY_S)
     threshold = {
         "max_connections": concurrent_max if bulkhead.queue_max else _NO_LIMIT,
         "max_pending_requests": concurrent_max + bulkhead.queue_max,
@@ -266,7 +296,7 @@ def limits(bulkhead: BulkheadSettings, budget: BudgetSettings) -> Json:
         "max_retries": _NO_LIMIT,
         "retry_budget": {
             "budget_percent": {"value": min(budget.ratio * 100, 100)},
-            "min_retry_concurrency": math.ceil(budget.per_second_min * _RETRY_S),
+            "min_retry_concurrency": retries_min,
         },
         "track_remaining": True,
     }

@@ -102,7 +102,7 @@ def inbound_listener(
     settings = table.settings[inbound.service]
     if inbound.protocol == "tcp":
         idle_s = partial(table.upstreams[inbound.service].tcp_idle_s, settings)
-        access = connection_filter(inbound, config.trust_domain)
+        access = connection_filter(inbound, config)
         filters = [access, _tcp(INBOUND, idle_s(is_peer=True))]
         strange = [access, _tcp(INBOUND, idle_s(is_peer=False))]
     else:
@@ -110,7 +110,9 @@ def inbound_listener(
         log = access_log("inbound", inbound.service) if config.access_log else []
         filters = [_http(INBOUND, own, log, source)]
         strange = [_http(INBOUND, own, log, source, counted=STRANGERS)]
-    chains: list[Json] = [{"filters": filters, "transport_socket": from_services(source)}]
+    chains: list[Json] = [
+        {"filters": filters, "transport_socket": from_services(source, config.callers)}
+    ]
     made: Json = {
         "name": INBOUND,
         "address": socket(inbound.address, inbound.port),

@@ -39,6 +39,8 @@ SOURCE: Final[Json] = {
 #: Names of the secrets.
 LEAF: Final = "leaf"
 ROOTS: Final = "roots"
+#: Start of every identity.
+SPIFFE: Final = "spiffe://"
 #: Name of the listener, the routes and the cluster of the proxy's own service.
 INBOUND: Final = "inbound"
 #: Prefix of metrics for calls without TLS, which come from outside the mesh.

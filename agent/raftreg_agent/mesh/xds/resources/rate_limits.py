@@ -98,16 +98,19 @@ def _descriptors(
     by_service = settings.by is By.SOURCE
     named = [
         {
-            "entries": [{"key": key, "value": _uri(name, config) if by_service else name}],
+            "entries": [{"key": key, "value": value}],
             "token_bucket": _bucket(rate),
         }
         for name, rate in rates.items()
+        for value in (_uris(name, config) if by_service else [name])
     ]
     return [*named, {"entries": [{"key": key}], "token_bucket": _bucket(settings.rate)}]
 
 
-def _uri(service: str, config: ProxyConfig) -> str:
-    return ServiceIdentity(config.trust_domain, config.datacenter, service).uri.lower()
+def _uris(service: str, config: ProxyConfig) -> list[str]:
+    places = [(config.trust_domain, config.datacenter)]
+    places += [(peer.trust_domain, peer.setting) for peer in config.callers]
+    return [ServiceIdentity(*place, service).uri.lower() for place in places]
 
 
 def _bucket(rate: Rate) -> Json:

@@ -36,6 +36,11 @@ _REFUSED: Final = frozenset(
 #: Conditions that hold if a sidecar responds that it could not forward the request.
 _ANSWERED: Final = frozenset({Condition.SERVER_ERROR, Condition.GATEWAY_ERROR})
 _HOSTS: Final = "envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate"
+_PRIORITIES: Final = (
+    "envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig"
+)
+_ATTEMPTS_PER_PRIORITY: Final = 2
+_RETRIES_MAX: Final = 10
 #: Attempts to choose a new instance before one that was tried is chosen again.
 _CHOICES_MAX: Final = 5
 #: Envoy does not accept a wait of 0.
@@ -80,6 +85,22 @@ def retry_policy(retry: RetrySettings) -> Json:
     if not retry.retries_max or not conditions:
         return made
     return {**made, "retry_on": ",".join(conditions), **_waits(retry), **_ELSEWHERE}
+
+
+def failing_over(policy: Json, priorities: int) -> Json:
+    """Return a policy whose retries get past this number of priorities; 0 changes nothing.
+
+    Otherwise retries stay at the first priority until all its instances are ejected.
+    """
+    if not priorities or "retry_on" not in policy:
+        return policy
+    config = typed(_PRIORITIES, update_frequency=_ATTEMPTS_PER_PRIORITY)
+    needed = min(_ATTEMPTS_PER_PRIORITY * (priorities + 1) - 1, _RETRIES_MAX)
+    return {
+        **policy,
+        "num_retries": max(policy["num_retries"], needed),
+        "retry_priority": {"name": "previous", "typed_config": config},
+    }
 
 
 def _waits(retry: RetrySettings) -> Json:

@@ -33,7 +33,7 @@ from raftreg_agent.mesh.xds.resources.messages import (
     span,
 )
 from raftreg_agent.mesh.xds.resources.rate_limits import SOURCE_HEADER, rate_limit_of
-from raftreg_agent.mesh.xds.resources.retries import retry_policy, unsafe
+from raftreg_agent.mesh.xds.resources.retries import failing_over, retry_policy, unsafe
 from raftreg_agent.mesh.xds.resources.version_log import version_of
 
 #: Sum of the weights of a split.
@@ -83,7 +83,7 @@ def inbound_routes(config: ProxyConfig, table: MeshTable) -> Json:
     inbound = config.inbound
     assert inbound is not None
     settings = table.settings[inbound.service]
-    filters = intentions_of(inbound, config.trust_domain)
+    filters = intentions_of(inbound, config)
     if settings.rate_limit is not None:
         filters |= rate_limit_of(settings.rate_limit, config, inbound=True)
     # The caller's proxy knows the route and its timeout. It ends the call by closing the stream.
@@ -158,10 +158,11 @@ class _Rule:
         return [self._route(safe, retry), others] if safe else [others]
 
     def _route(self, methods: frozenset[str], retry: RetrySettings) -> Json:
+        priorities = max(self._spec(leg).priorities_before_remote for leg, _ in self._legs)
         action: Json = {
             **self._destination(),
             **_times(self._timeouts(self._slowest())),
-            "retry_policy": retry_policy(retry),
+            "retry_policy": failing_over(retry_policy(retry), priorities),
         }
         if self._first.rewrite is not None:
             action |= self._rewritten(self._first.rewrite)

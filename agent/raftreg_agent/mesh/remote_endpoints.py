@@ -1,0 +1,90 @@
+"""Endpoints of a service in another datacenter. Pure.
+
+The rows are untrusted. Only instances with the TLS of the mesh and an IP address are called: a host
+name would make Envoy's whole cluster, with its local instances, wait for DNS. Each host uses its
+own sample of a large service, so that the other datacenter does not set the size of configurations.
+"""
+
+from __future__ import annotations
+
+import heapq
+import ipaddress
+from typing import Final
+
+from msgspec.structs import replace
+
+from raftreg.config.addresses import is_loopback_ip
+from raftreg.core.catalog.table import Catalog
+from raftreg.mesh.proxy_config import Endpoint, Health
+from raftreg.mesh.types import REMOTE_KEY
+from raftreg.model import Node, ServiceInstance
+from raftreg.schema.catalog.proxies import CONNECT_PROXY
+from raftreg.schema.fields import WEIGHT_MAX
+from raftreg.slices import Steps
+from raftreg_agent.mesh.endpoints import Endpoints, Instances, checks_of
+from raftreg_agent.mesh.parts import digest_of
+
+#: Healthy endpoints of a target; there may be as many failing ones.
+ENDPOINTS_MAX: Final = 256
+#: Instances among which they are searched.
+EXAMINED_MAX: Final = 4096
+_KEY_CHARS_MAX: Final = 512
+_PORT_MAX: Final = 65_535
+
+
+def remote_endpoints(
+    catalog: Catalog, wanted: Instances, datacenter: str, host: Node
+) -> Steps[tuple[Endpoint, ...]]:
+    """Return the endpoints of a target for the proxies of a host, sorted by key."""
+    yield from catalog.prefetch(wanted.service)
+    ranked: list[tuple[str, int, ServiceInstance]] = []
+    for at, row in enumerate(list(catalog.connected(wanted.service))):
+        heapq.heappush(ranked, (digest_of(ascii((host.name, row.node, row.id)).encode()), at, row))
+        yield
+    endpoints = Endpoints(wanted)
+    healthy: dict[str, Endpoint] = {}
+    failing: dict[str, Endpoint] = {}
+    for _ in range(min(len(ranked), EXAMINED_MAX)):
+        found = _endpoint(catalog, endpoints, heapq.heappop(ranked)[2])
+        if found is not None and (found := _checked(found, datacenter, host)) is not None:
+            kept = healthy if found.weight and found.health is not Health.CRITICAL else failing
+            if len(kept) < ENDPOINTS_MAX:
+                kept[found.key] = found
+        if len(healthy) == ENDPOINTS_MAX:
+            break
+        yield
+    return tuple(each for _, each in sorted((failing | healthy).items()))
+
+
+def _endpoint(catalog: Catalog, endpoints: Endpoints, row: ServiceInstance) -> Endpoint | None:
+    """Return the endpoint of a row, without reading fields that may hold values of any type."""
+    node, named = catalog.nodes.get(row.node), row.proxy.get("DestinationServiceID")
+    if node is None:
+        return None
+    named = named if isinstance(named, str) and row.kind == CONNECT_PROXY else ""
+    other = catalog.service(row.node, named) if named else None
+    row = replace(row, proxy={"DestinationServiceID": named}, connect={})
+    return endpoints.endpoint(node, row, other, checks_of(catalog, row, other))
+
+
+def _checked(found: Endpoint, datacenter: str, host: Node) -> Endpoint | None:
+    """Return an endpoint in a form that every proxy accepts; None if it must not be called."""
+    try:
+        ip = ipaddress.ip_address(found.address)
+    except ValueError:
+        return None
+    is_special = ip.is_unspecified or ip.is_multicast or ip.is_link_local
+    is_alias = isinstance(ip, ipaddress.IPv6Address) and bool(ip.scope_id or ip.ipv4_mapped)
+    # Two clusters on one machine, as in development, have loopback addresses.
+    is_this_host = ip.is_loopback and not is_loopback_ip(host.address)
+    is_valid = 0 < found.port <= _PORT_MAX and found.key.isprintable()
+    if is_special or is_alias or is_this_host or not is_valid:
+        return None
+    return Endpoint(
+        key=f"{REMOTE_KEY}{datacenter}/{found.key}"[:_KEY_CHARS_MAX],
+        address=str(ip),
+        port=found.port,
+        weight=min(max(found.weight, 0), WEIGHT_MAX),
+        health=found.health,
+        secure=True,
+    )
