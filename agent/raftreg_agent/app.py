@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from random import Random
+from typing import Any
 from urllib.parse import quote
 
 import structlog
@@ -37,6 +38,7 @@ from raftreg.http.ui.routes import page_routes
 from raftreg.remote.forwarding.current_server import CurrentServer
 from raftreg.remote.forwarding.first_attempts import ForwardingClient
 from raftreg.remote.forwarding.forwarder import WATCH_BACKOFF, WATCHES_MAX, Forwarder
+from raftreg.remote.forwarding.other_datacenters import DatacenterClient, DatacenterForwarder
 from raftreg.remote.links import Links
 from raftreg.remote.servers import ServerFinder
 from raftreg.remote.view.catalog_view import CatalogView
@@ -50,10 +52,13 @@ from raftreg_agent.catalog.dns_backends import (
     IngressGatewayClient,
     PreparedQueryClient,
     ViewFreshness,
+    backends_elsewhere,
 )
 from raftreg_agent.cluster.joining import check_server, http_address
 from raftreg_agent.cluster.server_tls import server_tls
 from raftreg_agent.cluster.trust import Trust
+from raftreg_agent.datacenters.copy_client import OwnServers
+from raftreg_agent.datacenters.routing import AgentRouter
 from raftreg_agent.expiry.lease import ATTEMPT_SHARE, HEDGES
 from raftreg_agent.fastpath.router import agent_router
 from raftreg_agent.host_problems import host_problems, why_not_ready
@@ -98,31 +103,7 @@ class AgentApp:
         self.settings = settings
         self._tls = server_tls(settings)
         self.links = Links(self._tls, clock, rng)
-        # Each kind of request has its own connections within the links: forwarded requests and
-        # blocking queries must not delay syncs and renewals of the lease.
-        client = partial(
-            ForwardingClient,
-            settings.join,
-            token="",
-            clock=clock,
-            rng=rng,
-            tls=self._tls,
-            tunnel=self.links,
-            may_be_empty=True,
-        )
-        self._sync_client = client(attempt_timeout_s=ATTEMPT_S, hedges=1)
-        self._lease_client = client(
-            attempt_timeout_s=settings.lease_ttl_s * ATTEMPT_SHARE, hedges=HEDGES
-        )
-        self._request_client = client()
-        self._watch_client = client(connections_max=WATCHES_MAX, backoff=WATCH_BACKOFF)
-        self._clients = (
-            self._sync_client,
-            self._lease_client,
-            self._request_client,
-            self._watch_client,
-            probe_client := client(attempt_timeout_s=ATTEMPT_S / 2, hedges=1),
-        )
+        self._create_clients(clock, rng)
         self.view = CatalogView(self._sync_client, clock, rng)
         self.local = LocalAgent(
             settings,
@@ -173,18 +154,7 @@ class AgentApp:
             enforce=settings.acl.enabled and settings.acl.enforce,
             default_is_local=settings.acl.default_token_local,
         )
-        self._current = CurrentServer(
-            self.view, probe_client, clock.monotonic, settings.http.read_timeout_s
-        )
-        # The clients for forwarded requests have no token: those carry that of their callers.
-        self.forwarder = Forwarder(
-            self._request_client,
-            self._watch_client,
-            self._current,
-            settings.http,
-            settings.node,
-            lambda is_local: self.access.forwarded(self.access.default_for(is_local=is_local)),
-        )
+        self._create_forwarders(clock)
         self._consul = (
             ConsulAgent(settings, self.local, clock, rng) if settings.replace_consul else None
         )
@@ -216,6 +186,41 @@ class AgentApp:
         self._identify()
         self.view.on_access(self._access_changed)
 
+    def _create_clients(self, clock: Clock, rng: Random) -> None:
+        """Give each kind of request its own connections, so that none delays syncs or renewals."""
+        settings = self.settings
+        common: dict[str, Any] = {"token": "", "clock": clock, "rng": rng, "may_be_empty": True}
+        common |= {"addresses": settings.join, "tls": self._tls, "tunnel": self.links}
+        client = partial(ForwardingClient, **common)
+        self._sync_client = client(attempt_timeout_s=ATTEMPT_S, hedges=1)
+        self._lease_client = client(
+            attempt_timeout_s=settings.lease_ttl_s * ATTEMPT_SHARE, hedges=HEDGES
+        )
+        self._request_client = client()
+        self._watch_client = client(connections_max=WATCHES_MAX, backoff=WATCH_BACKOFF)
+        self._probe_client = client(attempt_timeout_s=ATTEMPT_S / 2, hedges=1)
+        self._rows_client = client()
+        self._remote_client = DatacenterClient(settings.http, **common)
+        self._own_clients = (self._sync_client, self._lease_client, self._rows_client)
+        others = (self._request_client, self._watch_client, self._probe_client, self._remote_client)
+        self._clients = (*self._own_clients, *others)
+
+    def _create_forwarders(self, clock: Clock) -> None:
+        """Create the forwarders. Their clients have no token: requests carry that of the caller."""
+        limits, remote = self.settings.http, self.local.remote
+        current = CurrentServer(
+            self.view, self._probe_client, clock.monotonic, limits.read_timeout_s
+        )
+
+        def token(is_local: bool) -> str:
+            return self.access.forwarded(self.access.default_for(is_local=is_local))
+
+        self._current, parts = current, (current, limits, self.settings.node, token)
+        self.forwarder = Forwarder(self._request_client, self._watch_client, *parts)
+        self._remote_forwarder = DatacenterForwarder(self._remote_client, *parts)
+        remote.config = lambda: self.view.config
+        remote.servers = OwnServers(self._rows_client, self.local.servers, lambda: current.address)
+
     def _collect_metrics(self) -> MetricsListener:
         """Register the collectors, and create the listener of `metrics_port`."""
         self.metrics.register(self._meter)
@@ -228,7 +233,7 @@ class AgentApp:
 
     def _dns_server(self, clock: Clock, rng: Random, freshness: ViewFreshness) -> DnsServer:
         """Create the DNS server. It asks a server for what the view does not hold."""
-        settings, client = self.settings, self._request_client
+        settings, client, remote = self.settings, self._request_client, self.local.remote
 
         def token() -> str:
             return self.access.forwarded(self.local.tokens.dns)
@@ -246,6 +251,10 @@ class AgentApp:
                 ingress=IngressGatewayClient(client, settings.node, token),
                 freshness=freshness,
                 ready=self.view.ready,
+                remote=remote,
+                elsewhere=backends_elsewhere(
+                    self._remote_client, settings.node, token, remote.directory, self._current.steer
+                ),
             ),
         )
 
@@ -258,8 +267,8 @@ class AgentApp:
         headers = {AGENT_HEADER: quote(self.settings.node), TOKEN_FROM_HEADER: "agent"}
         if token := self.local.tokens.agent:
             headers[TOKEN_HEADER] = token
-        self._sync_client.use_headers(headers)
-        self._lease_client.use_headers(headers)
+        for client in self._own_clients:
+            client.use_headers(headers)
         self._access_changed()
 
     def _access_changed(self) -> None:
@@ -415,6 +424,7 @@ class AgentApp:
         await self.local.stop()
         self.view.hub.close(NotProposed("the agent is stopping"))
         self.forwarder.end_watches()
+        self._remote_forwarder.end_watches()
         await self._metrics_listener.stop()
         if self._http is not None:
             await self._http.stop()
@@ -464,8 +474,10 @@ class AgentApp:
 
         These are the agent's own routes, then reads from the view, then all others for the servers.
         """
+        forwarders = self.forwarder, self._remote_forwarder
+        router = AgentRouter(self.settings.datacenter, self.local.remote.directory, *forwarders)
         app = web.Application(
-            middlewares=[answer_errors(self._meter, clock.monotonic, self.access)],
+            middlewares=[answer_errors(self._meter, clock.monotonic, self.access, router)],
             client_max_size=self.settings.http.body_bytes_max,
         )
         app[AUTHORIZER] = self.access
@@ -488,7 +500,7 @@ class AgentApp:
                 self.view, source, self.forwarder.handle, self.settings.http.watchers_max
             )
         )
-        app.router.add_route("*", "/v1/{tail:(?s:.*)}", self.forwarder.handle)
+        app.router.add_route("*", "/v1/{tail:(?s:.*)}", router.forward)
         app.add_routes(page_routes())
         return app
 

@@ -24,7 +24,10 @@ import msgspec
 
 from raftreg.config import DnsSettings
 from raftreg.core.catalog.table import Catalog
-from raftreg.dns.collect import Collector, Draft, Zone
+from raftreg.core.datacenters.directory import Directory
+from raftreg.dns.collect import Collector
+from raftreg.dns.datacenters import RemoteSource, directory_in
+from raftreg.dns.drafts import Draft, Zone
 from raftreg.dns.external_data import NO_EXTERNAL_DATA, ExternalData, NeedsData, QueryKey
 from raftreg.dns.fit import fit
 from raftreg.slices import Steps, at_once
@@ -67,6 +70,7 @@ class Answerer:
         rng: Shuffles answers.
         wall: Returns seconds since the epoch, for the serial of SOA records.
         datacenter: Overrides the datacenter of the settings; "" keeps it.
+        remote: Has the other datacenters.
     """
 
     def __init__(
@@ -76,9 +80,11 @@ class Answerer:
         wall: Callable[[], float],
         *,
         datacenter: str = "",
+        remote: RemoteSource | None = None,
     ) -> None:
         self._settings = settings
-        self._collector = Collector(settings, rng, wall, datacenter or settings.datacenter)
+        self._collector = Collector(settings, rng, wall, datacenter or settings.datacenter, remote)
+        self._remote = remote
 
     def answer(
         self,
@@ -154,6 +160,10 @@ class Answerer:
             self._collector.collect(name, rdtype, view, NO_EXTERNAL_DATA, recursive=self._recursive)
             or Draft()
         )
+
+    def directory(self) -> Directory:
+        """Return the datacenters, as one object until they change."""
+        return directory_in(self._remote)
 
     def zone(self, name: dns.name.Name) -> Zone:
         """Return the zone of a name."""

@@ -7,10 +7,12 @@ Servers execute prepared queries (`name.query.domain`) and find ingress gateways
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Protocol
 
 import msgspec
 
+from raftreg.dns.datacenters import RemoteSource
 from raftreg.model import Node, ServiceInstance, Status
 
 
@@ -95,9 +97,13 @@ class Backends(msgspec.Struct, frozen=True, kw_only=True):
         ingress: Finds the ingress gateways of a service, whatever their health.
         freshness: Limits the age of the view as the settings demand; None: any age is accepted.
         ready: Set once the view has content; None: it has some from the start.
+        remote: Has the rows of other datacenters; None: there are none.
+        elsewhere: Returns `queries` and `ingress` for another datacenter.
     """
 
     queries: QueryLookup = no_queries
     ingress: QueryLookup = no_queries
     freshness: Freshness | None = None
     ready: asyncio.Event | None = None
+    remote: RemoteSource | None = None
+    elsewhere: Callable[[str], Backends] | None = None

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache
 from itertools import islice
 from random import Random
 from typing import assert_never
@@ -14,19 +16,22 @@ import dns.rrset
 import msgspec
 
 from raftreg.config import DnsSettings
+from raftreg.core.access.visible import visible_like
 from raftreg.core.catalog.addresses import canonical
 from raftreg.core.catalog.table import Catalog
-from raftreg.core.changes import Topic
+from raftreg.core.datacenters.records import NAME_PATTERN
 from raftreg.core.mesh.reads import topics_health_connected
 from raftreg.core.reads import topics_health_service
 from raftreg.dns import records
+from raftreg.dns.datacenters import RemoteNamer, RemoteSource, directory_in
+from raftreg.dns.drafts import Draft, Question, ServiceTtls, Zone
 from raftreg.dns.external_data import (
     HOSTS_MAX,
     ExternalData,
     Failed,
-    LookupKey,
     LookupKind,
     QueryKey,
+    RowsKey,
     host_key,
 )
 from raftreg.dns.lookup import CatalogLookup, Row, is_served
@@ -37,6 +42,7 @@ from raftreg.dns.question import (
     EmptyNonTerminal,
     IngressName,
     IPAddress,
+    Lookup,
     NameServer,
     NodeName,
     OtherDomain,
@@ -67,108 +73,6 @@ SRV, TXT, NS, SOA, PTR = (
 )
 
 
-class Draft:
-    """The records of an answer, before they are fitted into a message.
-
-    Attributes:
-        answers: Records of the answer section, in order.
-        extras: For the answer at the same position: additional records, such as the address of an
-            SRV target.
-        authority, additional: Records of these sections, which are never left out.
-        exists: False gives NXDOMAIN.
-        failed: True gives SERVFAIL.
-        aliases: Number of CNAME records that led here.
-        missing: External lookups that the answer still needs.
-        topics: The records stay the same while none of these topics changes; None: they also depend
-            on external data, or are not worth caching.
-        shuffles: The order of the answers is random.
-        work: Work so far, in records.
-        rest: Steps that complete a long draft (`raftreg.slices`); None if it is complete.
-    """
-
-    def __init__(self, aliases: int = 0) -> None:
-        self.aliases = aliases
-        self.answers: list[dns.rrset.RRset] = []
-        self.extras: list[list[dns.rrset.RRset]] = []
-        self.authority: list[dns.rrset.RRset] = []
-        self.additional: list[dns.rrset.RRset] = []
-        self.exists = True
-        self.failed = False
-        self.missing: dict[LookupKey, None] = {}
-        self.topics: tuple[Topic, ...] | None = None
-        self.shuffles = False
-        self.work = 0
-        self.rest: Iterator[None] | None = None
-
-    def add(self, answer: dns.rrset.RRset, *extras: dns.rrset.RRset) -> None:
-        """Add an answer with its additional records."""
-        self.answers.append(answer)
-        self.extras.append(list(extras))
-        self.work += 1 + len(extras) // 2
-
-
-class ServiceTtls:
-    """TTLs by service name. An exact name wins over the longest prefix, and that over the default.
-
-    Args:
-        by_name: Seconds by name in any letter case; a name that ends with `*` is a prefix.
-        default_s: Seconds for all other names.
-    """
-
-    def __init__(self, by_name: Mapping[str, int], default_s: int) -> None:
-        lower = {name.lower(): ttl_s for name, ttl_s in by_name.items()}
-        self._exact = {name: ttl_s for name, ttl_s in lower.items() if not name.endswith("*")}
-        self._prefixes = sorted(
-            ((name[:-1], ttl_s) for name, ttl_s in lower.items() if name.endswith("*")),
-            key=lambda one: len(one[0]),
-            reverse=True,
-        )
-        self._default_s = default_s
-
-    def of(self, service: str) -> int:
-        """Return the TTL of a service in seconds. The name must be in lower case."""
-        exact = self._exact.get(service)
-        if exact is not None:
-            return exact
-        for prefix, ttl_s in self._prefixes:
-            if service.startswith(prefix):
-                return ttl_s
-        return self._default_s
-
-
-class Zone(msgspec.Struct, frozen=True):
-    """A domain for which this server is authoritative, with the names that it builds in it."""
-
-    domain: dns.name.Name
-    namer: records.Namer
-
-
-class Question(msgspec.Struct, frozen=True):
-    """A question, with the data to answer it from.
-
-    Attributes:
-        name: The absolute name, in the letter case of the query.
-        rdtype: The record type.
-        view: The catalog.
-        external: Results of external lookups.
-        zone: The zone of the name; names in the answer are in the same zone.
-        recursive: Recursors may be asked for the addresses of host names in other domains.
-        answers_max: No more answers than these can be sent, so one more is enough.
-    """
-
-    name: dns.name.Name
-    rdtype: dns.rdatatype.RdataType
-    view: Catalog
-    external: ExternalData
-    zone: Zone
-    recursive: bool
-    answers_max: int
-
-    def of(self, name: dns.name.Name, rdtype: dns.rdatatype.RdataType) -> Question:
-        """Return the same question for another name and type."""
-        return msgspec.structs.replace(self, name=name, rdtype=rdtype)
-
-
 class Collector:
     """Collects records by one set of settings.
 
@@ -179,15 +83,23 @@ class Collector:
         rng: Shuffles instances.
         wall: Returns seconds since the epoch, for the serial of SOA records.
         datacenter: This datacenter.
+        remote: Has the other datacenters.
     """
 
     def __init__(
-        self, settings: DnsSettings, rng: Random, wall: Callable[[], float], datacenter: str
+        self,
+        settings: DnsSettings,
+        rng: Random,
+        wall: Callable[[], float],
+        datacenter: str,
+        remote: RemoteSource | None = None,
     ) -> None:
         self._settings = settings
         self._rng = rng
         self._wall = wall
-        self._datacenter = datacenter
+        self._datacenter = datacenter.lower()
+        self._remote = remote
+        self._zone_in = lru_cache(64)(self._make_zone)
         self._ttls = ServiceTtls(settings.service_ttl, settings.service_ttl_s)
         self._catalog_lookup = CatalogLookup()
         domains = [settings.domain, *([settings.alt_domain] if settings.alt_domain else [])]
@@ -220,7 +132,9 @@ class Collector:
 
         A draft without answers still needs the SOA record of its zone.
         """
-        question = Question(name, rdtype, view, external, self.zone(name), recursive, answers_max)
+        question = Question(
+            name, rdtype, view, view, external, self.zone(name), recursive, answers_max
+        )
         draft = Draft()
         return draft if self._collect(draft, question) else None
 
@@ -235,9 +149,22 @@ class Collector:
         )
         return records.soa(zone.domain, int(self._wall()), times)
 
-    def _collect(self, draft: Draft, question: Question) -> bool:  # noqa: C901 (one case per kind)
+    def _collect(self, draft: Draft, question: Question) -> bool:
         """Add the records for a question to a draft; False when it belongs to another domain."""
-        lookup = read_name(question.name, question.zone.domain, self._datacenter)
+        lookup, datacenter = read_name(question.name, question.zone.domain)
+        if datacenter in ("", self._datacenter):
+            return self._look_up(draft, question, lookup)
+        known = draft.directory = directory_in(self._remote)
+        if datacenter == known.name:
+            self._look_up(draft, self._in(question, datacenter), lookup)
+        elif datacenter in known.peers:
+            self._elsewhere(draft, self._in(question, datacenter), lookup, datacenter)
+        else:
+            draft.exists = False
+        return True
+
+    def _look_up(self, draft: Draft, question: Question, lookup: Lookup) -> bool:  # noqa: C901
+        """Do as `_collect` for a parsed name, from `question.view`."""
         match lookup:
             case ServiceName() | ConnectName():
                 self._service(draft, question, lookup)
@@ -260,6 +187,59 @@ class Collector:
             case _:
                 assert_never(lookup)
         return True
+
+    # -- other datacenters ---------------------------------------------------------------------
+
+    def _elsewhere(self, draft: Draft, question: Question, lookup: Lookup, datacenter: str) -> None:
+        """Answer for a joined datacenter. Without its rows the draft fails."""
+        if isinstance(lookup, IngressName | QueryName):
+            self._external(draft, question, _query_key(lookup, datacenter))
+            return
+        if not isinstance(lookup, ServiceName | ConnectName | VirtualName | NodeName):
+            self._look_up(draft, question, lookup)
+            return
+        key = RowsKey(
+            datacenter, "node" if isinstance(lookup, NodeName) else "service", lookup.name
+        )
+        rows = question.external.rows.get(key)
+        if self._remote and key not in question.external.rows and len(draft.missing) < HOSTS_MAX:
+            rows = self._remote.find(datacenter, key.kind, key.name)
+            if rows is None:
+                draft.missing[key] = None
+        if rows is None:
+            draft.failed = True
+            return
+        view = visible_like(question.own_view, rows.catalog)
+        self._look_up(draft, msgspec.structs.replace(question, view=view), lookup)
+        draft.usage, draft.topics = rows.usage, draft.topics and ()
+
+    def _in(self, question: Question, datacenter: str) -> Question:
+        """Return a question whose answers have the names of a datacenter."""
+        known = directory_in(self._remote)
+        setting = known.peers[datacenter].setting.lower() if datacenter in known.peers else ""
+        zone = self._zone_in(question.zone.domain, datacenter, setting, known.name)
+        return msgspec.structs.replace(question, zone=zone)
+
+    def _make_zone(self, domain: dns.name.Name, datacenter: str, setting: str, own: str) -> Zone:
+        if datacenter in (own, self._datacenter):
+            return Zone(domain, records.Namer(domain, datacenter))
+        ours = None if own == self._datacenter else self._datacenter
+        domains = [zone.domain for zone in self._zones]
+        return Zone(domain, RemoteNamer(domain, datacenter, domains, setting, ours))
+
+    def _after_failover(self, question: Question, asked: str, found: str) -> Question:
+        """Return the question for the datacenter in which a prepared query has found instances.
+
+        Args:
+            question: The question.
+            asked: The datacenter that has executed the query; "" for this one.
+            found: The name in its result, which is untrusted. It calls itself by its setting.
+        """
+        peer = directory_in(self._remote).peers.get(asked)
+        is_same = found == self._datacenter if peer is None else found == peer.setting.lower()
+        return (
+            question if is_same or not re.match(NAME_PATTERN, found) else self._in(question, found)
+        )
 
     # -- services ------------------------------------------------------------------------------
 
@@ -294,6 +274,7 @@ class Collector:
                 rows = [(row.instance, row.node, row.status) for row in found.rows]
                 if key.kind is LookupKind.INGRESS:
                     rows = self._healthy(rows)
+                question = self._after_failover(question, key.datacenter, found.datacenter.lower())
                 self._add_instances(draft, question, rows, ttl_s)
 
     def _healthy(self, rows: list[Row]) -> list[Row]:
@@ -373,6 +354,10 @@ class Collector:
             for rdtype in (A, AAAA):
                 if question.external.hosts.get(host_key(alias, rdtype)):
                     return alias
+        fetched = {key.name for key in question.external.rows}
+        for alias in aliases if fetched else ():
+            if getattr(read_name(alias, self.zone(alias).domain)[0], "name", None) in fetched:
+                return alias
         return aliases[0]
 
     def _target_records(
@@ -431,9 +416,9 @@ class Collector:
             if draft.aliases < CNAME_CHAIN_MAX:
                 for rdtype in rdtypes:
                     nested = Draft(draft.aliases + 1)
+                    nested.missing = draft.missing
                     inner = msgspec.structs.replace(question.of(name, rdtype), zone=zone)
                     self._collect(nested, inner)
-                    draft.missing.update(nested.missing)
                     draft.work += nested.work
                     found.extend(nested.answers)  # of a large service only the first ones
             return _without_duplicates(found)
@@ -540,9 +525,9 @@ def _without_duplicates(found: Iterable[dns.rrset.RRset]) -> list[dns.rrset.RRse
     return list({(one.name, one.rdtype, one[0]): one for one in found}.values())
 
 
-def _query_key(lookup: QueryName | IngressName) -> QueryKey:
+def _query_key(lookup: QueryName | IngressName, datacenter: str = "") -> QueryKey:
     kind = LookupKind.QUERY if isinstance(lookup, QueryName) else LookupKind.INGRESS
-    return QueryKey(lookup.name, kind)
+    return QueryKey(lookup.name, kind, datacenter)
 
 
 def _weight(row: Row) -> int:

@@ -15,6 +15,7 @@ import dns.rdatatype
 import dns.rrset
 import msgspec
 
+from raftreg.core.datacenters.rows import Kind, RemoteRows
 from raftreg.dns.backends import QueryAnswer
 
 HOSTS_MAX = 4  #: host names looked up for one answer
@@ -33,6 +34,15 @@ class QueryKey(msgspec.Struct, frozen=True):
 
     name: str
     kind: LookupKind = LookupKind.QUERY
+    datacenter: str = ""  # "" for this one
+
+
+class RowsKey(msgspec.Struct, frozen=True):
+    """The rows of a service or node in another datacenter."""
+
+    datacenter: str
+    kind: Kind
+    name: str
 
 
 class HostKey(msgspec.Struct, frozen=True):
@@ -52,7 +62,7 @@ class Failed(msgspec.Struct, frozen=True):
 
 
 FAILED = Failed()
-LookupKey = QueryKey | HostKey
+LookupKey = QueryKey | HostKey | RowsKey
 
 
 class NeedsData(msgspec.Struct, frozen=True):
@@ -66,6 +76,11 @@ class NeedsData(msgspec.Struct, frozen=True):
     keys: tuple[LookupKey, ...]
     source_address: str = ""
 
+    @property
+    def is_remote(self) -> bool:
+        """True if a lookup is for another datacenter."""
+        return any(not isinstance(key, HostKey) and key.datacenter for key in self.keys)
+
 
 class ExternalData(msgspec.Struct, frozen=True):
     """Results of external lookups.
@@ -73,12 +88,14 @@ class ExternalData(msgspec.Struct, frozen=True):
     Attributes:
         queries: Results by key; None: there is no such query or gateway.
         hosts: Records by key; empty: nothing was found.
+        rows: Rows by key; None: the lookup failed.
         final: No more lookups follow; answer from what is there.
     """
 
     queries: Mapping[QueryKey, QueryAnswer | Failed | None] = {}
     hosts: Mapping[HostKey, tuple[dns.rrset.RRset, ...]] = {}
     final: bool = False
+    rows: Mapping[RowsKey, RemoteRows | None] = {}
 
 
 NO_EXTERNAL_DATA = ExternalData()

@@ -118,25 +118,35 @@ Lookup = (
 )
 
 
-def read_name(name: dns.name.Name, domain: dns.name.Name, datacenter: str) -> Lookup:
-    """Parse the name of a question.
+def read_name(name: dns.name.Name, domain: dns.name.Name) -> tuple[Lookup, str]:
+    """Parse the name of a question. Returns the lookup, and its datacenter or "".
 
     Args:
         name: The absolute name.
         domain: The absolute domain for which this server is authoritative.
-        datacenter: This datacenter; names in others do not exist here.
     """
     if not name.is_subdomain(domain):
-        return _reverse(name)
+        return _reverse(name), ""
+    if parts := split_name(name, domain):
+        prefix, kind, datacenter = parts
+        return _parse_kind(kind, prefix) if prefix else EmptyNonTerminal(), datacenter
+    match _labels(name, domain):
+        case []:
+            return Apex(), ""
+        case ["ns"]:
+            return NameServer(), ""
+        case [datacenter]:
+            return EmptyNonTerminal(), datacenter
+        case _:
+            return UnknownName(), ""
+
+
+def _labels(name: dns.name.Name, domain: dns.name.Name) -> list[str] | None:
+    """Return the labels in front of the domain, in lower case; None if they are not UTF-8."""
     try:
-        labels = [label.decode("utf-8").lower() for label in name.labels[: -len(domain.labels)]]
+        return [label.decode("utf-8").lower() for label in name.labels[: -len(domain.labels)]]
     except UnicodeDecodeError:
-        return UnknownName()
-    if not labels:
-        return Apex()
-    if labels == ["ns"]:
-        return NameServer()
-    return _parse_labels(labels, datacenter.lower())
+        return None
 
 
 def _reverse(name: dns.name.Name) -> Lookup:
@@ -147,10 +157,13 @@ def _reverse(name: dns.name.Name) -> Lookup:
         return OtherDomain()
 
 
-def _parse_labels(labels: list[str], datacenter: str) -> Lookup:
-    """Parse the labels in front of the domain. The last label that names a kind separates them."""
-    if labels == [datacenter]:
-        return EmptyNonTerminal()
+def split_name(name: dns.name.Name, domain: dns.name.Name) -> tuple[list[str], str, str] | None:
+    """Split a name in the domain at the last label that names a kind.
+
+    Returns:
+        The labels in front of the kind, the kind, and the datacenter or "". None for other names.
+    """
+    labels = _labels(name, domain) or []
     for position in reversed(range(len(labels))):
         if labels[position] in KINDS:
             break
@@ -159,24 +172,20 @@ def _parse_labels(labels: list[str], datacenter: str) -> Lookup:
             position += 1  # noqa: PLW2901 (now the position of the inserted label)
             break
     else:
-        return UnknownName()
-    prefix, kind, suffix = labels[:position], labels[position], labels[position + 1 :]
-    if not _names_this_datacenter(suffix, datacenter):
-        return UnknownName()
-    if not prefix:
-        return EmptyNonTerminal()
-    return _parse_kind(kind, prefix)
+        return None
+    datacenter = _datacenter(labels[position + 1 :])
+    return None if datacenter is None else (labels[:position], labels[position], datacenter)
 
 
-def _names_this_datacenter(labels: list[str], datacenter: str) -> bool:
-    """Report whether the labels after the kind name this datacenter, or no datacenter at all."""
-    if labels in ([], [datacenter]):
-        return True
-    kinds, values = labels[1::2], labels[::2]
-    if len(values) != len(kinds) or len(set(kinds)) != len(kinds):
-        return False
-    ours = {"dc": datacenter, "ns": _DEFAULT, "ap": _DEFAULT}
-    return all(ours.get(kind) == value for kind, value in zip(kinds, values, strict=True))
+def _datacenter(labels: list[str]) -> str | None:
+    """Return the datacenter in the labels after the kind, or ""; None if they are invalid."""
+    if len(labels) <= 1:
+        return "".join(labels)
+    values = dict(zip(labels[1::2], labels[::2], strict=False))
+    if 2 * len(values) != len(labels):
+        return None
+    datacenter = values.pop("dc", "")
+    return datacenter if values.items() <= {("ns", _DEFAULT), ("ap", _DEFAULT)} else None
 
 
 def _parse_kind(kind: str, prefix: list[str]) -> Lookup:

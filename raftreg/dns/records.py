@@ -167,7 +167,7 @@ class Namer:
 
     Args:
         domain: The absolute domain.
-        datacenter: This datacenter; part of every name.
+        datacenter: Part of every name.
     """
 
     def __init__(self, domain: dns.name.Name, datacenter: str) -> None:
@@ -187,6 +187,9 @@ class Namer:
     def of_address(self, address: IPAddress) -> dns.name.Name:
         """Return `hex.addr.dc.domain`."""
         return dns.name.Name((address.packed.hex().encode(), *self._parents["addr"].labels))
+
+    def _host(self, text: str) -> dns.name.Name | None:
+        return host_name(text)
 
     def _below(self, kind: str, name: str) -> dns.name.Name | None:
         """Return the name of a node or service in the domain; None if it is invalid in DNS."""
@@ -213,7 +216,7 @@ class Namer:
         if own is not None:
             return Target(self.of_address(own), own)
         if instance.address:
-            name = host_name(instance.address)
+            name = self._host(instance.address)
             if name is not None and name != question:
                 return Target(name, None)
         return self.node_target(node)
@@ -223,5 +226,5 @@ class Namer:
         address = as_ip(node.address)
         if address is not None:
             return Target(self.of_node(node.name) or self.of_address(address), address)
-        name = host_name(node.address) if node.address else None
+        name = self._host(node.address) if node.address else None
         return None if name is None else Target(name, None)

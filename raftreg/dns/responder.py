@@ -1,13 +1,14 @@
 """Answer DNS queries: at once from the catalog, or after external lookups.
 
 An internal error is logged and answered with SERVFAIL. The number of waiting queries and their time
-are limited.
+are limited. Queries that wait for another datacenter have a limit of their own.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from random import Random
 
 import dns.rcode
@@ -20,6 +21,7 @@ from prometheus_client.registry import Collector
 from raftreg.clock import Clock
 from raftreg.config import DnsSettings
 from raftreg.core.catalog.table import Catalog
+from raftreg.core.datacenters.rows import RemoteRows
 from raftreg.dns.answer import HEADER_BYTES, Answerer, Forward, LongAnswer, Transport
 from raftreg.dns.backends import Backends, QueryAnswer
 from raftreg.dns.coalescer import Coalescer
@@ -32,6 +34,7 @@ from raftreg.dns.external_data import (
     LookupKind,
     NeedsData,
     QueryKey,
+    RowsKey,
 )
 from raftreg.dns.fastpath.packets import NotReady, PacketCache
 from raftreg.dns.recursor import Recursors
@@ -40,7 +43,7 @@ from raftreg.slices import Busy, finish
 
 ROUNDS_MAX = 3  #: rounds of external lookups for one answer
 QUERY_DEADLINE_S = 5.0  #: the timeout of most resolvers
-CONTENT_WAIT_S = 2.0  #: longest wait of a query for the first content of the view
+CONTENT_WAIT_S = 2.0  #: longest wait of a query for the first content of a view or name
 #: A limit of this size, ten years (the default), counts as no limit.
 FOREVER_S = 315_360_000.0
 RCODE = 0x0F  #: mask of the fourth byte
@@ -100,6 +103,7 @@ class Responder:
     Attributes:
         recursors: Resolvers for other domains.
         counts: Number of answers by transport and response code.
+        remote_tasks: Tasks of the queries that wait for another datacenter.
     """
 
     def __init__(
@@ -119,6 +123,7 @@ class Responder:
         self._by_transport = {each: TransportResponder(self, view, each) for each in Transport}
         self._group = asyncio.TaskGroup()
         self._tasks: set[asyncio.Task[None]] = set()
+        self.remote_tasks: set[asyncio.Task[None]] = set()
         self.configure(settings)
 
     def configure(self, settings: DnsSettings, own: Iterable[tuple[str, int]] = ()) -> None:
@@ -139,7 +144,7 @@ class Responder:
         for host, port in own:
             recursors.refuse_self(host, port)
         self._settings, self.recursors = settings, recursors
-        self._answerer = Answerer(settings, rng, wall)
+        self._answerer = Answerer(settings, rng, wall, remote=self._backends.remote)
         for transport, responder in self._by_transport.items():
             responder.use(
                 self._answerer, PacketCache(self._answerer, settings, transport, rng, wall)
@@ -153,7 +158,7 @@ class Responder:
 
     async def stop(self) -> None:
         """Cancel the queries in progress."""
-        for task in list(self._tasks):
+        for task in (*self._tasks, *self.remote_tasks):
             task.cancel()
         await self._group.__aexit__(None, None, None)
 
@@ -170,7 +175,9 @@ class Responder:
         Returns:
             The task that sends the answer; None when it has been sent.
         """
-        if len(self._tasks) >= self._settings.recursions_max:
+        is_remote = isinstance(pending, NeedsData) and pending.is_remote
+        tasks = self.remote_tasks if is_remote else self._tasks
+        if len(tasks) >= self._settings.recursions_max:
             former = None
             if isinstance(pending, Records):
                 former = self._by_transport[request.transport].prepared(request.query, 0)
@@ -179,9 +186,18 @@ class Responder:
             self._send(request, former)
             return None
         task = self._group.create_task(self._finish(request, pending))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        tasks.add(task)
+        task.add_done_callback(tasks.discard)
         return task
+
+    def _count_as_remote(self) -> None:
+        """Move the running task to `remote_tasks`. Raises `Busy` if there are too many."""
+        if (task := asyncio.current_task()) and task in self._tasks:
+            if len(self.remote_tasks) >= self._settings.recursions_max:
+                raise Busy("too many queries wait for other datacenters")
+            self._tasks.remove(task)
+            self.remote_tasks.add(task)
+            task.add_done_callback(self.remote_tasks.discard)
 
     async def _finish(self, request: ClientQuery, pending: Pending) -> None:
         """Complete an answer and send it; SERVFAIL after an error or at the deadline."""
@@ -272,6 +288,8 @@ class Responder:
                 case StaleView():
                     await self._confirming.join()
                 case NeedsData():
+                    if found.is_remote:
+                        self._count_as_remote()
                     rounds += 1
                     source = found.source_address or request.address
                     external = await self._look_up_all(found.keys, external, source)
@@ -310,6 +328,7 @@ class Responder:
         queries = [key for key in keys if isinstance(key, QueryKey)]
         hosts = [key for key in keys if isinstance(key, HostKey)]
         async with asyncio.TaskGroup() as group:
+            rows = {k: group.create_task(self._fetch(k)) for k in keys if isinstance(k, RowsKey)}
             queried = [group.create_task(self._look_up(key, source_address)) for key in queries]
             resolved = [group.create_task(self.recursors.addresses(key)) for key in hosts]
         return ExternalData(
@@ -321,7 +340,16 @@ class Responder:
                 **external.hosts,
                 **{key: task.result() for key, task in zip(hosts, resolved, strict=True)},
             },
+            rows={**external.rows, **{key: task.result() for key, task in rows.items()}},
         )
+
+    async def _fetch(self, key: RowsKey) -> RemoteRows | None:
+        """Wait for the first rows of a name in another datacenter; None if they don't come."""
+        assert self._backends.remote is not None
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CONTENT_WAIT_S):
+                return await self._backends.remote.fetch(key.datacenter, key.kind, key.name)
+        return None
 
     async def _look_up(self, key: QueryKey, source_address: str) -> QueryAnswer | Failed | None:
         """Run a prepared query or a gateway lookup.
@@ -329,9 +357,10 @@ class Responder:
         Returns:
             None if there is no such query or gateway; `FAILED` after an error or a timeout.
         """
-        lookup = (
-            self._backends.ingress if key.kind is LookupKind.INGRESS else self._backends.queries
-        )
+        backends = self._backends
+        if key.datacenter:
+            backends = backends.elsewhere(key.datacenter) if backends.elsewhere else Backends()
+        lookup = backends.ingress if key.kind is LookupKind.INGRESS else backends.queries
         try:
             async with asyncio.timeout(QUERY_DEADLINE_S):
                 return await lookup(key.name, source_address)

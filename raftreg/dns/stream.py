@@ -24,6 +24,7 @@ class Stream:
         responder: Answers the queries.
         idle_s: Seconds without data in either direction after which the connection is closed.
         queries_max: Queries that may wait for external data; no more are read meanwhile.
+            Those for other datacenters don't count.
     """
 
     def __init__(
@@ -120,7 +121,7 @@ class Stream:
         if task is not None:
             self._waiting.add(task)
             task.add_done_callback(self._waiting.discard)
-        if len(self._waiting) >= self._queries_max:
+        while len(self._waiting - self._responder.remote_tasks) >= self._queries_max:
             await asyncio.wait(self._waiting, return_when=asyncio.FIRST_COMPLETED)
         await self._drained()
 

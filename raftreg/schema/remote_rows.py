@@ -5,21 +5,22 @@ One query has all names of a datacenter. Both bodies are msgpack.
 
 from __future__ import annotations
 
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta
 
+from raftreg.core.datacenters.rows import Kind
 from raftreg.model import Check, Node, ServiceInstance
 
 #: Followed by the name of the datacenter.
 ROWS_PATH: Final = "/v1/internal/remote-rows/"
 WAIT_MAX_S: Final = 60.0
 QUERY_NAMES_MAX: Final = 4096
+NAME_CHARS_MAX: Final = 1024
 
-Kind = Literal["service", "node"]
 #: The name is in lower case.
-Key = tuple[Kind, str]
+Key = tuple[Kind, Annotated[str, Meta(max_length=NAME_CHARS_MAX)]]
 #: Arguments of `Catalog.load`.
 Page = tuple[list[Node], list[ServiceInstance], list[Check]]
 

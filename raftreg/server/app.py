@@ -67,6 +67,7 @@ from raftreg.server.config.intentions import Intentions
 from raftreg.server.config.routes import ConfigEntries
 from raftreg.server.coordinates.routes import CoordinateRoutes
 from raftreg.server.coordinates.updates import CoordinateQueue, NearSorter
+from raftreg.server.datacenters.agent_routes import RemoteRowRoutes
 from raftreg.server.datacenters.guests import Guests
 from raftreg.server.datacenters.joining import DatacenterJoins
 from raftreg.server.datacenters.remotes import Remotes
@@ -446,6 +447,7 @@ class RegistryServer:
         for part in (
             past,
             guests,
+            RemoteRowRoutes(context, remotes),
             DatacenterRoutes(context, remotes),
             DatacenterJoins(context, remotes, self._issuer, self._rng),
             HistoryRoutes(context, self.recorder),

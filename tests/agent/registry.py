@@ -69,6 +69,7 @@ async def registry(history_dir: Path | None = None, **fields: Any) -> AsyncItera
             renew_s=settings.renew_s,
         )
         local = LocalAgent(embedded, client, clock, rng, catalog=lambda: machine.state.catalog)
+        local.remote.config = lambda: machine.state.config
         server = RegistryServer(
             settings,
             replica,

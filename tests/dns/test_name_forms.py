@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 from raftreg.config import DnsSettings
 from raftreg.dns.answer import Answerer, Transport
 from raftreg.dns.backends import QueryAnswer, QueryRow
-from raftreg.dns.collect import ServiceTtls
+from raftreg.dns.drafts import ServiceTtls
 from raftreg.dns.external_data import FAILED, ExternalData, HostKey, LookupKind, NeedsData, QueryKey
 from raftreg.dns.records import meta_text
 from raftreg.model import Node, ServiceAddress, ServiceInstance, Status

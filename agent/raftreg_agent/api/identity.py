@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from aiohttp import web
@@ -15,12 +17,14 @@ from raftreg.http.access.authorizer import AUTHORIZER
 from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.operation import Flag, Param, operation
 from raftreg.http.request_options import query_of
+from raftreg.model import SERVER_SERVICE
 from raftreg.schema.coordinate_json import coord_json
 from raftreg.version import CONSUL_API_VERSION, build
 from raftreg_agent.access.permissions import READ_AGENT
 from raftreg_agent.api.common import HandlerTable, json_response
 from raftreg_agent.api.identity_json import (
     BUILD_DATE,
+    FAILED,
     Json,
     Stats,
     access_config,
@@ -32,6 +36,9 @@ from raftreg_agent.api.identity_json import (
     program_stats,
 )
 from raftreg_agent.local import LocalAgent
+
+#: Longest wait for the servers of another datacenter, which an own server has in its copy.
+REMOTE_S = 2.0
 
 
 class IdentityRoutes:
@@ -91,7 +98,7 @@ class IdentityRoutes:
         tag="agent",
         needs=BY_HANDLER,
         query=(
-            Param("wan", "only servers", Flag),
+            Param("wan", "only servers, of all datacenters", Flag),
             Param("segment", "`_all` or empty: there are no network segments"),
         ),
         answer=list[dict[str, Any]],
@@ -101,9 +108,12 @@ class IdentityRoutes:
         if query_of(request).get("segment", "") not in {"", "_all"}:
             raise Rejected("Network segments are not supported in this version of Consul")
         shows = authorization_of(request).shows
-        listed = [
-            row for row in await self._all_members() if shows(Resource.NODE, str(row["Name"]))
-        ]
+        listed = await self._all_members()
+        if "wan" in query_of(request):
+            others = sorted(self._local.remote.directory().peers)
+            for servers in await asyncio.gather(*map(self._servers_of, others)):
+                listed += servers
+        listed = [row for row in listed if shows(Resource.NODE, str(row["Name"]))]
         if "wan" in query_of(request):
             listed = [
                 row | {"Name": f"{row['Name']}.{row['Tags']['dc']}"}
@@ -111,6 +121,17 @@ class IdentityRoutes:
                 if row["Tags"]["role"] == "consul"
             ]
         return json_response(request, listed)
+
+    async def _servers_of(self, datacenter: str) -> list[Json]:
+        """Return the servers of a datacenter: failed while it is down, none without a copy."""
+        found = None
+        with suppress(TimeoutError):
+            async with asyncio.timeout(REMOTE_S):
+                found = await self._local.remote.fetch(datacenter, "service", SERVER_SERVICE)
+        if found is None:
+            return []
+        rows = await slices.finish(slices.listed(members(found.catalog)))
+        return [row | {"Status": FAILED} for row in rows] if found.is_down else rows
 
     async def _all_members(self) -> list[Json]:
         rows = await slices.finish(slices.listed(members(self._catalog())))

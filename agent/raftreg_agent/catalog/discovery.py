@@ -10,6 +10,7 @@ from aiohttp import web
 
 from raftreg.clock import Clock
 from raftreg.core.catalog.table import Catalog
+from raftreg.core.datacenters.directory import directory_of
 from raftreg.errors import DeadlineExceeded, NoLeader
 from raftreg.http.cache_control import NO_CONTROL, read_cache_control
 from raftreg.http.operation import describe, operation_of
@@ -120,7 +121,11 @@ def agent_discovery_routes(
         newest=lambda: view.catalog.index,
     )
     streams = DeltaStreams(followed, streams_max)
-    routes = discovery_routes(source, catalog_follower(streams, source))
+    routes = discovery_routes(
+        source,
+        catalog_follower(streams, source),
+        others=lambda: sorted(directory_of(view.config).peers),
+    )
     return [
         web.route(
             route.method,

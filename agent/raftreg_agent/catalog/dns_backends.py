@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
+from functools import lru_cache
 from urllib.parse import quote
 
 import msgspec
@@ -18,7 +19,9 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.http import TOKEN_HEADER
 from raftreg.client.options import Consistency, Read, segment
 from raftreg.core.changes import ACL
-from raftreg.dns.backends import QueryAnswer, QueryRow
+from raftreg.core.datacenters.directory import Directory
+from raftreg.core.datacenters.records import DATACENTERS_MAX
+from raftreg.dns.backends import Backends, QueryAnswer, QueryRow
 from raftreg.durations import parse_duration
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.http.reply import AGENT_HEADER
@@ -31,7 +34,6 @@ TTL_MAX_S = (1 << 31) - 1
 INDEX_PATH = "/v1/internal/view-index"
 #: Longest wait for one wake-up of the view's hub: a missed one delays `confirm` by no more.
 WAIT_S = 1.0
-_READ = Read(consistency=Consistency.STALE)
 
 log = structlog.get_logger("raftreg_agent.dns_backends")
 
@@ -46,12 +48,18 @@ class PreparedQueryClient:
         client: Client for the servers.
         node: Name of this host; `_agent` in a query's `Near` refers to it.
         token: Returns the secret of the DNS identity; "" for none.
+        datacenter: Executes the queries; "" for this one.
     """
 
     def __init__(
-        self, client: RegistryClient, node: str, token: Callable[[], str] = lambda: ""
+        self,
+        client: RegistryClient,
+        node: str,
+        token: Callable[[], str] = lambda: "",
+        datacenter: str = "",
     ) -> None:
         self._client = client
+        self._read = Read(consistency=Consistency.STALE, dc=datacenter)
         self._node = node
         self._token = token
         #: By the identity that got the answer, and the name.
@@ -89,7 +97,7 @@ class PreparedQueryClient:
         """
         headers = {AGENT_HEADER: quote(self._node), FORWARDED_HEADER: source_address}
         found = await self._client.query.execute(
-            name, read=_READ, headers=headers | self._identity(), deadline_s=DEADLINE_S
+            name, read=self._read, headers=headers | self._identity(), deadline_s=DEADLINE_S
         )
         return None if found is None else answer_of(found)
 
@@ -123,12 +131,34 @@ class IngressGatewayClient(PreparedQueryClient):
         response = await self._client.request(
             "GET",
             f"/v1/health/ingress/{segment(name)}",
-            params=_READ.params(),
+            params=self._read.params(),
             headers=self._identity(),
             deadline_s=DEADLINE_S,
         )
         rows = _rows(records.health_entries(response))
         return QueryAnswer(service=name, rows=rows) if rows else None
+
+
+def backends_elsewhere(
+    client: RegistryClient,
+    node: str,
+    token: Callable[[], str],
+    directory: Callable[[], Directory],
+    steer: Callable[[RegistryClient], None] = lambda _: None,
+) -> Callable[[str], Backends]:
+    """Return `Backends.elsewhere`; see `PreparedQueryClient`. `steer` chooses the own server."""
+
+    @lru_cache(DATACENTERS_MAX)
+    def of_join(datacenter: str, _join: str) -> Backends:
+        parts = (client, node, token, datacenter)
+        return Backends(queries=PreparedQueryClient(*parts), ingress=IngressGatewayClient(*parts))
+
+    def of(datacenter: str) -> Backends:
+        steer(client)
+        peer = directory().peers.get(datacenter)
+        return Backends() if peer is None else of_join(datacenter, peer.id)
+
+    return of
 
 
 def _rows(entries: Iterable[records.HealthEntry]) -> tuple[QueryRow, ...]:

@@ -49,13 +49,13 @@ async def check_server(address: str, datacenter: str, tls: ClientTls) -> None:
 
 
 async def _datacenters(client: RegistryClient) -> list[str] | None:
-    """Return the datacenters that a server knows; None if another program answers.
+    """Return a list with the datacenter of a server; None if another program answers.
 
     Raises:
         RaftregError: Nothing answers.
     """
     response = await client.request("GET", DATACENTERS_PATH, deadline_s=CHECK_DEADLINE_S)
-    found: list[str] = response.json(list[str])
+    found: list[str] = response.json(list[str])[:1]  # the others are joined ones
     try:
         # 429: a server refuses pings for some seconds after each sign of overload.
         await client.request("GET", PING_PATH, accept=(200, 429), deadline_s=CHECK_DEADLINE_S)

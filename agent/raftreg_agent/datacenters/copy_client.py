@@ -16,6 +16,8 @@ from raftreg.client.failures import BadAnswer
 from raftreg.client.retry import Backoff
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import RaftregError
+from raftreg.http.reads.source_age import Wait
+from raftreg.remote.forwarding.current_server import Moved
 from raftreg.schema.remote_rows import ROWS_PATH, WAIT_MAX_S, RowsQuery, RowsReply
 
 #: Time limit of a response after its wait, and of a comparison of the servers.
@@ -23,6 +25,7 @@ REPLY_S: Final = 5.0
 COMPARE_S: Final = 1.0
 #: Wait of a query at a server whose silence the agent's view would not show.
 AWAY_WAIT_S: Final = 3.0
+LOOK_EVERY_S: Final = 0.5
 COMPARE_BACKOFF: Final = Backoff(first_s=2.0, max_s=30.0)
 
 _replies = MsgpackDecoder[RowsReply](RowsReply)
@@ -54,6 +57,7 @@ class CopyClient:
         self._away = ""  # URL of the server in use, unless that is the home server
         self._comparisons = 0  # since the home server's copy was last up
         self._compare_at_s = 0.0
+        self._blocking: dict[Wait, None] = {}
 
     @property
     def url(self) -> str:
@@ -68,7 +72,32 @@ class CopyClient:
             return max(0.0, self._compare_at_s - self._now())
         return WAIT_MAX_S * self._servers.client.rng.uniform(0.75, 1.0)
 
-    async def ask(self, url: str, query: RowsQuery, reply_s: float = REPLY_S) -> RowsReply:
+    async def follow(self, query: RowsQuery) -> RowsReply | None:
+        """Send a query; see `_ask`. None after `interrupt`, or if the home server has changed."""
+        url, wait = self.url, Wait(self._blocking if query.wait_s else {})
+        call_later = asyncio.get_running_loop().call_later
+
+        def look() -> None:
+            nonlocal timer
+            timer = call_later(LOOK_EVERY_S, look)
+            if self.url != url:
+                wait.end(Moved("the server is silent"))
+
+        timer = call_later(LOOK_EVERY_S, look)
+        try:
+            async with wait:
+                return await self._ask(url, query)
+        except Moved:
+            return None
+        finally:
+            timer.cancel()
+
+    def interrupt(self) -> None:
+        """End a query that blocks. Others go on, or a flood of new names would stop all updates."""
+        for wait in self._blocking:
+            wait.end(Moved("the names have changed"))
+
+    async def _ask(self, url: str, query: RowsQuery, reply_s: float = REPLY_S) -> RowsReply:
         """Send a query once. Raises `RaftregError` if the server fails, or has no copy."""
         client = self._servers.client
         if url:
@@ -100,7 +129,7 @@ class CopyClient:
 
         async def ask(url: str) -> None:
             with suppress(RaftregError):
-                replies[url] = await self.ask(url, RowsQuery(self.join), COMPARE_S)
+                replies[url] = await self._ask(url, RowsQuery(self.join), COMPARE_S)
 
         def rank(url: str) -> tuple[float, bool]:
             return replies[url].index if replies[url].is_down else math.inf, url == home

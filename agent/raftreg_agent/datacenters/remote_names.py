@@ -22,13 +22,14 @@ from raftreg.client.retry import Backoff
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.core.datacenters.directory import ALONE, ENTRY, Directory, directory_of
+from raftreg.core.datacenters.rows import Kind, RemoteRows
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import NotProposed, RaftregError
 from raftreg.model import ConfigEntry
 from raftreg.schema.remote_rows import (
+    NAME_CHARS_MAX,
     QUERY_NAMES_MAX,
     Key,
-    Kind,
     Known,
     PackedRows,
     Page,
@@ -37,39 +38,21 @@ from raftreg.schema.remote_rows import (
 )
 from raftreg_agent.datacenters.copy_client import CopyClient, OwnServers
 
+__all__ = ["RemoteNames", "RemoteRows"]
+
 #: Limits of the names that are not kept. As many again may wait for their first rows.
 NAMES_MAX: Final = 256
 BYTES_MAX: Final = 32 << 20
 UNUSED_S: Final = 3600.0
 #: Rows of one name are received at this rate at most, so a large service takes little CPU time.
 BYTES_PER_S: Final = 2 << 20
-#: Pause between two queries for a datacenter, which limits the load of a flood of names.
+#: Pause after a reply, and more for each name in it. It limits the load of a flood of names.
 PAUSE_S: Final = 0.02
-LOOK_EVERY_S: Final = 0.5
+NAME_PAUSE_S: Final = 0.0005
 BACKOFF: Final = Backoff(first_s=0.05, max_s=3.0)
 
 log = structlog.get_logger(__name__)
 _pages = MsgpackDecoder[Page](Page)
-
-
-@dataclass(slots=True, eq=False)
-class RemoteRows:
-    """The rows of one name.
-
-    Attributes:
-        catalog: A node; or the instances and mesh endpoints of a service, with their nodes and
-            checks. Checks have no output. The object never changes.
-        is_down: The datacenter is down.
-        version: Changes with either.
-        is_current: False once these rows are replaced or dropped.
-        is_used: Set by a reader that holds on to the rows, in place of a call of `find`.
-    """
-
-    catalog: Catalog
-    is_down: bool
-    version: int
-    is_current: bool = True
-    is_used: bool = False
 
 
 @dataclass(slots=True)
@@ -92,9 +75,9 @@ class _Name:
         return self.received_s + self.size_bytes / BYTES_PER_S - PAUSE_S
 
     def note_use(self, now_s: float) -> None:
-        """Move `RemoteRows.is_used` into `used_s`."""
-        if self.rows is not None and self.rows.is_used:
-            self.used_s, self.rows.is_used = now_s, False
+        """Move `Usage.is_used` into `used_s`."""
+        if self.rows is not None and self.rows.usage.is_used:
+            self.used_s, self.rows.usage.is_used = now_s, False
 
 
 @dataclass(slots=True)
@@ -105,7 +88,6 @@ class _Datacenter:
     client: CopyClient
     names: dict[Key, _Name] = field(default_factory=dict)
     is_down: bool = False
-    wake: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 class RemoteNames:
@@ -177,7 +159,7 @@ class RemoteNames:
     def _use(self, where: str, key: Key) -> _Name | None:
         """Mark a name as used, or add it. None for an unknown datacenter, and at the limit."""
         peer = self.directory().peers.get(where)
-        if peer is None:
+        if peer is None or len(key[1]) > NAME_CHARS_MAX:
             return None
         if (datacenter := self._followed.get(where)) is None:
             datacenter = _Datacenter(where, CopyClient(self.servers, where, peer.id))
@@ -191,7 +173,7 @@ class RemoteNames:
             if is_full and (where, key) not in self._kept:
                 return None
             datacenter.names[key] = _Name()
-            datacenter.wake.set()
+            datacenter.client.interrupt()
         datacenter.names[key].used_s = self._now()
         return datacenter.names[key]
 
@@ -203,7 +185,7 @@ class RemoteNames:
             try:
                 if reply := await self._ask(datacenter):
                     await self._take(datacenter, reply)
-                    failures = 0
+                    failures, pause_s = 0, PAUSE_S + NAME_PAUSE_S * len(reply.changed)
             except RaftregError as error:
                 if not failures:
                     log.info("remote_rows_failed", datacenter=datacenter.name, error=error.message)
@@ -217,7 +199,7 @@ class RemoteNames:
     async def _ask(self, datacenter: _Datacenter) -> RowsReply | None:
         """Send a query. None: it was cancelled for a new name, or for another server."""
         client, now_s = datacenter.client, self._now()
-        url, wait_s, known = client.url, client.wait_s(), []
+        wait_s, known = client.wait_s(), []
         for key, name in itertools.islice(datacenter.names.items(), QUERY_NAMES_MAX):
             if name.rows is None:
                 wait_s = 0.0
@@ -225,20 +207,7 @@ class RemoteNames:
                 wait_s = min(wait_s, name.due_s - now_s)
                 continue
             known.append(Known(key, name.digest, name.index, now_s - name.received_s))
-        query = RowsQuery(client.join, tuple(known), datacenter.is_down, wait_s)
-        datacenter.wake.clear()
-        asking = asyncio.ensure_future(client.ask(url, query))
-        woken = asyncio.ensure_future(datacenter.wake.wait())
-        # New names never cancel a query without a wait, or a flood of them would stop all updates.
-        ends: list[asyncio.Future[Any]] = [asking, woken] if wait_s else [asking]
-        try:
-            while client.url in (url, "") and not any(end.done() for end in ends):
-                await asyncio.wait(ends, timeout=LOOK_EVERY_S, return_when=asyncio.FIRST_COMPLETED)
-            return asking.result() if asking.done() else None
-        finally:
-            asking.cancel()
-            woken.cancel()
-            await asyncio.gather(asking, woken, return_exceptions=True)
+        return await client.follow(RowsQuery(client.join, tuple(known), datacenter.is_down, wait_s))
 
     async def _take(self, datacenter: _Datacenter, reply: RowsReply) -> None:
         """Apply a reply."""
@@ -261,7 +230,7 @@ class RemoteNames:
         name = datacenter.names[key]
         if name.rows is not None:
             name.note_use(self._now())
-            name.rows.is_current = False
+            name.rows.usage.is_current = False
         if catalog is not None:
             name.rows = RemoteRows(catalog, datacenter.is_down, next(self._versions))
         name.settled.set()
@@ -273,7 +242,7 @@ class RemoteNames:
         del datacenter.names[key]
         if not datacenter.names:
             del self._followed[datacenter.name]
-            datacenter.wake.set()
+            datacenter.client.interrupt()
 
     def _trim(self, failing: _Datacenter | None) -> None:
         """Drop unused names, and those above the limits: first the names that never had rows.

@@ -179,7 +179,7 @@ class NodeClaim:
             response = await self._client.request(
                 "GET", "/v1/catalog/datacenters", deadline_s=_DEADLINE_S
             )
-            found: list[str] = response.json(list[str])
+            found: list[str] = response.json(list[str])[:1]  # the others are joined ones
         except RaftregError as error:
             if transient(error):
                 raise

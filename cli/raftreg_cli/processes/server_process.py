@@ -28,11 +28,14 @@ from raftreg.http.access.exposure import warn_if_open
 from raftreg.http.metrics.metrics_page import MetricsPage
 from raftreg.problems import Problem
 from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.remote.forwarding.other_datacenters import DatacenterClient
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.access.decisions import DnsIdentity
 from raftreg_agent.api.routes import agent_routes
+from raftreg_agent.catalog.dns_backends import backends_elsewhere
 from raftreg_agent.checks.written_statuses import WrittenStatuses
+from raftreg_agent.datacenters.copy_client import OwnServers
 from raftreg_agent.expiry.lease import ATTEMPT_SHARE, HEDGES
 from raftreg_agent.fastpath.router import local_endpoints
 from raftreg_agent.host_problems import host_problems
@@ -152,6 +155,8 @@ async def run_server_process(parts: ServerParts) -> None:
         AsyncExitStack() as stack,
     ):
         agent = LocalAgent(host, client, clock, rng, lease_client=renewing, catalog=parts.catalog)
+        agent.remote.config = lambda: parts.machine.state.config
+        agent.remote.servers = OwnServers(client, home=lambda: _OWN_ADDRESS)
         keep_sockets(agent.settings)
         hangup = asyncio.Event()
         with stop_on_signals(hangup.set, also=(RESTART_SIGNAL,)) as stop:
@@ -254,6 +259,10 @@ async def _start(
         server.queries.dns_token = lambda: tokens.dns
         caught_up = asyncio.Event()
         stack.callback(tasks.create_task(_catch_up(replica, server, caught_up)).cancel)
+        remote = DatacenterClient(
+            settings.http, addresses=[_OWN_ADDRESS], token="", dial=own.connect, rng=parts.rng
+        )
+        stack.push_async_callback(remote.close)
         dns = DnsServer(
             view.catalog,
             settings.dns,
@@ -267,6 +276,10 @@ async def _start(
                 ingress=ingress_lookup(machine, view.catalog),
                 freshness=StateFreshness(replica, settings.http.read_timeout_s),
                 ready=caught_up,
+                remote=agent.remote,
+                elsewhere=backends_elsewhere(
+                    remote, settings.node, lambda: tokens.dns, agent.remote.directory
+                ),
             ),
         )
         await _start_part(stack, dns.start, dns.stop)

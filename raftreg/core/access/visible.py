@@ -8,6 +8,7 @@ as its node if it belongs to none. Only the list of service names does without `
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from copy import copy
 from itertools import filterfalse
 from typing import Final, TypeVar
 
@@ -39,6 +40,11 @@ def visible(catalog: Catalog, rights: Rights, *, only_notes: bool = False) -> Ca
         only_notes: Show all rows, but remember those that the caller may not read (audit mode).
     """
     return catalog if rights.reads_catalog else VisibleCatalog(catalog, rights, only_notes)
+
+
+def visible_like(model: Catalog, catalog: Catalog) -> Catalog:
+    """Return a catalog by the rights of a `visible` one, which also remembers what is hidden."""
+    return model.over(catalog) if isinstance(model, VisibleCatalog) else catalog
 
 
 def forbidden(catalog: Catalog) -> Iterator[tuple[Resource, str]]:
@@ -83,6 +89,13 @@ class VisibleCatalog(Catalog):
         self.index = catalog.index
         self.index_floor = catalog.index_floor
         self.nodes = _Nodes(self)  # type: ignore[assignment] # readers need no more than a Mapping
+
+    def over(self, catalog: Catalog) -> VisibleCatalog:
+        """See the function `visible_like`."""
+        found = copy(self)
+        found._complete = catalog  # noqa: SLF001 - a copy of this object
+        found.nodes = _Nodes(found)  # type: ignore[assignment] # as above
+        return found
 
     def freeze(self) -> None:
         """Read a copy of the complete catalog from now on; see `raftreg.core.catalog.frozen`."""

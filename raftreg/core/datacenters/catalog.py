@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import groupby
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 from msgspec.structs import replace
 
-from raftreg.core.catalog.rows import mesh_service
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Changes, Topic
-from raftreg.core.limits.row_limits import object_bytes, row_refusal
+from raftreg.core.limits.row_limits import row_refusal
 from raftreg.core.limits.rules import NODE_CHECKS_MAX, NODE_INSTANCES_MAX
 from raftreg.core.limits.sizes import ROW_BYTES
 from raftreg.core.results import quoted
 from raftreg.core.view.delta import CatalogDelta, Row, decode_delta
-from raftreg.core.view.packed_catalog import PackedCatalog
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import TooLarge
 from raftreg.model import Check, Node, ServiceInstance
@@ -25,27 +25,26 @@ from raftreg.model import Check, Node, ServiceInstance
 ROW_BYTES_MAX: Final = 768 * 1024
 #: Rows and topics of one step. Readers never see a part of a smaller command.
 _STEP: Final = 128
-#: Memory of a string in a table, and of a byte of JSON, in rows that are not packed.
-_ENTRY_BYTES: Final = 64
+_USUAL_OBJECTS: Final = 32
+_OBJECT_BYTES: Final = 64
+_ASCII: Final = bytes(range(128))
 #: msgpack: a list of more than 65,535 items.
 _LONG_LIST: Final = 0xDD
 
 _split = MsgpackDecoder[list[msgspec.Raw]](list[msgspec.Raw]).decode
 
 
-class RemoteCatalog(PackedCatalog):
-    """A packed catalog that checks and counts its rows.
+class RemoteCatalog(Catalog):
+    """A catalog that checks the rows that it receives.
 
     Attributes:
-        counted_bytes: Size of all rows, about as the quota counts it.
-        instance_count: Number of instances.
+        size_bytes: As the quota counts it, but with `_objects_bytes` of each row.
     """
 
-    def __init__(self, index_floor: int = 0) -> None:
-        super().__init__(index_floor)
-        self.counted_bytes = self.instance_count = 0
-        #: Number of instances by node, and then by their name and `mesh_service`.
-        self._names_on: dict[str, dict[tuple[str, str], int]] = {}
+    @property
+    def instance_count(self) -> int:
+        """Number of instances."""
+        return sum(map(len, self._instances.values()))
 
     def receive(
         self,
@@ -62,65 +61,59 @@ class RemoteCatalog(PackedCatalog):
         """
         if memoryview(data)[0] == _LONG_LIST:
             raise TooLarge("a frame has more than 65,535 rows")
-        deltas, size_bytes = [], self.counted_bytes
+        deltas, size_bytes = [], self.size_bytes
         for row in _split(data):
             deltas.append(_checked(row, datacenter))
-            size_bytes += _size_of(deltas[-1].row)
+            size_bytes += (
+                ROW_BYTES + len(memoryview(row)) + _objects_bytes(deltas[-1].row)
+                if deltas[-1].row
+                else 0
+            )
             if size_bytes > bytes_max:
                 raise TooLarge(f"it is larger than datacenter_copy_bytes_max ({bytes_max})")
             yield
         for index, command in groupby(deltas, lambda delta: max(delta.index, self.index_floor)):
-            changes = Changes()
-            for number, delta in enumerate(command):
-                self._apply_checked(delta, changes)
-                if number + len(changes.topics) > _STEP:
+            changes, work = Changes(), 0
+            for delta in command:
+                work += 1 + self._check_place(delta) // 32
+                self._apply_row(delta, changes)
+                if work > _STEP:
                     yield
             for part in _parts(list(changes.topics)):
                 self.commit(part, index)
                 publish(part.topics)
                 yield
 
-    def _apply_checked(self, delta: CatalogDelta, changes: Changes) -> None:
-        """Apply a row. Servers send a node before its rows, and delete them in reverse order."""
-        instances, checks = self.packed_instances, self.packed_checks
+    def scan_service(self, name: str) -> Iterator[ServiceInstance]:
+        """Unpack the instances and mesh endpoints of a service on demand, by node."""
+        rows = (self._of_service(table, name) for table in (self._instances, self._connected))
+        return heapq.merge(*rows, key=lambda row: row.node)
+
+    def _check_place(self, delta: CatalogDelta) -> int:
+        """Check that a row comes after its node, and is deleted after the rows that it owns.
+
+        Returns:
+            The number of instances on the node. A write may read all of them.
+        """
         node = delta.node
-        if instances.count(node) > NODE_INSTANCES_MAX or checks.count(node) > NODE_CHECKS_MAX:
+        instances, checks = self.row_counts(node)
+        if instances > NODE_INSTANCES_MAX or checks > NODE_CHECKS_MAX:
             raise TooLarge(f"node {quoted(node)} has too many instances or checks")
-        self._caches = False
-        try:
-            if self._is_out_of_order(delta):
-                raise msgspec.DecodeError(f"the rows of node {quoted(node)} are out of order")
-            self._apply_row(delta, changes)
-        finally:
-            self._caches = True
-
-    def _is_out_of_order(self, delta: CatalogDelta) -> bool:
         if delta.row is not None:
-            return delta.kind != "node" and delta.node not in self.nodes
-        if delta.kind == "node":
-            return delta.node in self._names_on or delta.node in self.packed_checks.nodes
-        return delta.kind == "service" and bool(self.checks_of_instance(delta.node, delta.id))
+            is_wrong = delta.kind != "node" and node not in self.nodes
+        elif delta.kind == "node":
+            is_wrong = instances + checks > 0
+        else:
+            is_wrong = delta.kind == "service" and self.check_count(node, delta.id) > 0
+        if is_wrong:
+            raise msgspec.DecodeError(f"the rows of node {quoted(node)} are out of order")
+        return instances
 
-    def _set_node(self, name: str, row: Node | None) -> None:
-        self.counted_bytes += _size_of(row) - _size_of(self.nodes.get(name))
-        super()._set_node(name, row)
-
-    def _count_check(self, row: Check | None, by: int) -> None:
-        self.counted_bytes += by * _size_of(row)
-
-    def _index_instance(self, node: str, row: ServiceInstance, by: int) -> bool:
-        self.counted_bytes += by * _size_of(row)
-        self.instance_count += by
-        names, key = self._names_on.setdefault(node, {}), (row.name, mesh_service(row))
-        if count := names.pop(key, 0) + by:
-            names[key] = count
-        elif not names:
-            del self._names_on[node]
-        return super()._index_instance(node, row, by)
-
-    def _served_on(self, node: str) -> Iterable[tuple[str, str]]:
-        """Unpack nothing: a few bytes about a node must not cost the time for all its rows."""
-        return self._names_on.get(node, ())
+    def _apply_row(self, delta: CatalogDelta, changes: Changes) -> None:
+        super()._apply_row(delta, changes)
+        while changes.replaced:
+            old, new = cast("tuple[Row | None, Row | None]", changes.replaced.pop())
+            self.size_bytes += _objects_bytes(new) - _objects_bytes(old)
 
 
 def _parts(topics: list[Topic]) -> Iterator[Changes]:
@@ -130,16 +123,23 @@ def _parts(topics: list[Topic]) -> Iterator[Changes]:
         yield part
 
 
-def _size_of(row: Row | None) -> int:
+def _objects_bytes(row: Row | None) -> int:
+    """Return the memory for unusually many objects in a row: one byte can encode a dict."""
     if row is None:
         return 0
     if isinstance(row, Check):
-        entries = 0 if row.service_id else object_bytes(row.definition)
-    elif isinstance(row, Node):
-        entries = 2 * (len(row.meta) + len(row.tagged_addresses))
+        count = _objects_in(row.definition) if row.definition else 0
     else:
-        entries = len(row.tags)
-    return ROW_BYTES + object_bytes(row) + entries * _ENTRY_BYTES
+        count = 2 * (len(row.meta) + len(row.tagged_addresses))
+    if isinstance(row, ServiceInstance):
+        count += 2 * len(row.tags)
+        count += _objects_in((row.proxy, row.connect)) if row.proxy or row.connect else 0
+    return (count - _USUAL_OBJECTS) * _OBJECT_BYTES if count > _USUAL_OBJECTS else 0
+
+
+def _objects_in(value: object) -> int:
+    """Estimate the objects in JSON. In msgpack, each begins with a byte that is not ASCII."""
+    return len(msgspec.msgpack.encode(value).translate(None, _ASCII))
 
 
 def _checked(data: msgspec.Raw, datacenter: str) -> CatalogDelta:

@@ -24,8 +24,10 @@ import dns.rdatatype
 from raftreg.config import DnsSettings
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic
+from raftreg.core.datacenters.directory import Directory
+from raftreg.core.datacenters.rows import Usage
 from raftreg.dns.answer import EDNS_PAYLOAD_BYTES, HEADER_BYTES, Answerer, Transport, limits
-from raftreg.dns.collect import Draft
+from raftreg.dns.drafts import Draft
 from raftreg.dns.fastpath.wire import (
     AnswerRecord,
     Assembler,
@@ -132,6 +134,7 @@ class _Template:
             cached.
         changed: Index of the last change of these topics.
         checked: Index of the view for which the records were last found valid.
+        directory, usage: See `Draft`.
         making: The job that makes new records; None if there is none.
     """
 
@@ -139,6 +142,7 @@ class _Template:
         "answer_records",
         "changed",
         "checked",
+        "directory",
         "exists",
         "making",
         "name",
@@ -146,6 +150,7 @@ class _Template:
         "rings",
         "shuffles",
         "topics",
+        "usage",
     )
 
     def __init__(self, name: dns.name.Name, rdtype: dns.rdatatype.RdataType) -> None:
@@ -158,6 +163,8 @@ class _Template:
         self.exists = False
         self.changed = 0
         self.checked = -1
+        self.directory: Directory | None = None
+        self.usage: Usage | None = None
         self.making: asyncio.Future[bool] | None = None
 
 
@@ -339,10 +346,17 @@ class PacketCache:
 
     def _refresh(self, template: _Template, view: Catalog, since: int | None) -> bool:
         """Bring a template up to date with the view; False when its answer is not worth caching."""
-        if template.checked == view.index or (since is not None and template.checked >= since):
+        usage = template.usage
+        if usage is not None:
+            usage.is_used = True
+        if template.checked == view.index and (usage is None or usage.is_current):
             return template.exists
-        topics = template.topics
-        if topics is not None and view.last_change(topics) == template.changed:
+        if since is not None and template.checked >= since:
+            return template.exists
+        topics, known = template.topics, template.directory
+        is_valid = known is None or known is self._answerer.directory()
+        is_valid = is_valid and (usage is None or usage.is_current)
+        if is_valid and topics is not None and view.last_change(topics) == template.changed:
             template.checked = view.index
             return template.exists
         if template.making is None or template.making.done():
@@ -438,6 +452,7 @@ def _fill(template: _Template, draft: Draft, index: int, changed: int) -> Steps[
     template.exists = draft.exists and template.topics is not None
     template.answer_records, template.shuffles = found or [], draft.shuffles
     template.checked, template.changed = index, changed
+    template.directory, template.usage = draft.directory, draft.usage
     for ring in template.rings.values():
         ring.clear()
     return template.exists

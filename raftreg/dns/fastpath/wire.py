@@ -15,7 +15,7 @@ import dns.rdatatype
 import dns.rrset
 import msgspec
 
-from raftreg.dns.collect import Draft
+from raftreg.dns.drafts import Draft
 from raftreg.slices import Steps
 
 HEADER_BYTES = 12

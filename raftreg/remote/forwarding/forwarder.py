@@ -142,6 +142,8 @@ class Forwarder:
         watches: Number of blocking queries and streams at present.
     """
 
+    _compares_ages = True  # an old response is a reason to ask the current server
+
     def __init__(
         self,
         client: ForwardingClient,
@@ -185,7 +187,7 @@ class Forwarder:
             except (ConnectionLost, Unreachable) as error:
                 raise self._client_error(error, reads=request.method == "GET") from error
         options = read_options(query_of(request))
-        follows = wants_events(request) and _is_tree(request) and "at" not in request.query
+        follows = wants_events(request) and self._has_events(request) and "at" not in request.query
         is_stale = options.consistency is Consistency.STALE
         if not options.index and not follows:
             return await self._ask(request, 0.0, is_stale=is_stale)
@@ -194,6 +196,9 @@ class Forwarder:
             if follows:
                 return await self._follow(request, is_stale=is_stale)
             return await self._ask(request, options.wait_s, is_stale=is_stale)
+
+    def _has_events(self, request: web.Request) -> bool:
+        return request.path.startswith(KV_PREFIX) and "recurse" in request.query
 
     @asynccontextmanager
     async def _watch(self) -> AsyncIterator[None]:
@@ -286,7 +291,7 @@ class Forwarder:
         """Send a read. Repeat it after a move, and once if another server has newer data."""
         client = self._watch_client if read.wait_s else self._client
         now = asyncio.get_running_loop().time
-        until_s, may_be_old = now() + read.wait_s, False
+        until_s, may_be_old = now() + read.wait_s, not self._compares_ages
         self._current.steer(client, again=read.wait_s > 0)
         while True:
             try:
@@ -330,7 +335,8 @@ class Forwarder:
         body: bytes,
         progress: Progress,
     ) -> Response:
-        steers, limit_s = unquote(path).startswith(OPERATOR_PREFIX), self.limits.write_timeout_s
+        steers = unquote(path).startswith((OPERATOR_PREFIX, "/v1/datacenters/join"))
+        limit_s = self.limits.write_timeout_s
         try:
             return await self._client.request(
                 method,
@@ -477,10 +483,6 @@ def bound_session(body: bytes, node: str) -> bytes:
     ):
         return body
     return json.dumps({**{k: v for k, v in fields.items() if k.lower() != "node"}, "Node": node})
-
-
-def _is_tree(request: web.Request) -> bool:
-    return request.path.startswith(KV_PREFIX) and "recurse" in request.query
 
 
 def _raw_path(request: web.Request) -> str:

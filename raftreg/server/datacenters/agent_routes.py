@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Hashable
+from time import perf_counter
 from typing import Final
 
 import msgspec
-import structlog
 from aiohttp import web
 
 from raftreg import slices
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.datacenters.directory import DOWN_S
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import InvalidRequest
@@ -20,19 +20,21 @@ from raftreg.http.error_responses import NoPathToDatacenter
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import undocumented
 from raftreg.http.reply import Reply
-from raftreg.schema.remote_rows import ROWS_PATH, Key, PackedRows, RowsQuery, RowsReply
+from raftreg.http.request_origin import address_of, agent_of
+from raftreg.schema.remote_rows import ROWS_PATH, PackedRows, RowsQuery, RowsReply
 from raftreg.server.datacenters.catalog_copy import CatalogCopy
+from raftreg.server.datacenters.packed_names import (
+    ROWS_BYTES_MAX,
+    PackedNames,
+    topics_of,
+    version_of,
+)
 from raftreg.server.datacenters.remotes import Remotes
 from raftreg.server.handlers import Context, Endpoints, read_body
 
-#: A name, and a response, end with the rows that reach this size before compression.
-ROWS_BYTES_MAX: Final = 8 << 20
-PAGE_BYTES: Final = 32 * 1024
-#: Limit of the packed rows that agents share. A name counts as `_NAME_BYTES` more.
-CACHE_BYTES_MAX: Final = 32 << 20
-_NAME_BYTES: Final = 1024
+#: A query with a name that could not be compared looks again after this time.
+_AGAIN_S: Final = 1.0
 
-_log = structlog.get_logger("raftreg.server.datacenters")
 _queries = MsgpackDecoder[RowsQuery](RowsQuery)
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -43,10 +45,7 @@ class RemoteRowRoutes(Endpoints):
     def __init__(self, context: Context, remotes: Remotes) -> None:
         super().__init__(context)
         self._remotes = remotes
-        #: By join and name: the version of the copy's rows, and those rows.
-        self._cache: dict[tuple[str, Key], tuple[Hashable, PackedRows]] = {}
-        self._cache_bytes = 0
-        self._jobs: dict[tuple[str, Key], asyncio.Future[PackedRows]] = {}
+        self._names = PackedNames()
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
@@ -69,35 +68,38 @@ class RemoteRowRoutes(Endpoints):
         remote = self._remotes.by_name.get(copy.name)
         if remote is None or remote.row.id != query.join:
             raise NoPathToDatacenter(name, "it was replaced")
-        topics = [topic for known in query.names for topic in _topics(known.key)]
+        topics = tuple(topic for known in query.names for topic in topics_of(known.key))
         while True:
-            before = _version(copy, topics)
+            before = version_of(copy, topics)
             changed, is_complete = await self._changed(copy, query)
             _require_agent(request, caller)
             if changed or copy.is_down != query.is_down or now() >= until_s:
                 reply = RowsReply(copy.catalog.index, copy.is_down, changed)
                 return Reply(_encode(reply), kind=b"application/msgpack")
-            if before == _version(copy, topics):
+            if before == version_of(copy, topics):
                 wait_s = until_s - now() if is_complete else min(until_s - now(), _AGAIN_S)
-                await copy.hub.wait([*topics, *caller.topics], wait_s)
+                await copy.hub.wait((*topics, *caller.topics), wait_s)
 
     async def _changed(self, copy: CatalogCopy, query: RowsQuery) -> tuple[list[PackedRows], bool]:
-        """Return the rows that an agent lacks, and whether all names could be compared."""
-        changed, size_bytes, is_complete = [], 0, True
-        paused_s = perf_counter()
+        """Return rows that an agent lacks, and False if a name is being packed or is older here."""
+        changed, size_bytes, is_complete, paused_s = [], 0, True, perf_counter()
         for known in query.names:
             if perf_counter() - paused_s > slices.SLICE_S:
                 await slices.pause()
                 paused_s = perf_counter()
+            rows = self._names.get(copy, query.join, known.key)
             # A copy that was confirmed long after the agent's rows is newer, whatever its index.
-            if copy.catalog.index < known.index and copy.known_age_s + DOWN_S > known.age_s:
-                is_complete = False
-                continue
-            rows = await self._packed(copy, query.join, known.key)
-            if rows is None:
+            may_be_older = copy.known_age_s + DOWN_S > known.age_s
+            if rows is None or (rows.index < known.index and may_be_older):
                 is_complete = False
             elif rows.digest != known.digest:
                 changed.append(rows)
                 if (size_bytes := size_bytes + rows.size_bytes) >= ROWS_BYTES_MAX:
                     break
         return changed, is_complete
+
+
+def _require_agent(request: web.Request, caller: WaitingCaller) -> None:
+    access = caller.check()
+    access.require(Resource.NODE, agent_of(request) or address_of(request), Level.WRITE)
+    access.require_below(Resource.SERVICE, "", Level.READ)
