@@ -156,6 +156,7 @@ def _of_agents() -> Iterator[Request]:
     yield VIEW
     yield Request("GET /v1/internal/view-index", about="without a node's name")
     yield Request("GET /v1/internal/identity")
+    yield Request("POST /v1/internal/remote-rows/none", b"\x81\xa4join\xa1x", expect=(500,))
     node = {"name": "spare", "address": "10.1.0.3"}
     drop = Request("PUT /v1/catalog/deregister", {"Node": "spare"})
     services = filling(lambda n: {"node": "spare", "id": f"{n}", "name": f"s{n}"})
