@@ -14,6 +14,7 @@ from tests.openapi.document import application
 #: Routes without a request in the table, with the reason.
 EXCEPTIONS = {
     "* /v1/agent/mesh/*": "raftreg's own",
+    "* /v1/datacenter*": "raftreg's own",
     "* /v1/history*": "raftreg's own",
     "* /v1/mesh/*": "raftreg's own",
     "GET /v1/agent/chaos/orders": "raftreg's own",

@@ -28,6 +28,7 @@ from tests.support.waiting import eventually
 OF_SERVERS = (
     "raftreg.server.access.reports:AccessReports.run",
     "raftreg.server.snapshots.backups:Backups.run",
+    "raftreg.server.datacenters.remotes:Remotes.run",
     "raftreg.server.history.exchange:Exchange.run",
     "raftreg.server.mesh.call_records:CallRecords.run",
     "raftreg.server.chaos.dates:DateKeeper.run",

@@ -279,9 +279,9 @@ class Catalog(CatalogRows):
         # Readers of another spelling's checks may get those of this node from now on.
         if row is None or (old is None and len(self._topics_with_rows(("node", name))) > 1):
             topics["node-checks", name] = None
-        for service, served in self._sweep("node", name, changes):
-            topics["service", service] = None
-            if served:
+        for instance in self._sweep("node", name, changes):
+            topics["service", instance.name] = None
+            if served := mesh_service(instance):
                 topics["connect", served] = None
         if changes.undo is not None:
             changes.undo.append(partial(self._set_node, name, old))
@@ -333,29 +333,25 @@ class Catalog(CatalogRows):
 
     def _publish_health(self, check: Check, changes: Changes) -> None:
         """Add the topics of the services and mesh endpoints whose health a check decides."""
+        rows: Iterable[ServiceInstance]
         if not check.service_id:
-            names = self._sweep("check", check.node, changes)
-            changes.topics.update((("checks", service), None) for service, _ in names)
+            rows = self._sweep("check", check.node, changes)
+            changes.topics.update((("checks", row.name), None) for row in rows)
         else:
             instance = self.service(check.node, check.service_id) if self._connected else None
-            names = () if instance is None else (("", mesh_service(instance)),)
+            rows = () if instance is None else (instance,)
             if check.service_name:
                 changes.topics["checks", check.service_name] = None
-        for _, served in names if self._connected else ():
-            if served:
+        for row in rows if self._connected else ():
+            if served := mesh_service(row):
                 changes.topics["connect-checks", served] = None
 
-    def _sweep(self, kind: str, node: str, changes: Changes) -> Iterable[tuple[str, str]]:
-        """Return `_served_on` a node; nothing if these topics are in `changes` already."""
+    def _sweep(self, kind: str, node: str, changes: Changes) -> Iterable[ServiceInstance]:
+        """Return the instances on a node; none if their topics are in `changes` already."""
         if (kind, node) in changes.swept:
             return ()
         changes.swept.add((kind, node))
-        return self._served_on(node)
-
-    def _served_on(self, node: str) -> Iterable[tuple[str, str]]:
-        """Return name and `mesh_service` of the instances on a node."""
-        has_mesh, rows = bool(self._connected), self._instances_on(node)
-        return [(row.name, mesh_service(row) if has_mesh else "") for row in rows]
+        return self._instances_on(node)
 
 
 def _folded(topic: Topic) -> Topic:

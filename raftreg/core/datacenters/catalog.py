@@ -59,22 +59,10 @@ class RemoteCatalog(Catalog):
             TooLarge: A row or the catalog would exceed a limit.
             msgspec.DecodeError: A row is malformed.
         """
-        if memoryview(data)[0] == _LONG_LIST:
-            raise TooLarge("a frame has more than 65,535 rows")
-        deltas, size_bytes = [], self.size_bytes
-        for row in _split(data):
-            deltas.append(_checked(row, datacenter))
-            size_bytes += (
-                ROW_BYTES + len(memoryview(row)) + _objects_bytes(deltas[-1].row)
-                if deltas[-1].row
-                else 0
-            )
-            if size_bytes > bytes_max:
-                raise TooLarge(f"it is larger than datacenter_copy_bytes_max ({bytes_max})")
-            yield
+        deltas = yield from self._decoded(data, bytes_max)
         for index, command in groupby(deltas, lambda delta: max(delta.index, self.index_floor)):
             changes, work = Changes(), 0
-            for delta in command:
+            for delta in self._at_wan_addresses(command, datacenter):
                 work += 1 + self._check_place(delta) // 32
                 self._apply_row(delta, changes)
                 if work > _STEP:
@@ -85,9 +73,42 @@ class RemoteCatalog(Catalog):
                 yield
 
     def scan_service(self, name: str) -> Iterator[ServiceInstance]:
-        """Unpack the instances and mesh endpoints of a service on demand, by node."""
-        rows = (self._of_service(table, name) for table in (self._instances, self._connected))
+        """Return the instances and mesh endpoints of a service, by node."""
+        rows = self.instances(name), self.connected(name)
         return heapq.merge(*rows, key=lambda row: row.node)
+
+    def _decoded(
+        self, data: msgspec.Raw, bytes_max: int
+    ) -> Generator[None, None, list[CatalogDelta]]:
+        if memoryview(data)[0] == _LONG_LIST:
+            raise TooLarge("a frame has more than 65,535 rows")
+        deltas, size_bytes = [], self.size_bytes
+        for row in _split(data):
+            deltas.append(delta := _checked(row))
+            if delta.row is not None:
+                size_bytes += ROW_BYTES + len(memoryview(row)) + _objects_bytes(delta.row)
+            if size_bytes > bytes_max:
+                raise TooLarge(f"it is larger than datacenter_copy_bytes_max ({bytes_max})")
+            yield
+        return deltas
+
+    def _at_wan_addresses(
+        self, deltas: Iterable[CatalogDelta], datacenter: str
+    ) -> Iterator[CatalogDelta]:
+        """Translate rows as they are applied. Instances at a node's address follow its `wan`."""
+        for delta in deltas:
+            row, node = delta.row, self.nodes.get(delta.node)
+            if isinstance(row, Node):
+                yield replace(delta, row=(new := remote_node(row, datacenter)))
+                if node and node.address != new.address and _lan(node) == row.address:
+                    for each in self.services_of(node.name):
+                        if each.address == node.address:
+                            moved = replace(each, address=new.address)
+                            yield replace(delta, kind="service", id=each.id, row=moved)
+            elif isinstance(row, ServiceInstance) and node:
+                yield replace(delta, row=remote_instance(row, node))
+            else:
+                yield delta
 
     def _check_place(self, delta: CatalogDelta) -> int:
         """Check that a row comes after its node, and is deleted after the rows that it owns.
@@ -142,8 +163,8 @@ def _objects_in(value: object) -> int:
     return len(msgspec.msgpack.encode(value).translate(None, _ASCII))
 
 
-def _checked(data: msgspec.Raw, datacenter: str) -> CatalogDelta:
-    """Decode a row of a datacenter; see `RemoteCatalog.receive` for the errors."""
+def _checked(data: msgspec.Raw) -> CatalogDelta:
+    """Decode a row; see `RemoteCatalog.receive` for the errors."""
     if len(memoryview(data)) > ROW_BYTES_MAX:
         raise TooLarge(f"a row has more than {ROW_BYTES_MAX} bytes")
     delta = decode_delta(data)
@@ -155,22 +176,30 @@ def _checked(data: msgspec.Raw, datacenter: str) -> CatalogDelta:
     if isinstance(row, Check):
         key = row.node, row.check_id
     elif isinstance(row, Node):
-        key, row = (row.name, ""), remote_node(row, datacenter)
+        key = row.name, ""
     else:
-        key, row = (row.node, row.id), remote_instance(row)
+        key = row.node, row.id
     if key != (delta.node, delta.id):
         raise msgspec.DecodeError(f"a row of node {quoted(delta.node)} has another key")
-    return delta if row is delta.row else replace(delta, row=row)
+    return delta
 
 
 def remote_node(row: Node, datacenter: str) -> Node:
     """Return a node as other datacenters see it: with a public name, and at its address `wan`."""
     address = row.tagged_addresses.get("wan") or row.address
-    return replace(row, datacenter=datacenter, address=address)
+    lan = {} if address == row.address else {"lan": row.address}
+    tagged = row.tagged_addresses | lan
+    return replace(row, datacenter=datacenter, address=address, tagged_addresses=tagged)
 
 
-def remote_instance(row: ServiceInstance) -> ServiceInstance:
-    """Return an instance at its tagged address `wan`, if it has one."""
+def _lan(node: Node) -> str:
+    """Return the address that a `remote_node` has in its own datacenter."""
+    tagged = node.tagged_addresses
+    return tagged.get("lan", node.address) if tagged.get("wan") else node.address
+
+
+def remote_instance(row: ServiceInstance, node: Node) -> ServiceInstance:
+    """Return an instance at its tagged address `wan`, or else at that of its `remote_node`."""
     if (wan := row.tagged_addresses.get("wan")) is None:
-        return row
+        return replace(row, address=node.address) if row.address == _lan(node) else row
     return replace(row, address=wan.address or row.address, port=wan.port or row.port)

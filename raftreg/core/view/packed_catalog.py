@@ -232,17 +232,11 @@ class PackedCatalog(Catalog):
 
     def _set_check(self, node: str, check_id: str, row: Check | None) -> None:
         node = self._shared_name(node)
-        stored = row and _stored(row)
-        old = self.packed_checks.put(node, check_id, stored)
-        self._count_check(stored, 1)
-        self._count_check(old, -1)
+        old = self.packed_checks.put(node, check_id, row and _stored(row))
         if old is not None and not old.service_id:
             self._unlink_check((node, ""), check_id)
         if row is not None and not row.service_id:
             self._link_own_check(node, row)
-
-    def _count_check(self, row: Check | None, by: int) -> None:
-        """Let a subclass count a check that was added (1) or removed (-1)."""
 
     def _link_own_check(self, node: str, row: Check) -> None:
         row = msgspec.structs.replace(row, node=node)
@@ -277,7 +271,6 @@ class PackedCatalog(Catalog):
         node = self._shared_name(node)
         self._node_changes["node-checks"][self._shared_name(fold(node))] = self.index_floor
         for row in self.packed_checks.restore(node, page):
-            self._count_check(row, 1)
             if row.service_id:
                 self._note_restored("checks", row.service_name)
             else:

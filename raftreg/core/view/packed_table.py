@@ -132,10 +132,6 @@ class PackedTable(Generic[_R]):
         """Unpack the rows of a node that have a key, on demand and in no order."""
         return (row for _, row, _ in self._search(node, column, key))
 
-    def count(self, node: str) -> int:
-        """Return the number of rows of a node."""
-        return len(self.nodes.get(node, _NO_ROWS).hashes) // len(self._columns)
-
     def rows(self, node: str) -> Iterator[_R]:
         """Unpack all rows of a node, on demand and in no order."""
         pages = map(_split, self.nodes.get(node, _NO_ROWS).pages)

@@ -23,6 +23,7 @@ from raftreg.client.stream import Stream
 from raftreg.clock import Clock
 from raftreg.core.access import feed as acl_feed
 from raftreg.core.access.table import AclTable
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ACL, ALL, Topic
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.expiry.hold import SMALL_FLEET
@@ -96,7 +97,7 @@ class _Content:
         catalog: An empty catalog.
     """
 
-    def __init__(self, head: Frame, catalog: PackedCatalog) -> None:
+    def __init__(self, head: Frame, catalog: Catalog) -> None:
         self.catalog = catalog
         self.config = ConfigTable()
         self.acl = AclTable()
@@ -127,7 +128,7 @@ class CatalogView:
         refusal: Why the servers refuse to feed this view, if it lacks a permission; "" otherwise.
     """
 
-    _new_catalog = PackedCatalog
+    _new_catalog: type[Catalog] = PackedCatalog
     _path = VIEW_PATH
 
     def __init__(
@@ -439,8 +440,9 @@ class CatalogView:
         try:
             for data in frames:
                 frame = _frames.decode(data)
-                if frame.kind == "packed" and self._building is not None:
-                    restore_frame(self._building.catalog, frame.entries)
+                catalog = self._building and self._building.catalog
+                if frame.kind == "packed" and isinstance(catalog, PackedCatalog):
+                    restore_frame(catalog, frame.entries)
                     await asyncio.sleep(0)
                 else:
                     self._take(frame, "")

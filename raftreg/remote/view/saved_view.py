@@ -1,8 +1,8 @@
 """The view on disk, so that an agent that starts without servers answers and decides as before.
 
 The file has the time at which the content was last known to be current, with a CRC-32, then the
-frames, and their SHA-256. The frames are those of the feed, but since version 2 the catalog is in
-`packed_frames`. A new content is a new file, which replaces the old one.
+frames, and their SHA-256. The frames are those of the feed, but since version 2 a packed catalog
+is in `packed_frames`. A new content is a new file, which replaces the old one.
 
 Restoring a large catalog takes seconds. So the tables of access control, which are the first
 frames, are restored by themselves before the agent takes requests.
@@ -27,11 +27,12 @@ from raftreg.clock import Clock
 from raftreg.core.access import feed as acl_feed
 from raftreg.core.access.table import AclTable
 from raftreg.core.catalog.table import Catalog
+from raftreg.core.view.packed_catalog import PackedCatalog
 from raftreg.durable import replacing
 from raftreg.problems import Problem
 from raftreg.remote.view.catalog_view import CatalogView, Frame
 from raftreg.remote.view.packed_frames import packed_frames
-from raftreg.schema.view_frames import content_frames, reset_frame
+from raftreg.schema.view_frames import catalog_frames, content_frames, reset_frame
 
 FILE_NAME: Final = "view.saved"
 SAVE_EVERY_S: Final = 30.0
@@ -142,9 +143,11 @@ class SavedView:
                 await finish_in_thread(_write_time, self._path, time)
                 self._problem = ""
                 return
-            index = view.catalog.index
+            catalog, index = view.catalog, view.catalog.index
             frames = content_frames(index, Catalog(), view.config, view.acl)
-            parts = chain([reset_frame(index, view.epoch)], frames, packed_frames(view.catalog))
+            is_packed = isinstance(catalog, PackedCatalog)
+            rows = packed_frames(catalog) if is_packed else catalog_frames(index, catalog)
+            parts = chain([reset_frame(index, view.epoch)], frames, rows)
             self._size_bytes = await finish_in_thread(write_file, self._path, time, parts)
             self._saved, self._problem = version, ""
         except (OSError, ValueError) as error:

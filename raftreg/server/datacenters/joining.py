@@ -243,7 +243,7 @@ class DatacenterJoins(AclEndpoints):
             id=invitation_id(hash_secret(invitation)),
             profile=offer.profile,
             index=offer.index,
-            trusted=checked_trust(offer.profile, terms, self._context.clock.wall()),
+            trusted=checked_trust(offer.profile, terms, self._context),
             terms=terms,
             secret=SecretText(sends),
             secret_hash=hash_secret(accepts),

@@ -22,6 +22,7 @@ from raftreg.client.retry import base_url
 from raftreg.client.tls import ClientTls
 from raftreg.core.datacenters.directory import DOWN_S
 from raftreg.core.datacenters.records import Datacenter, DatacenterRefresh, Profile, Terms
+from raftreg.core.datacenters.writes import domain_refusal
 from raftreg.core.history.origin import Actor
 from raftreg.errors import ConfigurationError, Conflict, InvalidRequest, RaftregError
 from raftreg.http.error_responses import NoPathToDatacenter
@@ -131,7 +132,8 @@ class Remote:
                 if directory is not None:
                     with logged_errors("datacenters"):
                         self._saved = await self._restore(directory)
-                        tasks.create_task(keep_running("datacenters", self._saved.run))
+                        for run in (self._saved.run, self._save_when_down):
+                            tasks.create_task(keep_running("datacenters", run))
                 await keep_running("datacenters", self.copy.run)
         finally:
             await self.client.close()
@@ -142,6 +144,13 @@ class Remote:
         await saved.load_access()
         await saved.load_catalog()
         return saved
+
+    async def _save_when_down(self) -> None:
+        """Save the last content before a cut: a large copy is otherwise saved only rarely."""
+        while True:
+            await asyncio.sleep(DOWN_S / 2)
+            if self.copy.is_down and self.rtt_s is None:
+                await self.save()
 
     async def _poll_always(self) -> None:
         while True:
@@ -223,7 +232,7 @@ class Remote:
         row, old = self.row, self.row.profile
         if profile.name != row.name:
             raise InvalidRequest(f"it calls itself {profile.name}")
-        trusted = checked_trust(profile, row.terms, self._context.clock.wall())
+        trusted = checked_trust(profile, row.terms, self._context)
         if (profile.trust_domain, profile.roots) == (old.trust_domain, old.roots):
             trusted = row.trusted
         command = DatacenterRefresh(id=row.id, profile=profile, index=index, trusted=trusted)
@@ -243,7 +252,7 @@ class Remote:
         )
 
 
-def checked_trust(profile: Profile, terms: Terms, now_s: float) -> str:
+def checked_trust(profile: Profile, terms: Terms, context: Context) -> str:
     """Check that a profile can be used, and return `Datacenter.trusted` for it.
 
     Raises:
@@ -257,4 +266,9 @@ def checked_trust(profile: Profile, terms: Terms, now_s: float) -> str:
             base_url(address)
     except ConfigurationError as error:
         raise InvalidRequest(f"{profile.name} has invalid addresses or CAs: {error}") from error
-    return constrained(profile.roots, profile.trust_domain, now_s)
+    state = context.machine.state
+    if refused := domain_refusal(state, profile):
+        raise Conflict(refused.message)
+    in_use = [row.trusted for row in state.datacenters.values() if row.name != profile.name]
+    in_use += [root.certificate for root in state.connect.roots]
+    return constrained(profile.roots, profile.trust_domain, context.clock.wall(), in_use)

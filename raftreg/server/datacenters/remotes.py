@@ -138,7 +138,7 @@ class Remotes(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics."""
         values = {
-            name: (not it.copy.is_down, it.copy.age_s, it.rtt_s, it.copy.catalog.counted_bytes)
+            name: (not it.copy.is_down, it.copy.age_s, it.rtt_s, it.copy.catalog.size_bytes)
             for name, it in self.by_name.items()
         }
         for column, (name, text) in enumerate(_METRICS.items()):

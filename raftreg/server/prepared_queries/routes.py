@@ -247,10 +247,7 @@ class PreparedQueries(Endpoints):
         """
         entries: Iterable[ServiceEntry] = done.entries
         if public_name:
-            entries = (
-                ServiceEntry(remote_node(e.node, public_name), remote_instance(e.service), e.checks)
-                for e in entries
-            )
+            entries = (_remote_entry(each, public_name) for each in entries)
         return {
             "Service": done.service,
             "Nodes": map(health_json, entries),
@@ -258,6 +255,11 @@ class PreparedQueries(Endpoints):
             "Datacenter": done.datacenter or public_name or self._datacenter,
             "Failovers": done.failovers,
         }
+
+
+def _remote_entry(entry: ServiceEntry, datacenter: str) -> ServiceEntry:
+    node = remote_node(entry.node, datacenter)
+    return ServiceEntry(node, remote_instance(entry.service, node), entry.checks)
 
 
 def _has_name(query: PreparedQuery) -> bool:

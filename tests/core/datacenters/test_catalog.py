@@ -37,10 +37,10 @@ def steps(catalog, rows, publish=len):
 def test_a_bad_frame_is_refused_and_changes_nothing(rows, text):
     catalog = RemoteCatalog()
     list(steps(catalog, [NODE, instance()]))
-    before = list(catalog.rows()), catalog.counted_bytes
+    before = list(catalog.rows()), catalog.size_bytes
     with pytest.raises((TooLarge, msgspec.DecodeError), match=text):
         list(steps(catalog, rows))
-    assert (list(catalog.rows()), catalog.counted_bytes) == before
+    assert (list(catalog.rows()), catalog.size_bytes) == before
 
 
 def test_a_large_command_takes_steps_and_is_published_whole():
@@ -57,4 +57,21 @@ def test_a_large_command_takes_steps_and_is_published_whole():
             counts.add(copy.instance_count)
             assert not topics or copy.instance_count == count
         assert (set(topics), len(counts) > 100) == (set(changes.topics), True)
-    assert copy.counted_bytes == 0
+    assert copy.size_bytes == 0
+
+
+def test_an_instance_at_the_address_of_its_node_follows_its_wan_address():
+    catalog, own = RemoteCatalog(), {"wan": {"address": "192.0.2.9", "port": 443}}
+
+    def node(wan):
+        return *NODE[:4], NODE[4] | {"tagged_addresses": {"wan": wan}}
+
+    for rows, address in (
+        ([node("192.0.2.1"), instance(address="10.0.0.1")], "192.0.2.1"),
+        ([NODE], "10.0.0.1"),
+        ([node("192.0.2.2")], "192.0.2.2"),
+        ([instance(address="10.5.5.5")], "10.5.5.5"),
+        ([instance(tagged_addresses=own), NODE], "192.0.2.9"),
+    ):
+        list(steps(catalog, rows))
+        assert catalog.service("n", "a").address == address

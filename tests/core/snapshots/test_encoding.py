@@ -33,6 +33,7 @@ from raftreg.core.snapshots.decoding import SnapshotError, header, restore, summ
 from raftreg.core.snapshots.encoding import snapshot
 from raftreg.core.snapshots.layout import MAGIC, Table
 from raftreg.model import ConfigEntry, NodeCoordinate, PreparedQuery, QueryService
+from tests.core.datacenters.test_writes import row_of
 from tests.core.registry_rig import Registry, web, web_check
 
 ROOT = Root(
@@ -71,6 +72,7 @@ def filled() -> Registry:
     registry.run(AclRoleSet(role=AclRole(id="r", name="ops")))
     registry.run(InvitationCreate(invitation=Invitation(secret_hash=b"i")))
     registry.run(HistoryErase(key="a", recurse=True))
+    registry.state.datacenters["east"] = row_of("east")
     registry.run(RestoreChunk(restore_id="r", sequence=0, data=b"part"))
     return registry
 
@@ -111,6 +113,7 @@ def test_every_table_is_kept_and_counted() -> None:
         "acl_tokens": 1,
         "invitations": 1,
         "history": 1,
+        "datacenters": 1,
     }
     assert sizes["kv"].bytes > 0
     assert header([IMAGE]).index == filled().state.index

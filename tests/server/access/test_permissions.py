@@ -166,6 +166,7 @@ TRIES = {
     "GET /v1/snapshot": [Try("/v1/snapshot", 'acl = "write"')],
     "PUT /v1/snapshot": [Try("/v1/snapshot", 'acl = "write"')],
     "PUT /v1/event/fire/{name}": [Try("/v1/event/fire/deploy", rule("event", "deploy", "write"))],
+    "GET /v1/datacenters": [Try("/v1/datacenters", 'operator = "read"')],
     "GET /v1/history/status": [Try("/v1/history/status", 'operator = "read"')],
     "GET /v1/history/why/{name}": [Try("/v1/history/why/web", SEES_WEB, '"ID":"web"')],
     "PUT /v1/history/settings": [
@@ -320,6 +321,8 @@ TRIES = {
 #: Tested elsewhere: streams, and routes of other modules.
 ELSEWHERE = (
     "/v1/acl/",
+    "/v1/datacenter/",
+    "/v1/datacenters/",
     "/v1/internal/",
     "/v1/mesh/chaos",
     "GET /v1/agent/metrics/stream",

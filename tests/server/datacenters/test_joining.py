@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from raftreg.core.access.records import Mode
 from raftreg.core.datacenters.directory import ALONE, directory_of
 from raftreg.core.snapshots import decoding, encoding
 from raftreg.errors import NoLeader
@@ -10,7 +11,7 @@ from raftreg.schema.access.joining import parse_word
 from raftreg.server.datacenters import joining
 from tests.cli.relay import Relay
 from tests.cli.setup.test_join import issued
-from tests.server.access_rig import by, token
+from tests.server.access_rig import by, token, turn_on
 from tests.server.datacenters.conftest import ADMIN
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
@@ -170,3 +171,13 @@ async def test_both_own_names_mean_here(pair):
     assert await west.admin("GET", "/v1/kv/a?raw&dc=dc1") == "1"
     _, text, _ = await west.ask("GET", "/v1/kv/a?dc=north", **by(await token(west, "")))
     assert text == 'No path to datacenter "north": joined are east'
+
+
+@pytest.mark.parametrize("mode", [Mode.ENFORCE, Mode.AUDIT])
+async def test_changes_need_the_right_to_write_acl(pair, mode):
+    west, _ = pair
+    await turn_on(west, mode)
+    caller = by(await token(west, 'operator = "write"\nacl = "read"'))
+    for line in ("PUT s/invite", "PUT s/join", "PUT /east", "DELETE /east"):
+        method, rest = line.split()
+        assert (await west.ask(method, f"/v1/datacenter{rest}", **caller))[0] == 403

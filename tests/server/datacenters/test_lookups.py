@@ -68,7 +68,7 @@ async def test_after_a_restart_the_saved_copy_answers_and_no_copy_is_an_error(si
     await eventually(lambda: again.of(east).copy.age_s)
     _, rows, response = await again.ask("GET", API)
     assert (len(rows), int(response.headers["X-Consul-LastContact"]) >= 20_000) == (1, True)
-    assert again.of(east).copy.catalog.counted_bytes == west.of(east).copy.catalog.counted_bytes
+    assert again.of(east).copy.catalog.size_bytes == west.of(east).copy.catalog.size_bytes
     assert "has no copy yet" in (await empty.ask("GET", API))[1]
 
 
