@@ -76,6 +76,7 @@ class CopyClient:
         """Send a query; see `_ask`. None after `interrupt`, or if the home server has changed."""
         url, wait = self.url, Wait(self._blocking if query.wait_s else {})
         call_later = asyncio.get_running_loop().call_later
+        timer: asyncio.TimerHandle
 
         def look() -> None:
             nonlocal timer

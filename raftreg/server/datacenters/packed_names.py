@@ -124,12 +124,14 @@ def _pack(catalog: RemoteCatalog, key: Key) -> slices.Steps[PackedRows]:
 
 def _groups(catalog: RemoteCatalog, key: Key) -> Iterator[list[Row]]:
     """Yield a node, or each instance with its checks. Rows come after those that they belong to."""
-    (kind, name), last = key, None
+    kind, name = key
+    last: str | None = None
     if kind == "node" and (node := catalog.node_named(name)):
         yield [node]
     for row in catalog.scan_service(name) if kind == "service" else ():
         if row.node != last:
-            yield [catalog.nodes[last := row.node], *catalog.checks_of_node_itself(last)]
+            last = row.node
+            yield [catalog.nodes[last], *catalog.checks_of_node_itself(last)]
         yield [row, *catalog.checks_of_instance(row.node, row.id)]
 
 

@@ -1,0 +1,105 @@
+"""HTTP requests for other datacenters at an agent."""
+
+import asyncio
+
+import pytest
+
+from raftreg.config import AgentSettings
+from raftreg.errors import ConfigurationError, ConnectionLost, NotProposed, Rejected, UnknownOutcome
+from raftreg.http.error_responses import NoPathToDatacenter
+from raftreg.http.overload.signs import Overloaded
+from raftreg.server.datacenters.forwarding import Forwarding
+from raftreg_agent.cluster.joining import check_server
+from raftreg_agent.cluster.server_tls import server_tls
+from tests.agent.servers_rig import running
+from tests.support.waiting import LIMIT_S, eventually
+
+EVENTS = {"Accept": "text/event-stream"}
+
+
+async def test_reads_are_for_the_named_datacenter(pair, host):
+    for mode in ("", "&stale", "&cached"):
+        (entry,) = await host.get(f"/v1/health/service/api?dc=east{mode}")
+        assert entry["Node"]["Datacenter"] == "east"
+        assert await host.get(f"/v1/health/service/api?dc=west{mode}") == []
+        assert await host.get(f"/v1/catalog/datacenters?dc=east{mode}") == ["dc1", "east"]
+        async with host.http.get(f"/v1/health/service/api?dc=north{mode}") as response:
+            assert await response.text() == 'No path to datacenter "north": joined are east'
+    async with host.http.get("/v1/internal/view?dc=east") as response:
+        assert response.status == 404
+    for number, path in enumerate(("service/api", "services")):
+        async with host.http.get(f"/v1/health/{path}?dc=east", headers=EVENTS) as response:
+            await pair[1].add(f"added{number}", f"api{number or ''}")
+            await response.content.readuntil(b"api1" if number else b"added0")
+
+
+@pytest.mark.parametrize("error", [Overloaded("x"), UnknownOutcome("x"), NoPathToDatacenter()])
+async def test_errors_of_the_other_side_are_passed_on_once(host, monkeypatch, error):
+    calls = []
+
+    async def fail(*_):
+        calls.append(1)
+        raise error
+
+    monkeypatch.setattr(Forwarding, "handle", fail)
+    for method, path, more in (
+        ("PUT", "kv/a?dc=east", {}),
+        ("GET", "kv/a?dc=east&index=5", {}),
+        ("GET", "kv/a?dc=east&recurse", {"headers": EVENTS}),
+        ("PUT", "catalog/deregister", {"json": {"Node": "n1", "Datacenter": "east"}}),
+    ):
+        async with host.http.request(method, f"/v1/{path}", **more) as response:
+            assert response.status == error.http_status
+            assert response.headers["X-Raftreg-Error"] == error.code
+    assert len(calls) == 4
+
+
+async def test_a_refused_retry_does_not_hide_a_lost_write(host, monkeypatch):
+    errors = [ConnectionLost("no response"), NotProposed("stopping"), Overloaded("x")]
+
+    async def fail(*_):
+        raise errors.pop(0)
+
+    monkeypatch.setattr(Forwarding, "handle", fail)
+    async with host.http.put("/v1/kv/a?dc=east") as response:
+        assert response.headers["X-Raftreg-Error"] == "unknown_outcome"
+
+
+async def test_remote_watches_have_their_own_limit(pair, host):
+    host.app.forwarder._watches_max = host.app._remote_forwarder._watches_max = 1
+    path = f"/v1/catalog/nodes?index={pair[0].of(pair[1]).copy.catalog.index}&dc=east"
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(host.get(path))
+        await eventually(lambda: host.app._remote_forwarder.watches)
+        async with host.http.get(path) as response:
+            assert response.status == 429
+        await host.get("/v1/catalog/nodes?index=999999&wait=1ms")
+        await pair[1].add("n2", "api")
+
+
+async def test_wan_members_are_the_servers_of_all_datacenters(pair, host):
+    west, east = pair
+    lease = {"CheckID": "serfHealth", "Name": "lease", "Status": "passing"}
+    for each in pair:
+        await each.add("s9", "", Service={"Service": "consul", "Port": 8300}, Check=lease)
+
+    async def has(status):
+        members = await host.get("/v1/agent/members?wan=1")
+        return {m["Name"]: m["Status"] for m in members} == {"s9.dc1": 1, "s9.east": status}
+
+    await eventually(lambda: has(1))
+    west.lose(east)
+    await eventually(lambda: has(4))
+
+
+async def test_an_agent_does_not_belong_to_a_joined_datacenter(pair):
+    address = pair[0].relay.address
+    settings = AgentSettings(
+        node="h2", datacenter="east", http_port=0, dns_port=-1, join=(address,)
+    )
+    with pytest.raises(Rejected, match=r"its datacenter is 'dc1'$"):
+        await check_server(address, "east", server_tls(settings))
+    with pytest.raises(ExceptionGroup) as ended:
+        async with running(settings):
+            await asyncio.sleep(LIMIT_S)
+    assert ended.group_contains(ConfigurationError, match="servers are of 'dc1':")
