@@ -57,15 +57,15 @@ export function Failovers({ names, services, isFiltered }) {
   const isRemote = ({ Datacenters, Targets }) => Datacenters?.length || Targets?.some((target) => target.Datacenter);
   const failing = resolvers.filter(({ Name, Failover: rules }) => Object.values(rules ?? {}).some(isRemote) && !(usable.get(Name.toLowerCase()) ?? isFiltered));
   return html`
-    ${failing.slice(0, NOTES_MAX).map(({ Name }) => html`<${Failover} key=${Name} names=${names} name=${Name} isActive isBrief />`)}
+    ${failing.slice(0, NOTES_MAX).map(({ Name }) => html`<${Failover} key=${Name} names=${names} name=${Name} isDead isGone=${!usable.has(Name.toLowerCase())} isBrief />`)}
     ${failing.length > NOTES_MAX && html`<p class="note">${count(failing.length - NOTES_MAX, "more service")} with failover and no healthy instance here.</p>`}`;
 }
 
 /**
- * The failover of a service, if it leads to another datacenter. `isActive`: no local instance can take calls.
- * `isBrief` leaves out the table of targets.
+ * The failover of a service, if it leads to another datacenter. `isDead`: no local instance can take calls.
+ * `isGone`: no local instance is registered. `isBrief` leaves out the table of targets.
  */
-export function Failover({ names: [own], name, isActive, isBrief }) {
+export function Failover({ names: [own], name, ...state }) {
   const chain = usePolled(path`discovery-chain/${name}`).answers?.[0].data?.Chain;
   const resolvers = Object.values(chain?.Nodes ?? {}).map((node) => node.Resolver)
     .filter((resolver) => resolver?.Failover && chain.Targets[resolver.Target].Service.toLowerCase() === name.toLowerCase());
@@ -73,7 +73,7 @@ export function Failover({ names: [own], name, isActive, isBrief }) {
     const datacenter = chain.Targets[id].Datacenter.toLowerCase();
     return { ...chain.Targets[id], remote: [own, chain.Datacenter.toLowerCase()].includes(datacenter) ? "" : datacenter };
   });
-  return targets.some((target) => target.remote) && html`<${Targets} key=${JSON.stringify(targets)} ...${{ own, name, targets, isActive, isBrief }} />`;
+  return targets.some((target) => target.remote) && html`<${Targets} key=${JSON.stringify(targets)} ...${{ own, name, targets, ...state }} />`;
 }
 
 /** Return the two reads of a target. A service may have registered only its sidecars. */
@@ -94,12 +94,14 @@ function stateOf(target, instances, sidecars) {
   return { ...target, isDown, problem, addresses: usable.map(({ Node, Service }) => address(Service.Address || Node.Address, Service.Port)) };
 }
 
-function Targets({ own, name, targets, isActive, isBrief }) {
+function Targets({ own, name, targets, isDead, isGone, isBrief }) {
   // The failure of the first read would hide the others, so it is a local one.
-  const { answers } = usePolled("status/leader?stale", ...targets.flatMap(readsOf));
+  const { answers } = usePolled(isGone ? path`health/connect/${name}` : "status/leader?stale", ...targets.flatMap(readsOf));
   const wasActive = useRef(false);
-  wasActive.current ||= isActive;
   if (!answers) return null;
+  const hasOnlySidecars = Array.isArray(answers[0].data) && answers[0].data.some(({ Checks }) => worst(Checks) !== "critical");
+  const isActive = isDead && !hasOnlySidecars;
+  wasActive.current ||= isActive;
   const rows = targets.map((target, at) => stateOf(target, answers[2 * at + 1], answers[2 * at + 2]));
   const usable = rows.filter((row) => row.addresses.length);
   const chosen = isActive && (usable.find((row) => !row.isDown) ?? usable[0]);
@@ -107,7 +109,7 @@ function Targets({ own, name, targets, isActive, isBrief }) {
     ${(ServiceSubset || Service !== name) && `${Service} ${ServiceSubset ?? ""} in `}${remote || own}</a>`;
   const service = isBrief ? html`<a href=${path`#/services/${name}`}>${name}</a>` : name;
   const note = isActive && html`<p class="note failover ${chosen && !chosen.isDown ? "" : "bad"}" role="status">${chosen
-    ? html`<strong>${service} fails over to ${link(chosen)}:</strong> ${count(chosen.addresses.length, "healthy instance")} there, none in ${own}. ${chosen.isDown && `${chosen.problem}.`}`
+    ? html`<strong>${service} fails over to ${link(chosen)}:</strong> ${count(chosen.addresses.length, "healthy instance")} there${chosen.remote && `, none in ${own}`}. ${chosen.isDown && `${chosen.problem}.`}`
     : html`<strong>${service} can't fail over:</strong> no healthy instance is known in ${own} or at a failover target.`}</p>`;
   if (isBrief) return note;
   return html`${note}<section aria-label="Failover">

@@ -67,7 +67,7 @@ export function follow(reads, publish) {
           if (!outage || !at) at = outage ? timeOf(answer) : heardAt;
           const copy = REMOTE && answer.data && (await ask("health/checks/consul", { signal })); // events have no age
           if (copy) at = copy.ageMs === null ? 0 : Date.now() - copy.ageMs;
-          tell({ answers, at, outage: copy && isStale(copy) ? new Refusal(503, `${REMOTE} is down`) : outage });
+          tell({ answers, at, outage: copy && isStale(copy) ? new Refusal(503, "The datacenter is down or cut off") : outage });
           retryMs = RETRY_MS;
           await pause(CHANGE_MS, signal);
         }

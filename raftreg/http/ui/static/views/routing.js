@@ -11,7 +11,7 @@ import { Rate } from "./traffic.js";
 
 const SPLITTER = "service-splitter";
 const RESOLVER = "service-resolver";
-const WORDS = { [SPLITTER]: "split", "service-router": "routes", [RESOLVER]: "subsets", "service-defaults": "defaults" };
+const WORDS = { [SPLITTER]: "split", "service-router": "routes", [RESOLVER]: "resolver", "service-defaults": "defaults" };
 const CHANGES_SHOWN = 3;
 const SUBSETS_MAX = 20; // whose instances are counted
 const WHOLE = 10_000; // all calls, in hundredths of a percent

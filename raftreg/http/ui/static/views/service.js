@@ -47,7 +47,7 @@ function Present({ name, datacenters }) {
     <p class="path"><a href="#/services">Services</a></p>
     <${Page} what="Instances" live=${live} title=${html`<${Verdict} ...${verdictOf(name, health?.data && instances, callers, live.isFiltered)} />`}>
       ${() => html`
-        ${datacenters && html`<${datacenters.Failover} names=${datacenters.names} name=${name} isActive=${isDead} />`}
+        ${datacenters && html`<${datacenters.Failover} names=${datacenters.names} name=${name} isDead=${isDead} isGone=${!instances.length} />`}
         ${history.data?.Points?.some((point) => point.Instances || point.Calls) && html`<${Recent} history=${history.data} hasSidecars=${hasSidecars} />`}
         ${(isRouted(splitter, changes) || isEditing) && html`<${Routing} name=${name} splitter=${splitter} changes=${changes}
           calls=${calls} version=${known.at(-1) ?? ""} reload=${live.refresh} isEditing=${isEditing} edit=${edit} />`}
