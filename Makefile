@@ -69,7 +69,7 @@ $(VENV)/.dev: requirements/dev.txt $(VENV)/.run
 env: $(VENV)/.dev ## build .venv from the pinned, hashed requirements
 	@echo "==> $(VENV) is ready: $$($(BIN)/python -V)"
 
-demo: $(VENV)/.run ## three servers, three agents, sample services (ARGS=--once: check and exit)
+demo: $(VENV)/.run ## three servers, three agents, sample services (ARGS=--once: check and exit; --datacenters: two)
 	@$(BIN)/raftreg demo $(ARGS)
 
 test: $(VENV)/.dev ## unit tests, and a few of a real cluster (ARGS= goes to pytest, JOBS= processes)
