@@ -281,11 +281,8 @@ class _Compilation:
     def _named(self, name: str, protocol: str = "") -> Upstream:
         """Return the upstream for a name: `api`, `v2.api`, or either with `.service.east`."""
         service, _, datacenter = name.partition(".service.")
-        if (
-            service
-            and datacenter
-            and fold(datacenter) in (self._directory.name, *self._directory.peers)
-        ):
+        known = (fold(self._context.datacenter), self._directory.name, *self._directory.peers)
+        if service and datacenter and fold(datacenter) in known:
             found = self._named(service, protocol)
             return msgspec.structs.replace(found, key=name, datacenter=datacenter)
         entries = self._entries_of(name.partition(".")[2]) if "." in name else self._entries

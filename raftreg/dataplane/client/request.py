@@ -42,7 +42,7 @@ _CEIL_THRESHOLD_S: Final = 1e9
 
 
 def upstream_of(url: URL) -> str:
-    """Return the upstream that a URL names: `api`, or `v2.api` for a subset.
+    """Return the upstream that a URL names: `api`, `v2.api` for a subset, or `api.service.east`.
 
     Raises:
         NotInMesh: The URL does not name a service.
@@ -57,6 +57,8 @@ def _upstream(scheme: str, host: str, port: int | None) -> str:
     for domain in DOMAINS:
         name = name.removesuffix(domain)
     parts = name.split(".")
+    if len(parts) > 3 and (parts[-3], parts[-1]) == ("service", "consul"):  # with a datacenter
+        name, parts = name.removesuffix(".consul"), parts[:-3]
     if len(parts) > 2 or "" in parts or ":" in name or name == "localhost":
         shown = f"{scheme}://{host}/" if host else "a URL without a host"
         raise NotInMesh(

@@ -184,5 +184,6 @@ entries: Final = st.one_of(
             body(kind),
         )
         for kind in OF_THE_MESH
+        if kind in KINDS
     ]
 )
