@@ -236,8 +236,7 @@ async def _read(answer: Answer, bytes_max: int, progress: Progress) -> bytes:
         raise TooLarge(f"the response has {length[:30]} bytes, the limit is {bytes_max}")
     body = io.BytesIO()  # returns its bytes without a copy
     while chunk := await answer.content.readany():
-        if body.tell():
-            progress.advance()
+        progress.received(len(chunk), is_first=not body.tell())
         body.write(chunk)
         if body.tell() > bytes_max:
             raise TooLarge(f"the response is over the limit of {bytes_max} bytes")

@@ -14,6 +14,8 @@ from multidict import CIMultiDict, CIMultiDictProxy
 HEAD_BYTES_MAX: Final = 64 * 1024
 #: Reading pauses when this much has arrived unread. It also limits a decompressed piece.
 PIECE_BYTES_MAX: Final = 256 * 1024
+#: A piece may consist of tens of thousands of tiny chunks.
+_EVENTS_PER_TURN_MAX: Final = 256
 _STATUS_LINE: Final = b"HTTP/"
 _GZIP_OR_ZLIB: Final = 32 + zlib.MAX_WBITS
 
@@ -71,6 +73,7 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._changed = asyncio.Event()
         self._unread_bytes = 0
+        self._events = 0  # since other tasks have run
         self._is_congested = False
         self._unpacked: _Unpacked | None = None
         self._error: Exception | None = None
@@ -202,6 +205,7 @@ class Connection(asyncio.Protocol):
 
     async def _change(self) -> None:
         """Wait until bytes arrive, writing may go on, or the connection ends."""
+        self._events = 0
         self._changed.clear()
         await self._changed.wait()
 
@@ -217,6 +221,10 @@ class Connection(asyncio.Protocol):
             MalformedHead: The head is not HTTP.
             OSError: The connection broke, or the body is malformed.
         """
+        self._events += 1
+        if self._events > _EVENTS_PER_TURN_MAX:
+            self._events = 0
+            await asyncio.sleep(0)
         while (event := self._parsed()) is h11.NEED_DATA:
             if self._transport is None:
                 return self._end()

@@ -50,6 +50,11 @@ class Progress:
             if not limit.expired():
                 limit.reschedule(now_s + idle_s)
 
+    def received(self, size_bytes: int, *, is_first: bool) -> None:
+        """Record a part of the response's body. A subclass may refuse it with an error."""
+        if size_bytes and not is_first:
+            self.advance()
+
     def sending(self, body: bytes | AsyncIterable[bytes]) -> bytes | AsyncIterable[bytes]:
         """Return the body of a request in a form whose consumption counts as progress."""
         return body if isinstance(body, bytes) and len(body) <= PART_BYTES else self._parts(body)

@@ -7,14 +7,16 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from raftreg.config import Label
 from raftreg.core.mesh.connect_ca import ROOTS_MAX, SecretText
 
 #: With the own one.
 DATACENTERS_MAX: Final = 16
 ADDRESSES_MAX: Final = 16
-#: A label of DNS.
-NAME_PATTERN: Final = r"^[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?\Z"
+#: A label of DNS, other than those that say what a name is.
+NAME_PATTERN: Final = (
+    r"^(?!(addr|connect|ingress|node|query|service|virtual)\Z)"
+    r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?\Z"
+)
 
 Index = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 _Host = Annotated[str, Meta(pattern=r"^[A-Za-z0-9_.:\[\]-]{1,261}\Z")]
@@ -37,7 +39,7 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     name: Annotated[str, Meta(pattern=NAME_PATTERN)]
-    setting: Label
+    setting: Annotated[str, Meta(pattern=r"^[A-Za-z0-9_.-]{1,128}\Z")]
     addresses: Addresses
     cas: Annotated[str, Meta(max_length=32 * 1024)]
     server_name: _Host

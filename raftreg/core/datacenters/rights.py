@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import zlib
+from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final
 
@@ -33,7 +34,7 @@ def packed(rights: Rights, *, only_lookups: bool) -> str:
     rows = [(rule.resource.value, rule.name, rule.is_prefix, rule.level) for rule in rules]
     plain = msgspec.msgpack.encode((Level.DENY if only_lookups else rights.default, sorted(rows)))
     data = zlib.compress(plain)
-    if len(data) > PACKED_BYTES_MAX or len(plain) > _UNPACKED_BYTES_MAX or len(rows) > RULES_MAX:
+    if len(data) > PACKED_BYTES_MAX or len(plain) > _UNPACKED_BYTES_MAX or _are_many(rows):
         raise TooLarge(
             "the token has too many rules for another datacenter: limit some of its policies "
             "by their Datacenters"
@@ -56,6 +57,12 @@ def within(most: Rights, header: str) -> Rights:
         default, rows = _decode(plain)
     except (ValueError, zlib.error, msgspec.DecodeError) as error:
         raise InvalidRequest("the forwarded rules are malformed or too large") from error
-    if len(rows) > RULES_MAX:
-        raise InvalidRequest(f"more than {RULES_MAX} rules were forwarded")
+    if _are_many(rows):
+        raise InvalidRequest("too many rules were forwarded")
     return Rights(Rights((Rule(*row) for row in rows), default).common_rules(most), Level.DENY)
+
+
+def _are_many(rows: Sequence[tuple[object, str, bool, Level]]) -> bool:
+    """Check the number of rules. Each is looked up once for each length of a prefix."""
+    lengths = {len(name) for _, name, is_prefix, _ in rows if is_prefix}
+    return len(rows) * max(1, len(lengths) / 32) > RULES_MAX

@@ -163,12 +163,14 @@ class Selection(msgspec.Struct, frozen=True):
         entries: Healthy instances, by node and id.
         failovers: Number of alternatives that were tried.
         datacenter: That of the entries; "" for the local one.
+        searched: The datacenters that were read, if there are no entries.
     """
 
     service: str
     entries: list[ServiceEntry]
     failovers: int = 0
     datacenter: str = ""
+    searched: tuple[str, ...] = ()
 
 
 def run(
@@ -199,7 +201,7 @@ def run(
             selectors[where] = _Selector(others[where][0], service, connect=connect)
         if not target.peer and where in selectors and (entries := selectors[where](name)):
             return Selection(name, entries, failovers, where)
-    return Selection(service.service, [], failovers)
+    return Selection(service.service, [], failovers, searched=tuple(filter(None, selectors)))
 
 
 def _failover_targets(

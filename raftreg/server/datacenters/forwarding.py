@@ -40,6 +40,7 @@ from raftreg.server.writes import REQUEST_ID_HEADER, parse_request_id
 #: Requests of one server at one datacenter. Each has a connection; half of them may block.
 IN_FLIGHT_MAX: Final = 1_000
 RESPONSE_BYTES_MAX: Final = 32 << 20
+BUFFERED_BYTES_MAX = 128 << 20
 _SENT: Final = ("Accept", "Cache-Control", "Content-Type", "Last-Event-ID")
 #: The other side must set no cookie, redirect or HTML on the origin of this server's web page.
 _RETURNED: Final = re.compile(r"x-consul-.*|x-raftreg-.*|x-cache|age|retry-after", re.IGNORECASE)
@@ -53,9 +54,19 @@ _NESTED: Final = frozenset({"service", "check", "checks", "node", "connect", "si
 
 
 class _Attempts(Progress):
-    """Counts the attempts of a request."""
+    """Counts the attempts of a request, and the bytes of their responses."""
 
-    count = 0
+    def __init__(self, remote: Remote) -> None:
+        super().__init__()
+        self.count = self.size_bytes = 0
+        self._remote = remote
+
+    def received(self, size_bytes: int, *, is_first: bool) -> None:
+        self.size_bytes += size_bytes
+        self._remote.buffered_bytes += size_bytes
+        if self._remote.buffered_bytes > BUFFERED_BYTES_MAX:
+            raise TooLarge(f"its responses together are over {BUFFERED_BYTES_MAX} bytes")
+        super().received(size_bytes, is_first=is_first)
 
     def begin(self, server: str) -> None:
         self.count += 1
@@ -124,7 +135,7 @@ class Forwarding:
     async def _send(
         self, request: web.Request, caller: Mapping[str, str], **options: Any
     ) -> Response:
-        params = self._params(request)
+        params, attempts = self._params(request), _Attempts(self._remote)
         if "wait_s" in options:
             params["wait"] = duration_text(options["wait_s"])
         try:
@@ -135,29 +146,29 @@ class Forwarding:
                 headers=_headers(request, caller),
                 accept=_STATUSES,
                 body_bytes_max=RESPONSE_BYTES_MAX,
+                progress=attempts,
                 **options,
             )
         except TooLarge as error:
             raise BadAnswer(error.message) from error
+        finally:
+            self._remote.buffered_bytes -= attempts.size_bytes
+        if "data" in options and response.status in (403, 408, 429) and attempts.count > 1:
+            raise UnknownOutcome("it has refused the retry of a write")
         if response.status == 403 and ACL_NOT_FOUND.encode() in response.body:
             # Clients would discard their token, which the other side has never seen.
             raise PermissionDenied(f"Permission denied: {self._remote.name} has refused a token")
         return response
 
     async def _write(self, request: web.Request, body: bytes) -> web.StreamResponse:
-        caller, attempts = self._caller(request), _Attempts()
+        caller = self._caller(request)
         if (text := request.headers.get(REQUEST_ID_HEADER)) is not None:
             # There the datacenter owns all ids, so each token needs its own proposers.
             given = parse_request_id(text)
             proposer = hashlib.sha256(f"{caller[ACCESSOR_HEADER]}/{given.proposer}".encode())
             caller[REQUEST_ID_HEADER] = f"{proposer.hexdigest()[:32]}/{given.sequence}/{given.low}"
         limit_s = self._limits.write_timeout_s
-        response = await self._send(
-            request, caller, data=body, deadline_s=limit_s, progress=attempts
-        )
-        if response.status in (403, 408, 429) and attempts.count > 1:
-            raise UnknownOutcome("it has refused the retry of a write")
-        return _reply(request, response)
+        return _reply(request, await self._send(request, caller, data=body, deadline_s=limit_s))
 
     async def _read(self, request: web.Request) -> web.StreamResponse:
         options, limit_s = options_of(request), self._limits.read_timeout_s

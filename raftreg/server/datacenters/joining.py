@@ -200,7 +200,7 @@ class DatacenterJoins(AclEndpoints):
         state, own = self._context.machine.state, self._remotes.own
         name = fold(body.name or directory_of(state.config).name or self._datacenter)
         if not re.match(NAME_PATTERN, name):
-            raise InvalidRequest(f"{quoted(name)} is no label of DNS: choose a name with --as")
+            raise InvalidRequest(f"{quoted(name)} can't be used in DNS: choose a name with --as")
         if state.level < levels.DATACENTERS:
             raise Conflict("upgrade all servers, and remove feature_level_max from their settings")
         if not body.insecure and not (own.has_https and self.table.settings.mode is Mode.ENFORCE):

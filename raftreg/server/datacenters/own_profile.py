@@ -61,7 +61,7 @@ class OwnProfile:
         own = settings.public_https if self.has_https else settings.public_http
         for server, listed in zip(status.servers, listed_servers(status, catalog), strict=True):
             url = listed.https if self.has_https else listed.http
-            url = own if server.id == status.id else url
+            url = url or (own if server.id == status.id else "")
             host, _, port = url.rpartition("/")[2].rpartition(":")
             node = catalog.node_named(server.name)
             if node and node.tagged_addresses.get("wan", "") not in ("", node.address):

@@ -57,6 +57,7 @@ class Remote:
         announced: Unverified addresses from its own polls, if they are new.
         waits: Blocking queries at its servers.
         in_flight: Number of forwarded requests.
+        buffered_bytes: Size of their incomplete responses.
     """
 
     def __init__(self, row: Datacenter, context: Context, own: OwnProfile, rng: Random) -> None:
@@ -70,7 +71,7 @@ class Remote:
         self.rtt_s: float | None = None
         self.announced: tuple[str, ...] = ()
         self.waits: dict[Wait, None] = {}
-        self.in_flight = 0
+        self.in_flight = self.buffered_bytes = 0
         self._saved: SavedView | None = None
         self._wanted = asyncio.Event()
         self._polled = Polled()

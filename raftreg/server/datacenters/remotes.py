@@ -14,7 +14,7 @@ from typing import Final
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from raftreg.background import logged_errors
+from raftreg.background import keep_running, logged_errors
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ACL, ALL, Topic, fold
 from raftreg.core.datacenters.directory import TOPIC
@@ -112,7 +112,7 @@ class Remotes(Collector):
         running: dict[Remote, asyncio.Task[None]] = {}
         self._follow_rows()
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._tend_files())
+            tasks.create_task(keep_running("datacenters", self._tend_files))
             while True:
                 self._changed.clear()
                 for remote in [each for each in running if each not in self.by_name.values()]:

@@ -16,6 +16,7 @@ from raftreg.dns.backends import QueryAnswer, QueryRow
 from raftreg.errors import Forbidden, InvalidRequest
 from raftreg.http.access.authorizer import Authorizer, Token
 from raftreg.http.access.permissions import UNCHECKED, Authorization
+from raftreg.http.error_responses import NoPathToDatacenter
 from raftreg.model import PreparedQuery, QueryFailover
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.prepared_queries.json import ttl_s
@@ -131,19 +132,21 @@ class QueryRunner:
         Raises:
             InvalidRequest: It is the id of a template.
             AclNotFound: The token of the query does not exist.
+            NoPathToDatacenter: The result may be empty only because a copy is missing.
         """
         query = self.resolve(id_or_name)
         if query is None:
             return None
-        others = (
-            {} if client.is_remote or query.service.failover == QueryFailover() else self.others()
-        )
         if query.token and access is not UNCHECKED:
             access = self._authorizer.authorize_stored(query.token)
-        others = {name: (access.visible(copy), down) for name, (copy, down) in others.items()}
+        is_local = client.is_remote or query.service.failover == QueryFailover()
+        copies = {} if is_local else self.others()
+        others = {name: (access.visible(copy), down) for name, (copy, down) in copies.items()}
         catalog = access.visible(self._machine.state.catalog)
         own = self._datacenter, directory_of(self._machine.state.config).name
         found = prepared_queries.run(catalog, query.service, *own, connect=connect, others=others)
+        if missing := [name for name in found.searched if not copies[name][0].index]:
+            raise NoPathToDatacenter(missing[0], "this server has no copy yet")
         entries = list(found.entries)
         self._rng.shuffle(entries)
         near = near or query.service.near

@@ -10,7 +10,7 @@ from raftreg.core.access.records import hash_secret
 from raftreg.core.access.rights import EVERYTHING
 from raftreg.core.datacenters.rights import packed
 from raftreg.errors import UnknownOutcome
-from raftreg.server.datacenters import remote
+from raftreg.server.datacenters import forwarding, remote
 from raftreg.server.datacenters.protocol import RULES_HEADER
 from tests.server.access_rig import MANAGEMENT, by, token
 from tests.server.datacenters.conftest import ADMIN
@@ -142,6 +142,14 @@ async def test_a_blocking_query_ends(trusting, monkeypatch, event, status):
             west.lose(east)
         await east.admin("PUT", "/v1/kv/a")
     assert waiting.result()[0] == status
+
+
+async def test_responses_share_a_limit_of_memory(trusting, monkeypatch):
+    west, east = trusting
+    monkeypatch.setattr(forwarding, "BUFFERED_BYTES_MAX", 1_000)
+    for size, status in ((900, 200), (1_100, 500), (900, 200)):
+        await east.json("PUT", "/v1/kv/a", data=b"x" * size, **ADMIN)
+        assert (await west.ask("GET", "/v1/kv/a?raw&dc=east", **ADMIN))[0] == status
 
 
 async def test_an_event_stream_is_relayed(trusting):

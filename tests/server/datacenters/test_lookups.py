@@ -69,7 +69,10 @@ async def test_after_a_restart_the_saved_copy_answers_and_no_copy_is_an_error(si
     _, rows, response = await again.ask("GET", API)
     assert (len(rows), int(response.headers["X-Consul-LastContact"]) >= 20_000) == (1, True)
     assert again.of(east).copy.catalog.size_bytes == west.of(east).copy.catalog.size_bytes
-    assert "has no copy yet" in (await empty.ask("GET", API))[1]
+    query = {"Name": "q", "Service": {"Service": "api", "Failover": {"NearestN": 1}}}
+    await empty.admin("POST", "/v1/query", query)
+    for path in (API, "/v1/query/q/execute"):
+        assert "has no copy yet" in (await empty.ask("GET", path))[1]
 
 
 async def test_above_its_limit_the_last_copy_stays_and_is_not_called_current(site):
