@@ -39,7 +39,8 @@ _HOST_PROMPT = re.compile(r"[\w-]+\$ ")
 #: `on HOST` is the function by which docs/start.md runs a command on a simulated host.
 _READS = re.compile(
     r"(sudo |on \S+ )?(curl(?!.* -[XdT])|dig|cat [\w./]+|tail|python3 client\.py|raftreg "
-    r"(lookup|why|status|members|health|services list|session list|kv get|kv list|mesh top)) "
+    r"(lookup|why|status|members|health|services list|session list|kv get|kv list|mesh top"
+    r"|datacenter list)) "
 )
 _VARYING = {
     "<id>": r"\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b",

@@ -81,6 +81,10 @@ ROWS = [
     "raft.dedup.PROPOSERS_MAX OWNER_RESULTS_MAX",
     "LARGE_BYTES_MAX",
     "raft.cluster.membership.SERVERS_MAX",
+    "core.datacenters.records.DATACENTERS_MAX ADDRESSES_MAX",
+    "server.datacenters.forwarding.IN_FLIGHT_MAX RESPONSE_BYTES_MAX BUFFERED_BYTES_MAX",
+    "core.datacenters.rights.RULES_MAX PACKED_BYTES_MAX",
+    "server.datacenters.guests.REQUESTS_MAX STREAMS_MAX",
 ]
 
 

@@ -29,6 +29,7 @@ _SUBJECTS: Final = {
     "Network coordinates": ("coordinate",),
     "Agent administration": ("agent",),
     "Cluster administration": ("status", "operator", "snapshot", "openapi.json"),
+    "Datacenters": ("datacenters", "datacenter"),
     "Access control": ("acl", "internal/acl"),
     "Configuration entries": ("config", "discovery-chain", "mesh/config", "mesh/rollback"),
     "Intentions and certificates": ("connect", "agent/connect"),
