@@ -104,6 +104,15 @@ async def test_once_checks_everything_and_cleans_up(demo: Demo) -> None:
     assert list(demo.directory.iterdir()) == []
 
 
+async def test_calls_fail_over_to_a_second_datacenter_and_return(demo: Demo) -> None:
+    process = await demo.start("--once", "--datacenters")
+    out, err = await process.communicate()
+    assert process.returncode == 0, (out + err).decode()
+    assert b"east serves all calls, none failed" in out
+    assert b"returned to west, none failed" in out
+    assert demo.processes() == set()
+
+
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 async def test_a_signal_ends_all(demo: Demo, number: signal.Signals) -> None:
     """Ctrl-C and SIGTERM: exit code 0, no process and no file is left.

@@ -16,7 +16,7 @@ import msgspec
 
 from raftreg.errors import RaftregError
 from raftreg_cli.demo import plan as plans
-from raftreg_cli.demo.plan import Host, Plan
+from raftreg_cli.demo.plan import Host, Plan, Sample
 from raftreg_cli.supervise import die_with_parent
 from raftreg_cli.supervise.child import Child
 
@@ -109,13 +109,15 @@ class Cluster:
         self.plan = layout
         self.servers = {
             host.name: self._process(host.name, plans.server_command(layout, host))
-            for host in layout.servers
+            for host in (*layout.servers, *layout.east)
         }
         self.agents = {
             host.name: self._process(host.name, plans.agent_command(layout, host))
             for host in layout.agents
         }
-        placed = [(host, sample) for host in layout.agents for sample in host.samples]
+        placed = [
+            (host, sample) for host in (*layout.agents, *layout.east) for sample in host.samples
+        ]
         self.samples = {
             (name := plans.instance_id(host, sample)): self._process(
                 name, plans.sample_command(host, sample)
@@ -166,6 +168,11 @@ class Cluster:
                     f"{process.log_tail()}"
                 )
 
+    def local_instances(self, sample: Sample) -> list[Process]:
+        """Return the processes of a sample service in the first datacenter."""
+        hosts = (host for host in self.plan.agents if sample in host.samples)
+        return [self.samples[plans.instance_id(host, sample)] for host in hosts]
+
     def server_at(self, address: str) -> Host | None:
         """Return the server with a Raft address ("host:port"); None when there is none."""
         host = address.rpartition(":")[0]
@@ -203,7 +210,7 @@ def write_files(layout: Plan) -> None:
     if not key.exists():
         with open(key, "w", opener=_private) as file:  # mode at creation
             file.write(secrets.token_hex(32))
-    for host in layout.agents:
+    for host in (*layout.agents, *layout.east):
         target = plans.definitions_dir(layout, host)
         target.mkdir(parents=True, exist_ok=True)
         for sample in host.samples:

@@ -13,9 +13,11 @@ import click
 
 from raftreg.clock import SystemClock
 from raftreg_cli.call import with_output
+from raftreg_cli.demo import hints
 from raftreg_cli.demo import plan as plans
 from raftreg_cli.demo.calls import calling
 from raftreg_cli.demo.cluster import directory, running
+from raftreg_cli.demo.datacenters import DatacenterScenario
 from raftreg_cli.demo.live import run_live
 from raftreg_cli.demo.once import START_S_MAX, run_once, wait_healthy
 from raftreg_cli.demo.probe import Probe
@@ -46,39 +48,57 @@ _INTERRUPTED = 130
     help="HTTP port. The DNS port is 100 higher, the Raft port 200 lower.",
 )
 @click.option("--mesh/--no-mesh", default=True, help="Start sidecars and calls between services.")
+@click.option(
+    "--datacenters",
+    is_flag=True,
+    help="Join a second datacenter, and show a failover to it. --once then checks only that.",
+)
 @with_output
-def demo(once: bool, wanted: Path | None, base_port: int, mesh: bool, output: Output) -> None:
+def demo(
+    once: bool, wanted: Path | None, base_port: int, mesh: bool, datacenters: bool, output: Output
+) -> None:
     """Run three servers, three agents and sample services on 127.0.x.y, and show their state.
 
     The services call each other through sidecars. The demo shows the address of its web page, and
     commands to try. Ctrl-C stops all processes and removes their data.
     """
+    if datacenters and not mesh:
+        raise click.UsageError("--datacenters and --no-mesh exclude each other")
     logs.configure("text", "error")  # for the calls of the demo itself
-    code = process.run(_demo(once, wanted, base_port, output, mesh=mesh))
+    code = process.run(_demo(once, wanted, base_port, output, mesh=mesh, datacenters=datacenters))
     if code:
         raise SystemExit(code)
 
 
 async def _demo(
-    once: bool, wanted: Path | None, base_port: int, output: Output, *, mesh: bool
+    once: bool,
+    wanted: Path | None,
+    base_port: int,
+    output: Output,
+    *,
+    mesh: bool,
+    datacenters: bool,
 ) -> int:
     """Start everything, show or check it, and stop it. Return the exit code."""
     clock = SystemClock()
     start = clock.monotonic()
     with _cancelled_by_signals(), directory(wanted) as files:
-        layout = plans.free_plan(files, base_port, mesh=mesh)
+        layout = plans.free_plan(files, base_port, mesh=mesh, datacenters=datacenters)
         try:
             async with (
                 running(layout) as cluster,
                 Probe(layout, clock, SystemRandom()) as probe,
                 calling(layout, probe, clock, mesh=mesh) as caller,
             ):
+                report = Report(output, lambda: clock.monotonic() - start)
                 if once:
-                    report = Report(output, lambda: clock.monotonic() - start)
                     return 0 if await run_once(cluster, probe, caller, report) else 1
                 click.echo(f"Starting {len(cluster.all())} processes …", err=True)
                 try:
                     await wait_healthy(cluster, probe, START_S_MAX)
+                    if datacenters and caller is not None:
+                        click.echo(hints.page(cluster))
+                        await DatacenterScenario(cluster, probe, caller, report).run()
                     await run_live(cluster, probe, caller)
                 finally:
                     click.echo("Stopping …", err=True)

@@ -12,10 +12,15 @@ from typing import Final
 
 from raftreg_cli.demo import experiments, rollouts
 from raftreg_cli.demo.cluster import Cluster
-from raftreg_cli.demo.plan import API, API_V2, STOCK, WEB, instance_id
+from raftreg_cli.demo.plan import API, API_V2, EAST, STOCK, WEB, instance_id
 
 KEYS: Final = "Keys:  m {} things to try   r restart dead processes   Ctrl-C stop everything"
 _COMMAND_COLUMNS: Final = 34
+
+
+def page(cluster: Cluster) -> str:
+    """Return the line with the address of the web page."""
+    return f"Open http://{cluster.plan.agents[0].http}/ui/ in a browser."
 
 
 def first(cluster: Cluster, leader: str) -> list[str]:
@@ -38,12 +43,14 @@ def first(cluster: Cluster, leader: str) -> list[str]:
         else ("raftreg status", "servers, hosts and failing checks")
     )
     return [
-        f"Open http://{agent.http}/ui/ in a browser.",
+        page(cluster),
         "",
         f"Three things to try, in another terminal{where}:",
         f"  export RAFTREG_HTTP_ADDR={agent.http}{path}",
         *_explained(
-            [
+            _of_datacenters(cluster)
+            if cluster.plan.east
+            else [
                 (f"raftreg lookup {WEB.name}", f"the healthy instances of {WEB.name}"),
                 second,
                 (f"kill -9 {cluster.servers[server].pid}", f"{server} dies; the others go on"),
@@ -63,6 +70,16 @@ def more(cluster: Cluster) -> list[str]:
         *_explained([*lookups, *(_of_mesh(cluster) if cluster.sidecars else ())]),
         *_explained([(f"kill -USR1 {os.getpid()}", "dead processes start again")]),
         f"Logs are in {cluster.plan.directory}/logs.",
+    ]
+
+
+def _of_datacenters(cluster: Cluster) -> list[tuple[str, str]]:
+    """Return the commands that need the second datacenter, with their effects."""
+    pids = " ".join(str(process.pid) for process in cluster.local_instances(STOCK))
+    return [
+        ("raftreg datacenter list", f"state and age of {EAST}"),
+        (f"raftreg health --datacenter {EAST}", "the health checks there"),
+        (f"kill -9 {pids}", f"{STOCK.name} dies here; {EAST} serves its calls"),
     ]
 
 

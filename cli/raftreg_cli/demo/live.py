@@ -19,7 +19,7 @@ from raftreg.errors import RaftregError
 from raftreg_cli.demo import hints
 from raftreg_cli.demo.calls import Caller
 from raftreg_cli.demo.cluster import Cluster
-from raftreg_cli.demo.plan import Host
+from raftreg_cli.demo.plan import EAST, Host
 from raftreg_cli.demo.probe import Probe, View
 from raftreg_cli.demo.screen import Screen
 from raftreg_cli.output import Columns, columns, plain_lines, rich_table
@@ -68,7 +68,7 @@ def page(
     text.highlight_regex(r"http://\S+/ui/", "bold cyan")
     text.highlight_regex(r"  # .*|Keys: .*", "dim")
     tables = [
-        *([] if caller is None else [_calls(caller)]),
+        *([] if caller is None else [_calls(caller, cluster.plan.east)]),
         _nodes(cluster, view),
         *([] if more else [_services(view)]),
     ]
@@ -159,20 +159,23 @@ def _services(view: View | None) -> Columns:
     return columns(("SERVICE", "INSTANCE", "ADDRESS", "HEALTH"), rows)
 
 
-def _calls(caller: Caller) -> Columns:
-    """Return a table with the results of the demo's own calls."""
+def _calls(caller: Caller, east: tuple[Host, ...]) -> Columns:
+    """Return a table with the results of the demo's own calls. `east`: see `Plan`."""
     took_s = sorted(call.took_s for call in caller.last) or [0.0]
     versions = ", ".join(f"{version}: {n}" for version, n in sorted(caller.versions().items()))
     wrong = next((call.error for call in reversed(caller.last) if call.error), "-")
+    ends = [call.path[-1][2].rpartition(":")[0] for call in caller.last if call.path]
     row = (
         caller.count,
         caller.errors,
+        *(f"{ends.count(host.address) / max(len(ends), 1):.0%}" for host in east),
         f"{took_s[len(took_s) // 2] * 1000:.0f} ms",
         f"{took_s[len(took_s) * 99 // 100] * 1000:.0f} ms",
         versions or "-",
         wrong[:40],
     )
-    return columns(("CALLS", "FAILED", "P50", "P99", "API VERSIONS", "LAST ERROR"), [row])
+    remote = (f"IN {EAST.upper()}" for _ in east)
+    return columns(("CALLS", "FAILED", *remote, "P50", "P99", "API VERSIONS", "LAST ERROR"), [row])
 
 
 def _fingerprint(cluster: Cluster, view: View | None) -> str:

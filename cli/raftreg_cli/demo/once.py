@@ -15,6 +15,7 @@ from raftreg.model import SERF_HEALTH, Status
 from raftreg.wording import listed
 from raftreg_cli.demo.calls import Caller
 from raftreg_cli.demo.cluster import Cluster, DemoFailure
+from raftreg_cli.demo.datacenters import DatacenterScenario
 from raftreg_cli.demo.experiments import ChaosScenario
 from raftreg_cli.demo.mesh import MeshScenario
 from raftreg_cli.demo.plan import SAMPLES, WEB, Host, sample_counts
@@ -231,6 +232,8 @@ async def _dns_knows(probe: Probe, host: Host, wanted: dict[str, int]) -> bool |
 async def run_once(cluster: Cluster, probe: Probe, caller: Caller | None, report: Report) -> bool:
     """Run all steps; return whether they succeeded. The report contains the failure.
 
+    With a second datacenter, only its steps run.
+
     Args:
         cluster: The running processes.
         probe: Clients of all hosts.
@@ -239,6 +242,11 @@ async def run_once(cluster: Cluster, probe: Probe, caller: Caller | None, report
     """
     looked_at = cluster.servers
     try:
+        if caller is not None and cluster.plan.east:
+            looked_at = cluster.servers | cluster.sidecars
+            await wait_healthy(cluster, probe, START_S_MAX)
+            await DatacenterScenario(cluster, probe, caller, report).run()
+            return report.finish()
         await Scenario(cluster, probe, report).run()
         if caller is not None:
             looked_at = cluster.sidecars

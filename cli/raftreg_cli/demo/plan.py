@@ -21,6 +21,8 @@ BLOCKS = tuple(range(10, 251, 10))
 SERVERS = 3
 AGENTS = 3
 _FIRST_AGENT_BYTE = 11
+#: Public names of the first and of the second datacenter.
+WEST, EAST = "west", "east"
 
 
 class Sample(msgspec.Struct, frozen=True):
@@ -89,19 +91,22 @@ class Host(msgspec.Struct, frozen=True):
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """All hosts, and the directory for all files."""
+    """All hosts, and the directory for all files. `east`: the server of a second datacenter."""
 
     servers: tuple[Host, ...]
     agents: tuple[Host, ...]
     directory: Path
+    east: tuple[Host, ...] = ()
 
     @property
     def hosts(self) -> tuple[Host, ...]:
-        """Servers and agents."""
+        """Servers and agents of the first datacenter."""
         return (*self.servers, *self.agents)
 
 
-def plan(directory: Path, block: int, base_port: int, *, mesh: bool = True) -> Plan:
+def plan(
+    directory: Path, block: int, base_port: int, *, mesh: bool = True, datacenters: bool = False
+) -> Plan:
     """Return the layout on 127.0.`block`.y, with DNS 100 ports above HTTP and Raft 200 below."""
     ports = (base_port, base_port + 100)
     servers = tuple(
@@ -118,11 +123,17 @@ def plan(directory: Path, block: int, base_port: int, *, mesh: bool = True) -> P
         )
         for i in range(AGENTS)
     )
-    return Plan(servers, agents, directory)
+    east = Host(f"{EAST}-1", f"127.0.{block}.21", *ports, base_port - 200, samples=(STOCK,))
+    return Plan(servers, agents, directory, (east,) if datacenters else ())
 
 
 def free_plan(
-    directory: Path, base_port: int, blocks: Iterable[int] = BLOCKS, *, mesh: bool = True
+    directory: Path,
+    base_port: int,
+    blocks: Iterable[int] = BLOCKS,
+    *,
+    mesh: bool = True,
+    datacenters: bool = False,
 ) -> Plan:
     """Return the first layout of which all addresses and ports are free.
 
@@ -131,7 +142,7 @@ def free_plan(
     """
     problem = ""
     for block in blocks:
-        candidate = plan(directory, block, base_port, mesh=mesh)
+        candidate = plan(directory, block, base_port, mesh=mesh, datacenters=datacenters)
         found = busy(candidate)
         if found is None:
             return candidate
@@ -144,7 +155,7 @@ def free_plan(
 
 def busy(candidate: Plan) -> str | None:
     """Return a description of a port that is in use; None when all are free."""
-    for host in candidate.hosts:
+    for host in (*candidate.hosts, *candidate.east):
         tcp = ports(host)
         wanted = [(socket.SOCK_STREAM, port) for port in tcp]
         for kind, port in [*wanted, (socket.SOCK_DGRAM, host.dns_port)]:
@@ -182,16 +193,18 @@ def _taken(address: str, port: int, kind: socket.SocketKind) -> str | None:
 
 def server_command(layout: Plan, host: Host) -> list[str]:
     """Return the command line of a server."""
+    peers = layout.east if host in layout.east else layout.servers
     joins = [
         part
-        for server in layout.servers
+        for server in peers
         for part in ("--join", join_host_port(server.address, server.raft_port))
     ]
     return [
         *_raftreg("server", layout, host),
         *("--raft-port", str(host.raft_port)),
-        *("--bootstrap-expect", str(len(layout.servers))),
+        *("--bootstrap-expect", str(len(peers))),
         *("--encrypt-key-file", str(key_file(layout))),
+        *(("--config-dir", str(definitions_dir(layout, host))) if host.samples else ()),
         *joins,
     ]
 

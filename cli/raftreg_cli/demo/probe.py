@@ -63,7 +63,8 @@ class Probe:
         self.clock = clock
         self._stack = AsyncExitStack()
         self._clients = {
-            host.name: RegistryClient([f"http://{host.http}"], rng=rng) for host in layout.hosts
+            host.name: RegistryClient([f"http://{host.http}"], rng=rng)
+            for host in (*layout.hosts, *layout.east)
         }
         self._impatient = {
             host.name: RegistryClient(

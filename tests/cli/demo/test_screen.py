@@ -21,9 +21,15 @@ from raftreg_cli.demo.probe import View
 from raftreg_cli.demo.screen import Screen
 
 
-def _lines(*, mesh: bool, more: bool) -> list[str]:
+def _lines(*, mesh: bool, more: bool, datacenters: bool = False) -> list[str]:
     """Return the page with the longest addresses and error, before any line is wrapped."""
-    layout = plans.plan(Path("/tmp/raftreg-demo-12345678"), plans.BLOCKS[-1], 65_000, mesh=mesh)
+    layout = plans.plan(
+        Path("/tmp/raftreg-demo-12345678"),
+        plans.BLOCKS[-1],
+        65_000,
+        mesh=mesh,
+        datacenters=datacenters,
+    )
     services: dict[str, list[HealthEntry]] = {}
     for host in layout.agents:
         for sample in host.samples:
@@ -42,21 +48,21 @@ def _lines(*, mesh: bool, more: bool) -> list[str]:
 
 
 @pytest.mark.parametrize("more", [False, True])
-@pytest.mark.parametrize("mesh", [False, True])
+@pytest.mark.parametrize(("mesh", "datacenters"), [(False, False), (True, False), (True, True)])
 def test_the_page_begins_with_its_address_and_fits(
-    mesh: bool, more: bool, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    mesh: bool, datacenters: bool, more: bool, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(Process, "pid", 4_194_303)
     monkeypatch.setattr(sysconfig, "get_path", lambda _: str(Path.cwd() / ".venv/bin"))
     monkeypatch.chdir(tmp_path)
-    lines = _lines(mesh=mesh, more=more)
+    lines = _lines(mesh=mesh, more=more, datacenters=datacenters)
     assert len(lines) <= 30
     assert max(map(len, lines)) <= 100
     assert lines[0] == "Open http://127.0.250.11:65000/ui/ in a browser."
     export, *commands = (line for line in lines if line.startswith("  "))
     assert export == '  export RAFTREG_HTTP_ADDR=127.0.250.11:65000 PATH="$PWD"/.venv/bin:"$PATH"'
     assert len(commands) > 3 if more else len(commands) == 3
-    assert "server-2 dies" in commands[2]
+    assert ("stock dies" if datacenters else "server-2 dies") in commands[2]
 
 
 def test_only_changed_lines_within_the_terminal_are_written() -> None:
