@@ -165,6 +165,8 @@ def source_of(uri: str, *, trust_domains: frozenset[str]) -> str:
         identity = parse_service(uri)
     except ValueError:
         return ""
+    if "@" in uri:  # a TLS library may check its name constraint on the text behind that sign
+        return ""
     ours = identity.trust_domain in trust_domains and identity.namespace == "default"
     # Another datacenter can sign any name, and the name is written into a header.
     return identity.service if ours and not _CONTROL.search(identity.service) else ""

@@ -341,6 +341,9 @@ async def test_a_datacenter_gets_only_its_grant(sites: tuple[Site, Site], kind: 
     refused = {
         "an identity of west": caller(east.root, west.uri("web")),
         "the same after a rotation": caller(rotated, west.uri("web")),
+        "the same with a second host": caller(
+            east.root, west.uri("web").replace("/svc", f"@{east.domain}/svc")
+        ),
         "no identity": caller(east.root),
         "two identities": caller(east.root, east.uri("spam"), web),
         "both trust domains": caller(east.root, web, west.uri("web")),

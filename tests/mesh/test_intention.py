@@ -169,6 +169,7 @@ def test_identity() -> None:
     assert source_of(other.uri, trust_domains=ours) == ""
     named = msgspec.structs.replace(web, namespace="other")
     assert source_of(named.uri, trust_domains=ours) == ""
+    assert source_of(web.uri.replace("/svc", "@east.consul/svc"), trust_domains=ours) == ""
     assert source_of("https://web", trust_domains=ours) == ""
 
 
