@@ -28,6 +28,7 @@ from raftreg.schema import json
 
 #: Added to the time limits, so that the error of the server arrives first.
 MARGIN_S: Final = 2.0
+_AT_ONCE_S: Final = 3.0
 _WITH_DATACENTER: Final = (
     "/v1/catalog/register",
     "/v1/catalog/deregister",
@@ -63,8 +64,20 @@ class DatacenterClient(ForwardingClient):
     async def _send(
         self, request: Request, attempts: _Attempts, accept: Container[int]
     ) -> Response:
-        """Send a request. The refusal of a retry must not hide that a write may have happened."""
+        """Send a request. The refusal of a retry must not hide that a write may have happened.
+
+        If a server says at once that it has no path or no copy, one other server is asked.
+        """
+        began_s = self.clock.monotonic()
         response = await super()._send(request, attempts, accept)
+        has_no_path = response.headers.get(ERROR_HEADER) == NoPathToDatacenter.code
+        if has_no_path and len(self._pool) > 1 and self.clock.monotonic() - began_s < _AT_ONCE_S:
+            self.distrust(response.address)
+            try:
+                response = await super()._send(request, attempts, accept)
+            except RaftregError as error:
+                if error.may_have_taken_effect:
+                    raise
         if response.status >= 400 and (earlier := attempts.final_error()).may_have_taken_effect:
             raise earlier
         return response

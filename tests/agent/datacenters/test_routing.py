@@ -4,10 +4,12 @@ import asyncio
 
 import pytest
 
-from raftreg.config import AgentSettings
+from raftreg.client import ANY_STATUS
+from raftreg.config import AgentSettings, HttpLimits
 from raftreg.errors import ConfigurationError, ConnectionLost, NotProposed, Rejected, UnknownOutcome
 from raftreg.http.error_responses import NoPathToDatacenter
 from raftreg.http.overload.signs import Overloaded
+from raftreg.remote.forwarding.other_datacenters import DatacenterClient
 from raftreg.server.datacenters.forwarding import Forwarding
 from raftreg_agent.cluster.joining import check_server
 from raftreg_agent.cluster.server_tls import server_tls
@@ -63,6 +65,16 @@ async def test_a_refused_retry_does_not_hide_a_lost_write(host, monkeypatch):
     monkeypatch.setattr(Forwarding, "handle", fail)
     async with host.http.put("/v1/kv/a?dc=east") as response:
         assert response.headers["X-Raftreg-Error"] == "unknown_outcome"
+
+
+async def test_a_server_without_a_copy_is_not_the_last_word(pair, site):
+    (west, _), empty = pair, await site("west")
+    async with DatacenterClient(HttpLimits(), addresses=[west.url, empty.url]) as client:
+        client.prefer(empty.url)
+        found = await client.request(
+            "GET", "/v1/catalog/nodes", params={"dc": "east"}, accept=ANY_STATUS
+        )
+    assert (found.status, found.address) == (200, west.url)
 
 
 async def test_remote_watches_have_their_own_limit(pair, host):

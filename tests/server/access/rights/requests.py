@@ -282,8 +282,9 @@ BODIES: dict[str, Callable[[Draw], Any]] = {
         _nothing,
     ),
 }
-#: Their handlers ask for `acl:write` or for all keys, before they read the body.
+#: Their handlers ask for `acl:write`, or for all keys or services, before they read the body.
 OF_ADMINISTRATORS = (
+    "POST /v1/internal/remote-rows/{datacenter}",
     "PUT /v1/snapshot",
     "PUT /v1/internal/shared-keys",
     "PUT /v1/internal/shared-keys/copies",
@@ -306,6 +307,7 @@ _PARAMETERS: dict[str, Callable[[Draw], str]] = {
     r"/state/{name}": lambda d: d.one("any", "passing", "critical"),
     r"/token/{kind}": lambda _: "dns",
     r"{kind}": Draw.kind,
+    r"{datacenter}": lambda _: "east",
     r"{change}": lambda _: "2",
     r"{revision}": lambda _: "1",
     r"{address}": lambda _: "OWN-SERVER",
