@@ -85,6 +85,8 @@ ROWS = [
     "server.datacenters.forwarding.IN_FLIGHT_MAX RESPONSE_BYTES_MAX BUFFERED_BYTES_MAX",
     "core.datacenters.rights.RULES_MAX PACKED_BYTES_MAX",
     "server.datacenters.guests.REQUESTS_MAX STREAMS_MAX",
+    "agent.datacenters.remote_names.NAMES_MAX BYTES_MAX",
+    "server.datacenters.packed_names.ROWS_BYTES_MAX agent.mesh.remote_endpoints.ENDPOINTS_MAX",
 ]
 
 

@@ -101,10 +101,12 @@ async def programs_for_consul_work(host):
         await host.until(f"{token} ./consul {command}", text)
     program = (
         "import consul; client = consul.Consul(token='$(sudo raftreg token)'); "
-        "client.query.create('api', 'nearest', nearestn=1); "
         "print(client.health.service('api', dc='east'), client.kv.get('shared/a', dc='east'))"
     )
     assert re.search("east-2.*shared/a", await host.run(f'python3 -c "{program}"'))
+    query = {"Name": "nearest", "Service": {"Service": "api", "Failover": {"NearestN": 1}}}
+    curl = 'curl -fsS -H "$(sudo raftreg token --header)"'
+    await host.run(f"{curl} -d '{json.dumps(query)}' 127.0.0.1:8500/v1/query")
     await host.until(f"{DIG} nearest.query.consul", IN_EAST)
     discovery = {"server": "127.0.0.1:8500", "datacenter": "east", "services": ["api"]}
     jobs = {"scrape_configs": [{"job_name": "east", "consul_sd_configs": [discovery]}]}
