@@ -178,6 +178,7 @@ def prepare(order: Order, lacks: Mapping[Need, str]) -> Job:
         child(order.seed, "menu"),
         agents=_agents(order),
         mesh=workload.mesh,
+        east=workload.east,
     )
     if order.nodes < 3 and any(isinstance(fault, Lasting) for fault in kinds.faults):
         raise Unable(f"{order.nemesis} has lasting faults, which need 3 servers or more")
@@ -272,6 +273,7 @@ async def _environment(job: Job, folder: Folder) -> AsyncIterator[LocalEnvironme
         spares=job.spares,
         agents=job.agents,
         mesh=job.workload.mesh,
+        east=job.workload.east,
         client_rules=COMMON_RULES + job.workload.rules if order.access_control else None,
         loopback=not order.root,
         seed=order.seed,

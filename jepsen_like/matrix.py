@@ -32,7 +32,7 @@ from jepsen_like.environment.api import Need
 from jepsen_like.execute import EXIT_ANOMALY, EXIT_SIGNAL, EXIT_VALID, Order
 from jepsen_like.folder import Folder, NoRun
 from jepsen_like.matrix_table import Outcome, fill_in
-from jepsen_like.nemeses import FAULTS, lasting
+from jepsen_like.nemeses import FAULTS, datacenters, lasting
 from jepsen_like.nemeses.combination import MIXED, NONE, UnknownName, missing, unknown
 from jepsen_like.workloads import WORKLOADS
 
@@ -63,6 +63,7 @@ _AFFINITY: Final = {
     "cut-agent": "lock-programs",
     "dead-agent": "lock-programs",
     **{name: "mesh" for name, kind in FAULTS.items() if kind.mesh},
+    **{name: "datacenters" for name, kind in FAULTS.items() if kind.east},
 }
 
 
@@ -98,6 +99,7 @@ def choose(
         Cell(workload, nemesis)
         for workload, nemesis in itertools.product(WORKLOADS, nemeses)
         if WORKLOADS[workload].mesh or nemesis not in FAULTS or not FAULTS[nemesis].mesh
+        if WORKLOADS[workload].east or nemesis not in FAULTS or not FAULTS[nemesis].east
     ]
     wanted = [_cells_of(name, everything) for name in only]
     cells = everything if full else covering(list(WORKLOADS), nemeses)
@@ -195,7 +197,8 @@ class Matrix(msgspec.Struct, frozen=True, kw_only=True):
 
     def order(self, cell: Cell) -> Order:
         """Return the order for the run of a cell."""
-        least_s = lasting.LOAD_S_MIN if FAULTS.get(cell.nemesis) in lasting.FAULTS else 0.0
+        lasts = FAULTS.get(cell.nemesis) in (*lasting.FAULTS, *datacenters.FAULTS)
+        least_s = lasting.LOAD_S_MIN if lasts else 0.0
         return Order(
             workload=cell.workload,
             nemesis=cell.nemesis,

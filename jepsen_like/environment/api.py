@@ -13,6 +13,8 @@ import msgspec
 
 #: Name of the machine that runs the clone of a host, and of its log.
 CLONE: Final = "clone"
+#: The servers of a second datacenter.
+EAST: Final = ("e1", "e2", "e3")
 
 
 class Need(enum.Enum):
@@ -203,6 +205,7 @@ class Environment(Protocol):
         agents: Hosts with an agent.
         programs: Programs of the mesh on the agents' hosts (`jepsen_like.mesh.layout`).
         network: None if the hosts share the loopback interface.
+        east: A second cluster on the same network, if the workload needs one.
     """
 
     servers: list[Host]
@@ -210,6 +213,7 @@ class Environment(Protocol):
     agents: list[Host]
     programs: list[Host]
     network: Network | None
+    east: Environment | None
 
     def host(self, name: str) -> Host:
         """Return a host by name.
@@ -228,6 +232,10 @@ class Environment(Protocol):
 
         The server is not started. In a cluster that was set up by hand, this does nothing.
         """
+        ...
+
+    async def recover(self, host: Host) -> None:
+        """Make a stopped server a cluster of one, by `raftreg operator recover`."""
         ...
 
     def publish(self, listed: Sequence[Host], *, own_names: bool = True) -> None:

@@ -29,7 +29,7 @@ import msgspec
 from jepsen_like.client import TOKEN_HEADER
 from jepsen_like.environment import disk, loopback, names, network, sandbox
 from jepsen_like.environment.access import AccessControl
-from jepsen_like.environment.api import CLONE, DiskControl, Host, Need, Network
+from jepsen_like.environment.api import CLONE, EAST, DiskControl, Environment, Host, Need, Network
 from jepsen_like.environment.clock import Clock
 from jepsen_like.environment.hosts import Busy, ProcessHost
 from jepsen_like.environment.setup import RAFTREG, ByHand, ByInvitation, Identity, NotReady, Site
@@ -48,6 +48,7 @@ _TEXT_BYTES_MAX: Final = 300  #: kept of a response that is not JSON
 _TAIL_BYTES: Final = 4096  #: read from the end of a log to find its last line
 _FIRST_SPARE: Final = 31  #: last byte of the address; servers start at 1
 _FIRST_AGENT: Final = 101
+_FIRST_EAST: Final = 241
 _CLONE: Final = 250
 
 
@@ -60,6 +61,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         disk: Mount a simulated disk under the data of every server and spare.
         clock: Give every server and spare a clock of its own.
         mesh: Run the programs of `jepsen_like.mesh.layout` on the agents' hosts.
+        east: Add a second cluster of the servers `EAST`, with the same tokens.
         client_rules: Rights of the clients; None: an open cluster, without TLS and backups.
         loopback: Use no namespaces, even inside a sandbox.
         seed: Random seed of the network.
@@ -76,6 +78,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     disk: bool = False
     clock: bool = False
     mesh: bool = False
+    east: bool = False
     client_rules: str | None = None
     loopback: bool = False
     seed: int = 0
@@ -127,6 +130,7 @@ class LocalEnvironment:
         self.agents = agents
         self.programs = programs
         self.network: Network | None = builder.switch
+        self.east: Environment | None = None
         self._builder = builder
         self._own_names: dict[str, str] = {}
         self._session = session
@@ -135,7 +139,8 @@ class LocalEnvironment:
     @property
     def hosts(self) -> list[Host]:
         """All hosts and programs."""
-        return [*self.servers, *self.spares, *self.agents, *self.programs]
+        east = self.east.servers if self.east else []
+        return [*self.servers, *self.spares, *self.agents, *self.programs, *east]
 
     @property
     def addresses(self) -> dict[str, str]:
@@ -172,6 +177,10 @@ class LocalEnvironment:
         """Let a server join again; see `api.Environment.set_up_anew`. Raises `NotReady`."""
         if (setup := self._builder.by_invitation) is not None:
             await setup.join(_identity(host))
+
+    async def recover(self, host: Host) -> None:
+        """Make a stopped server a cluster of one. Raises `NotReady`."""
+        await ByInvitation(self._builder.site).recover(_identity(host))
 
     def publish(self, listed: Sequence[Host], *, own_names: bool = True) -> None:
         """Bring DNS up to date; see `api.Environment.publish`."""
@@ -256,7 +265,7 @@ class LocalEnvironment:
         Raises:
             NotReady: A host did not respond in time, or ended.
         """
-        if self.network is not None:
+        if self._builder.records is not None:
             self.publish(self.servers)
         if self._access is not None:
             await self._found(self._access, timeout_s)
@@ -371,6 +380,8 @@ async def build(settings: Settings) -> AsyncIterator[LocalEnvironment]:
     async with contextlib.AsyncExitStack() as stack:
         environment = await _create(settings, stack)
         await environment.start(settings.ready_s)
+        if isinstance(environment.east, LocalEnvironment):
+            await environment.east.start(settings.ready_s)
         yield environment
 
 
@@ -391,7 +402,9 @@ async def _create(settings: Settings, stack: contextlib.AsyncExitStack) -> Local
     rules = settings.client_rules
     access = None if rules is None else AccessControl(rules)
     builder = _HostBuilder(settings, named, data, stack, access, switch)
-    hosts = {name: await builder.host(name) for name in named if name != CLONE}
+    hosts = {name: await builder.host(name) for name in named if name not in (CLONE, *EAST)}
+    far = _HostBuilder(settings, named, data, stack, access, switch, is_east=True)
+    hosts |= {name: await far.host(name) for name in addresses.east}
     beside = layout.programs(addresses.agents) if settings.mesh else []
     programs = [builder.program(each) for each in beside]
     stack.push_async_callback(_end_all, [*hosts.values(), *programs])
@@ -405,7 +418,7 @@ async def _create(settings: Settings, stack: contextlib.AsyncExitStack) -> Local
     def named_hosts(wanted: Iterable[str]) -> list[Host]:
         return [hosts[name] for name in wanted]
 
-    return LocalEnvironment(
+    made = LocalEnvironment(
         named_hosts(addresses.servers),
         named_hosts(addresses.spares),
         named_hosts(addresses.agents),
@@ -414,6 +427,9 @@ async def _create(settings: Settings, stack: contextlib.AsyncExitStack) -> Local
         session,
         access,
     )
+    if settings.east:
+        made.east = LocalEnvironment(named_hosts(EAST), [], [], [], far, session, access)
+    return made
 
 
 def _data_folder(settings: Settings, stack: contextlib.AsyncExitStack) -> Path:
@@ -431,13 +447,14 @@ class _Addresses:
         self.servers = [f"n{i}" for i in range(1, settings.servers + 1)]
         self.spares = [f"n{i}" for i in range(first_spare, first_spare + settings.spares)]
         self.agents = [f"a{i}" for i in range(1, settings.agents + 1)]
+        self.east = EAST if settings.east else ()
 
     def named(self, address_of: Callable[[int], str]) -> dict[str, str]:
         """Return the addresses by name; that of the machine for clones is the last."""
         kinds = {1: self.servers, _FIRST_SPARE: self.spares, _FIRST_AGENT: self.agents}
         return {
             name: address_of(number)
-            for first, kind in (*kinds.items(), (_CLONE, [CLONE]))
+            for first, kind in (*kinds.items(), (_FIRST_EAST, self.east), (_CLONE, [CLONE]))
             for number, name in enumerate(kind, first)
         }
 
@@ -447,6 +464,7 @@ class _HostBuilder:
 
     Attributes:
         switch, records: The network, and the names that it resolves; None on loopback.
+            East has no names.
         by_invitation: Sets the hosts up; None if they are set up by hand.
     """
 
@@ -458,6 +476,8 @@ class _HostBuilder:
         stack: contextlib.AsyncExitStack,
         access: AccessControl | None,
         switch: network.SwitchedNetwork | None,
+        *,
+        is_east: bool = False,
     ) -> None:
         self._settings = settings
         self._access = access
@@ -465,16 +485,18 @@ class _HostBuilder:
         self._data = data
         self._stack = stack
         servers = dict(list(addresses.items())[: settings.servers])
-        self._site = Site(data, servers, switch is not None, self._placed)
-        self.by_invitation = None if access is None else ByInvitation(self._site)
+        if is_east:
+            servers = {name: address for name, address in addresses.items() if name in EAST}
+        self.site = Site(data, servers, switch is not None and not is_east, self._placed)
+        self.by_invitation = None if access is None else ByInvitation(self.site)
         self.switch = switch
         self.records = None
-        if switch is not None:
+        if self.site.has_names:
             self.records = stack.enter_context(names.mounted(data / "hosts"))
 
     async def host(self, name: str) -> Host:
         """Create a server or agent, with disk and clock if the settings ask for them."""
-        data_dir = self._site.data_dir(name)
+        data_dir = self.site.data_dir(name)
         server = name.startswith("n")
         environment = dict(names.ENVIRONMENT)
         disk = await self._disk(name, data_dir) if server and self._settings.disk else None
@@ -500,7 +522,7 @@ class _HostBuilder:
             name,
             self._addresses[CLONE],
             partial(self._command, original, CLONE, name),
-            data_dir=self._site.data_dir(CLONE),
+            data_dir=self.site.data_dir(CLONE),
             log=self._settings.logs / f"{CLONE}.log",
             environment=names.ENVIRONMENT,
         )
@@ -537,7 +559,7 @@ class _HostBuilder:
     def _command(self, like: str, machine: str, name: str, address: str) -> list[str]:
         """Return the command line of a server or agent; `Identity` explains the arguments."""
         settings, identity = self._settings, Identity(name, like, machine, address)
-        arguments = (self.by_invitation or ByHand(self._site)).arguments(identity)
+        arguments = (self.by_invitation or ByHand(self.site)).arguments(identity)
         flags = settings.server_flags if identity.role == "server" else settings.agent_flags
         return self._placed(machine, [*settings.command_prefix, *arguments, *flags])
 

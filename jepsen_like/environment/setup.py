@@ -53,7 +53,7 @@ class Identity:
     @property
     def role(self) -> str:
         """The command of its process: "server" or "agent"."""
-        return "server" if self.like.startswith("n") else "agent"
+        return "agent" if self.like.startswith("a") else "server"
 
     @property
     def number(self) -> int:
@@ -176,6 +176,13 @@ class ByInvitation:
             if done.returncode != _EXIT_CONFLICT or loop.time() > end_s:
                 _output(identity, done)
                 return
+
+    async def recover(self, identity: Identity) -> None:
+        """Make a stopped server a cluster of one, also one without settings. Raises `NotReady`."""
+        options = ["--yes"]
+        if not self._settings_file(identity).exists():
+            options.append(f"--data-dir={self._site.data_dir(identity.machine)}")
+        _output(identity, await self._raftreg(identity, "operator", "recover", *options))
 
     def copy(self, original: Identity, clone: Identity) -> None:
         """Give a clone the settings, tokens and CAs of its original, at its own address."""

@@ -8,6 +8,7 @@ from jepsen_like.nemeses import (
     addresses,
     clock,
     clones,
+    datacenters,
     disk,
     lasting,
     membership,
@@ -25,7 +26,7 @@ FAULTS: Final[dict[str, type[Fault]]] = {
     kind.name: kind
     for module in (
         *(network, process, disk, clock, membership, stagger),
-        *(addresses, clones, restarts, services, mesh, lasting),
+        *(addresses, clones, restarts, services, mesh, lasting, datacenters),
     )
     for kind in module.FAULTS
 }

@@ -36,7 +36,7 @@ class Fault(ABC):
         calm_s: Shortest and longest time between healing and the next injection.
         spares: Number of servers that it needs in addition to the cluster's.
         agents: Number of agents that it needs.
-        mesh: It needs a workload with a mesh.
+        mesh, east: It needs a workload with a mesh, or with a second datacenter.
     """
 
     name: ClassVar[str]
@@ -46,6 +46,7 @@ class Fault(ABC):
     spares: ClassVar[int] = 0
     agents: ClassVar[int] = 0
     mesh: ClassVar[bool] = False
+    east: ClassVar[bool] = False
 
     @abstractmethod
     async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:

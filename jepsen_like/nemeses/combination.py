@@ -21,7 +21,7 @@ _OF_SERVERS: Final = frozenset({"process", "disk", "membership", "stagger"})
 #: The same for services: a stopped instance can't misbehave.
 _OF_SERVICES: Final = frozenset({"services", "mesh"})
 #: Families whose faults are combinations already, or judge the cluster while they last.
-_ALONE: Final = frozenset({"stagger", "addresses", "clones", "restarts", "lasting"})
+_ALONE: Final = frozenset({"stagger", "addresses", "clones", "restarts", "lasting", "datacenters"})
 
 
 class UnknownName(Exception):
@@ -164,6 +164,7 @@ def fault_selector(
     *,
     agents: int = 0,
     mesh: bool = False,
+    east: bool = False,
 ) -> FaultSelector:
     """Create the selector for a nemesis.
 
@@ -174,6 +175,7 @@ def fault_selector(
         rng: Selects the faults of "mixed".
         agents: Number of agents in the run; "mixed" omits faults that need more.
         mesh: The run has a mesh; else "mixed" omits faults that need one.
+        east: The same for a second datacenter.
 
     Raises:
         UnknownName: See `parts`.
@@ -184,7 +186,10 @@ def fault_selector(
         able = [
             kind
             for kind in kinds
-            if missing(kind, lacks) is None and kind.agents <= agents and kind.mesh <= mesh
+            if missing(kind, lacks) is None
+            and kind.agents <= agents
+            and kind.mesh <= mesh
+            and kind.east <= east
         ]
         if not able:
             raise Unable(f"{name}: this machine supports none of the faults")
@@ -194,4 +199,6 @@ def fault_selector(
             raise Unable(f"{kind.name}: {reason}")
         if kind.mesh and not mesh:
             raise Unable(f"{kind.name} needs a workload with a mesh")
+        if kind.east and not east:
+            raise Unable(f"{kind.name} needs the workload datacenters")
     return Together([kind() for kind in kinds])

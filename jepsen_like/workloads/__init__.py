@@ -9,6 +9,7 @@ from jepsen_like.workloads.append import Append
 from jepsen_like.workloads.bank import Bank
 from jepsen_like.workloads.base import Workload
 from jepsen_like.workloads.catalog import Catalog
+from jepsen_like.workloads.datacenters import Datacenters
 from jepsen_like.workloads.lock import Lock
 from jepsen_like.workloads.lock_programs import LockPrograms
 from jepsen_like.workloads.mesh import Mesh
@@ -36,12 +37,13 @@ _ALL: Final[tuple[type[Workload], ...]] = (
     Tokens,
     Timelines,
     Mesh,
+    Datacenters,
 )
 
 #: Every workload by its name on the command line.
 WORKLOADS: Final[dict[str, type[Workload]]] = {kind.name: kind for kind in _ALL}
 
-#: Workloads that need only a registry, so that the simulator can run them.
+#: Workloads that need only one registry, so that the simulator can run them.
 SIMULATED: Final[dict[str, type[Workload]]] = {
-    name: kind for name, kind in WORKLOADS.items() if not (kind.mesh or kind.processes)
+    name: kind for name, kind in WORKLOADS.items() if not (kind.mesh or kind.east or kind.processes)
 }

@@ -79,6 +79,7 @@ class Workload(ABC):
         name: Name on the command line.
         agents: Number of agents that it needs.
         mesh: It needs the services of `jepsen_like.mesh` on the agents' hosts.
+        east: It needs a second cluster, of the servers `EAST`.
         processes: It starts or needs real processes.
         timeout_s: Time limit of an operation, in seconds; then it is cancelled, as INFO.
         rules: Rights that it needs beside those for keys, services, hosts and sessions whose names
@@ -89,6 +90,7 @@ class Workload(ABC):
     name: ClassVar[str]
     agents: ClassVar[int] = 0
     mesh: ClassVar[bool] = False
+    east: ClassVar[bool] = False
     processes: ClassVar[bool] = False
     timeout_s: ClassVar[float] = 10.0
     rules: ClassVar[str] = ""

@@ -97,6 +97,17 @@ def assert_nothing_left(folder: Path) -> None:
     assert list(folder.iterdir()) == []
 
 
+@pytest.mark.timeout(400)
+def test_two_datacenters_hold(tmp_path: Path) -> None:
+    """East is lost and recovered; without namespaces it is only killed."""
+    nemesis = "east-kill" if capabilities().lacks() else "east-lost"
+    options = ("--time-limit", "8", "--rate", "20", "--option", "prompt_s=10")
+    code, said, _ = execute(
+        tmp_path, "--workload", "datacenters", "--nemesis", nemesis, *options, limit_s=380
+    )
+    assert code == 0, said
+
+
 @pytest.mark.parametrize(("workload", "nemesis"), CELLS)
 def test_the_cluster_holds(tmp_path: Path, workload: str, nemesis: str) -> None:
     """No anomaly, nothing unknown, and the fault is proved to have acted."""

@@ -180,7 +180,7 @@ def test_no_round_begins_when_no_time_is_left() -> None:
 
 def test_mixed_injects_every_fault_and_only_compatible_pairs() -> None:
     """A long run has all faults, and no two at once that undo each other."""
-    drawn = fault_selector("mixed", FAULTS, {}, Random(3), agents=3, mesh=True)
+    drawn = fault_selector("mixed", FAULTS, {}, Random(3), agents=3, mesh=True, east=True)
     seen: set[str] = set()
     for _ in range(len(FAULTS) * 2):
         faults = drawn.next()
@@ -339,13 +339,13 @@ def test_the_short_matrix_covers_all() -> None:
     assert {cell.nemesis for cell in cells} == {*FAULTS, "none", "mixed"}
     assert len(cells) == len(set(cells))
     everything = choose({}, (), full=True)
-    for_all = [name for name, kind in FAULTS.items() if not kind.mesh]
+    for_all = [name for name, kind in FAULTS.items() if not (kind.mesh or kind.east)]
     assert {cell.nemesis for cell in everything if cell.workload == "bank"} == {
         *for_all,
         "none",
         "mixed",
     }
-    assert {cell.nemesis for cell in everything if cell.workload == "mesh"} == {
+    assert {cell.nemesis for cell in everything if cell.workload in {"mesh", "datacenters"}} == {
         *FAULTS,
         "none",
         "mixed",
@@ -361,6 +361,8 @@ def test_the_release_matrix_has_all_partitions_and_three_workloads_for_other_fau
         workloads = {cell.workload for cell in cells if cell.nemesis == name}
         if name in FAULTS and FAULTS[name].mesh:
             assert workloads == {"mesh"}
+        elif name in FAULTS and FAULTS[name].east:
+            assert workloads == {"datacenters"}
         elif name.startswith("partition-"):
             assert workloads == set(WORKLOADS)
         else:
