@@ -1,7 +1,7 @@
 """`python -m tests.sim`: many seeds, or one again. Stops at the first violation and shows it.
 
 Seeds that end in 3 run a workload of the harness on whole servers, and those that end in 7 a
-lasting fault. The others run consensus alone.
+lasting fault. Those that end in 09 or 59 run two datacenters. The others run consensus alone.
 """
 
 from __future__ import annotations

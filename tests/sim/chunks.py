@@ -8,12 +8,13 @@ from typing import TypeAlias
 
 from tests.sim.schedule import Outcome, run_seed
 from tests.sim.scheduler import Violation
+from tests.sim.whole import datacenters
 from tests.sim.whole.lasting import LastingOutcome, run_lasting_seed
 from tests.sim.whole.run import WholeOutcome, run_whole_seed
 
 AnyOutcome: TypeAlias = Outcome | WholeOutcome | LastingOutcome
 
-#: The last digit of the seeds that run whole servers; all others run consensus alone.
+#: The last digit of the seeds that run one cluster of whole servers.
 WORKLOAD_DIGIT, LASTING_DIGIT = 3, 7
 _RUNS = {WORKLOAD_DIGIT: run_whole_seed, LASTING_DIGIT: run_lasting_seed}
 
@@ -29,6 +30,8 @@ def run_any(seed: int, seconds: float) -> AnyOutcome:
     Raises:
         Violation: A guarantee was broken.
     """
+    if seed in datacenters.SEEDS:
+        return datacenters.run_datacenters_seed(seed)
     return _RUNS.get(seed % 10, run_seed)(seed, seconds)
 
 

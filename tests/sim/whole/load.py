@@ -78,12 +78,13 @@ class SimLoad:
     ) -> None:
         self._world = world
         self.recorder = MemoryRecorder(world)
+        self.addresses = world.addresses()
         self._stop = asyncio.Event()
         self._concurrency = concurrency
         self._load = Load(
             workload=workload,
             client=SimClient(
-                world.addresses(),
+                self.addresses,
                 lambda: world.timeline.now,
                 world.witness.leases.answered,
                 world.operator,

@@ -21,6 +21,8 @@ from raftreg.http.reads.source_age import LossDetector
 from raftreg.http.reads.watch import WatchHub
 from raftreg.raft.network.detours import Detours
 from raftreg.remote.view.catalog_view import CatalogView
+from raftreg.server.datacenters.catalog_copy import CatalogCopy
+from raftreg.server.datacenters.remote import Remote
 from raftreg.server.expiry import leases
 from raftreg.server.expiry.leases import Leases
 from raftreg.server.expiry.renewals import Renewal
@@ -32,6 +34,7 @@ from raftreg_agent.registration.groups import Group
 from tests.sim.chunks import LASTING_DIGIT
 from tests.sim.hunt import Bug
 from tests.sim.planted import reads_without_echo, requests_repeated
+from tests.sim.whole import datacenters
 from tests.sim.whole.episodes import Episode, Episodes
 from tests.sim.whole.lasting import episode_of, run_lasting_seed
 from tests.sim.whole.run import run_whole_seed
@@ -188,6 +191,21 @@ def expiries_repeated(patch: Patch) -> None:
     patch.setattr(leases, "EXPIRY_TIMEOUT_S", 0.5)
 
 
+def beats_date_the_copy(patch: Patch) -> None:
+    """A beat of another datacenter counts as new, however long it has waited in the link."""
+    patch.setattr(CatalogCopy, "_take_age", CatalogView._take_age)
+
+
+def silence_unnoticed(patch: Patch) -> None:
+    """Requests are forwarded to a datacenter that has long been silent."""
+    patch.setattr(Remote, "is_silent", False)
+
+
+def _across(fault: str) -> tuple[Any, list[int]]:
+    seeds = [seed for seed in datacenters.SEEDS[:24] if datacenters.fault_of(seed) == fault]
+    return datacenters.run_datacenters_seed, seeds
+
+
 def _under(workload: str, *faults: str) -> tuple[Any, range]:
     return partial(run_whole_seed, seconds=10.0, workload=workload, faults=faults), range(40)
 
@@ -220,4 +238,6 @@ BUGS = (
     Bug(deposed_leader_keeps_leases, "in circles", *_during(Episodes.hung_disk)),
     Bug(expiries_repeated, "the lease of", *_during(Episodes.slow_disks)),
     Bug(leases_never_end, "has not ended", *_during(Episodes.dead_server)),
+    Bug(beats_date_the_copy, "states the age", *_across("backlog")),
+    Bug(silence_unnoticed, "east is silent", *_across("cut")),
 )

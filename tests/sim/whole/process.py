@@ -85,6 +85,7 @@ class Process:
         wall_jump_s: Error of the wall clock.
         settings: Fields of the settings that the next start changes.
         directory: Real directory with the files of the host's agent.
+        witness: Checks the cluster of this host.
     """
 
     loop: ProcessLoop
@@ -92,6 +93,7 @@ class Process:
     def __init__(self, world: WholeWorld, name: str) -> None:
         self.world = world
         self.name = name
+        self.witness = world.witness
         self.machine: Machine = world.network.add(name)
         self.incarnation = 0
         self.running = False
@@ -111,7 +113,7 @@ class Process:
         self.running = True
         self.incarnation += 1
         self.started_at = self.world.timeline.now
-        self.world.witness.leases.restarts_until.pop(self.name, None)
+        self.witness.leases.restarts_until.pop(self.name, None)
         self.machine.regain_power()
         rng = self.rng
         # Monotonic clocks begin anywhere at every start, and none runs exactly right.
@@ -270,7 +272,9 @@ class ServerProcess(Process):
             acl=AccessSettings(
                 enabled=bool(world.operator),
                 enforce=True,
-                tokens=AclTokens(initial_management=world.operator, agent=world.operator),
+                tokens=AclTokens(
+                    initial_management=world.operator, agent=world.operator, dns=world.operator
+                ),
             ),
         )
         return msgspec.structs.replace(settings, **self.settings)
@@ -278,7 +282,7 @@ class ServerProcess(Process):
     def main(self, rng: Random) -> Coroutine[Any, Any, None]:
         """Run a whole server."""
         settings, clock = self._settings(), SimClock(self)
-        self.registry = WatchedMachine(self.world.witness, f"{self.name}#{self.incarnation}")
+        self.registry = WatchedMachine(self.witness, f"{self.name}#{self.incarnation}")
         self.replica = (Replica if self.is_clone else WatchedReplica)(
             msgspec.structs.replace(replica_settings(settings), limits=self.world.limits),
             self.registry,
@@ -286,7 +290,7 @@ class ServerProcess(Process):
             rng,
             lambda: lineage_of(self.registry.state),
         )
-        self.replica.witness = self.world.witness
+        self.replica.witness = self.witness
         replica = self.replica
         host = ServerParts(
             settings=settings,
@@ -295,6 +299,7 @@ class ServerProcess(Process):
             clock=clock,
             rng=rng,
             failed=lambda: replica.failed,
+            copies_dir=self.directory / "datacenters",
         )
         return run_server_process(host)
 
@@ -349,7 +354,7 @@ class AgentProcess(Process):
             join=tuple(f"{address}:8500" for address in world.server_addresses()),
             dns_port=8600 if world.with_dns else -1,
             data_dir=str(self.directory),
-            acl=AccessSettings(tokens=AclTokens(agent=world.operator)),
+            acl=AccessSettings(tokens=AclTokens(agent=world.operator, dns=world.operator)),
         )
         self.app = AgentApp(msgspec.structs.replace(settings, **self.settings), SimClock(self), rng)
         await _run_agent(self.app, None)

@@ -222,7 +222,7 @@ class _Run:
             f"run: {self.plan}",
             "trace:",
             *world.notes[-TRACE_LINES_MAX:],
-            *self._anomalies(),
+            *anomaly_lines(self.verdict, self._events()),
             "last operations:",
             *map(_told, self._events()[-HISTORY_LINES_MAX:]),
             "servers:",
@@ -232,14 +232,14 @@ class _Run:
     def _events(self) -> list[Event]:
         return self.load.recorder.events
 
-    def _anomalies(self) -> list[str]:
-        if self.verdict is None:
-            return []
-        events, lines = self._events(), list[str]()
-        for anomaly in self.verdict.anomalies[:5]:
-            lines.append(f"anomaly {anomaly.kind}: {anomaly.message}")
-            lines += [f"  {_told(events[index])}" for index in anomaly.events[:20]]
-        return lines
+
+def anomaly_lines(verdict: Verdict | None, events: Sequence[Event]) -> list[str]:
+    """Return the first anomalies with their events, for a report."""
+    lines = []
+    for anomaly in verdict.anomalies[:5] if verdict else ():
+        lines.append(f"anomaly {anomaly.kind}: {anomaly.message}")
+        lines += [f"  {_told(events[index])}" for index in anomaly.events[:20]]
+    return lines
 
 
 def _index(server: ServerProcess) -> int:

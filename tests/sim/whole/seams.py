@@ -11,12 +11,17 @@ import contextlib
 import logging
 import os
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
+from functools import partialmethod
+from inspect import signature
+from random import Random
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest import mock
 
 import aiohappyeyeballs
 import structlog
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from raftreg import durable, slices
 from raftreg.client.transport import pool
@@ -27,6 +32,7 @@ from raftreg.raft import replica
 from raftreg.raft.network import listener, transport
 from raftreg.raft.node import RaftNode
 from raftreg.raft.storage.journal import DurableJournal
+from raftreg.server.datacenters import agent_routes
 from raftreg_cli.processes import server_process, survivor
 from tests.sim.server import SimJournal
 from tests.sim.whole import taps, udp
@@ -37,6 +43,9 @@ from tests.sim.whole.witness import WatchedNetwork
 if TYPE_CHECKING:
     from tests.sim.whole.loop import ProcessLoop
     from tests.sim.whole.world import WholeWorld
+
+#: Older versions of cryptography have only random signatures.
+_SIGNS_ALIKE = "ecdsa_deterministic" in signature(x509.CertificateBuilder.sign).parameters
 
 
 def _loop() -> ProcessLoop:
@@ -64,7 +73,7 @@ def installed(world: WholeWorld) -> Iterator[None]:
 
     def make_node(*, network: Any, **parts: Any) -> RaftNode:
         if not world.process().is_clone:
-            network = WatchedNetwork(network, world.witness, parts["server"].id)
+            network = WatchedNetwork(network, world.process().witness, parts["server"].id)
         return RaftNode(network=network, **parts)
 
     with contextlib.ExitStack() as stack:
@@ -75,6 +84,7 @@ def installed(world: WholeWorld) -> Iterator[None]:
             (replica, "new_id", lambda: world.process().new_id()),
             (replica, "pause", lambda _: None),
             (slices, "perf_counter", lambda: 0.0),  # code takes no time, however busy the machine
+            (agent_routes, "perf_counter", lambda: 0.0),
             (os, "fsync", sync),
             (durable, "sync_data", sync),
             (listener, "_bind", _bind),
@@ -84,6 +94,7 @@ def installed(world: WholeWorld) -> Iterator[None]:
             (survivor, "new_id", world.clients.new_id),
             (survivor, "SystemClock", lambda: SimClock(world.clients)),
             *_numbered(transport.Connection, http_listener.Connection, pool.Connection),
+            *_seeded_certificates(Random(f"{world.seed}/keys")),
             *taps.of_leases(world),
             *taps.of_views(world),
             (server_process._OwnServer, "connect", _connect_to_own_server),
@@ -92,6 +103,19 @@ def installed(world: WholeWorld) -> Iterator[None]:
         stack.enter_context(_logging_to(world.logged))
         stack.enter_context(_framework_watched(world))
         yield
+
+
+def _seeded_certificates(rng: Random) -> Iterator[tuple[object, str, Any]]:
+    """Make keys and certificates the same in each run, since their sizes decide about packets."""
+    sign = x509.CertificateBuilder.sign
+    yield (
+        ec,
+        "generate_private_key",
+        lambda curve: ec.derive_private_key(rng.getrandbits(200), curve),
+    )
+    yield x509, "random_serial_number", lambda: rng.getrandbits(159)
+    if _SIGNS_ALIKE:
+        yield x509.CertificateBuilder, "sign", partialmethod(sign, ecdsa_deterministic=True)
 
 
 def _numbered(*kinds: type) -> list[taps.Tap]:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from raftreg.core.changes import Topic
 from raftreg.http.reads.watch import WatchHub
 from raftreg.remote.view.catalog_view import CatalogView, Frame
+from raftreg.server.datacenters.catalog_copy import CatalogCopy
 from raftreg.server.expiry.leases import Leases
 from raftreg.server.expiry.renewals import Batch, RenewalResponse
 from raftreg_agent.expiry.lease import LeaseKeeper
@@ -23,15 +24,16 @@ _STATES = {"resume": Rare.VIEW_RESUMED, "reset": Rare.VIEW_REPLACED}
 
 def of_leases(world: WholeWorld) -> Iterator[Tap]:
     """Record each renewal that a host or a leader takes for confirmed."""
-    witness, of_host, of_leader = world.witness, LeaseKeeper.renew, Leases.renew
+    of_host, of_leader = LeaseKeeper.renew, Leases.renew
 
     async def renew_host(keeper: LeaseKeeper, *, revives: bool = True) -> str:
         sent_at, word = world.timeline.now, await of_host(keeper, revives=revives)
         if word != "unknown":  # there is no such host yet, and no lease
-            witness.leases.renewed(world.process().name, sent_at)
+            world.process().witness.leases.renewed(world.process().name, sent_at)
         return word
 
     async def renew_batch(leases: Leases, batch: Batch) -> RenewalResponse:
+        witness = world.process().witness
         began, names = world.timeline.now, [node.name for node in batch.nodes]
         witness.leases.heard_at |= dict.fromkeys((*names, *batch.sessions), began)
         response = await of_leader(leases, batch)
@@ -44,7 +46,7 @@ def of_leases(world: WholeWorld) -> Iterator[Tap]:
 
 
 def _confirmed(world: WholeWorld, batch: Batch, response: RenewalResponse, began: float) -> None:
-    witness = world.witness
+    witness = world.process().witness
     witness.invariants.reads.check_confirmed("a renewal", began)
     for session, is_renewed in response.sessions.items():
         if is_renewed and session not in response.undecided:
@@ -67,6 +69,8 @@ def of_views(world: WholeWorld) -> Iterator[Tap]:
         name, before = world.process().name, view.catalog.index
         published.clear()
         real_take(view, frame, address)
+        if isinstance(view, CatalogCopy):  # `check_datacenters` judges its answers
+            return
         if frame.kind == "beat" or view.catalog.index != before:
             with witness:
                 witness.history.check(name, view, before, world.timeline.now)

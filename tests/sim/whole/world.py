@@ -47,6 +47,8 @@ _TOLD = frozenset(
         "lease_not_renewed",
         "log_tail_cut",
         "cluster_begins",
+        "datacenter_down",
+        "datacenter_up",
     }
 )
 _UNTOLD = frozenset({"event", "consequence", "remedy"})
@@ -178,12 +180,13 @@ class WholeWorld:
         elif event == "lease_extended":
             host = self.process()
             until = host.signalled_at + line["lease_s"] * KEPT_MIN
-            self.witness.leases.restarts_until[host.name] = until
+            host.witness.leases.restarts_until[host.name] = until
         elif event == "replica_stopped" and (member := self.process().member) is not None:
             if line["kind"] not in {"DiskFailure", "OSError"}:
                 self.broken(f"{member.name} stops with {line['kind']}: {line['error']}", None)
             with self.witness:
-                self.witness.invariants.observe(member)  # its last tick may have committed
+                # Its last tick may have committed.
+                self.process().witness.invariants.observe(member)
 
     @contextmanager
     def muted(self) -> Iterator[None]:
