@@ -177,11 +177,7 @@ class Runner:
 
     async def _holds_ms(self) -> dict[str, float]:
         """Return the longest hold of each process since the last call."""
-        assert self._prober.stdin is not None
-        assert self._prober.stdout is not None
-        self._prober.stdin.write(b"\n")
-        holds_ms = orjson.loads(await self._prober.stdout.readline())
-        return dict(zip(self._servers.processes, holds_ms, strict=True))
+        return dict(zip(self._servers.processes, await longest_holds_ms(self._prober), strict=True))
 
     async def _send(self, request: Request) -> tuple[int, bytes]:
         """Send one request; return status and body, and keep what the request asks for."""
@@ -268,18 +264,29 @@ async def filled(parent: Path | None, size: Size) -> AsyncIterator[Runner]:
         await servers.start(list(servers.processes))
         for process in servers.processes.values():
             psutil.Process(process.pid).rlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX,) * 2)
-        async with _prober(servers, QUICK_PAUSE_S if size is QUICK else PAUSE_S) as prober:
+        async with probing(servers, QUICK_PAUSE_S if size is QUICK else PAUSE_S) as prober:
             runner = Runner(servers, session, prober)
             await runner.fill(size)
             yield runner
 
 
+async def longest_holds_ms(prober: asyncio.subprocess.Process) -> list[float]:
+    """Return the longest hold of each probed process since the last call."""
+    assert prober.stdin is not None
+    assert prober.stdout is not None
+    prober.stdin.write(b"\n")
+    return list(orjson.loads(await prober.stdout.readline()))
+
+
 @contextlib.asynccontextmanager
-async def _prober(servers: Cluster, pause_s: float) -> AsyncIterator[asyncio.subprocess.Process]:
-    """Probe all processes of a cluster while the block runs."""
+async def probing(
+    servers: Cluster, pause_s: float, only: str = ""
+) -> AsyncIterator[asyncio.subprocess.Process]:
+    """Probe all processes of a cluster, or only the named one, while the block runs."""
     targets = [
         f"{servers.host(name).address}:{servers.host(name).dns_port}={process.pid}"
         for name, process in servers.processes.items()
+        if only in {"", name}
     ]
     prober = await asyncio.create_subprocess_exec(
         *die_with_parent.command(

@@ -6,6 +6,7 @@ from bench.measurement import Scenario
 from bench.scenarios import (
     commands,
     costs,
+    datacenters,
     discovery,
     disk,
     failures,
@@ -45,6 +46,7 @@ SCENARIOS: dict[str, Scenario] = {
     "memory": costs.memory,
     "footprint": footprint.run,
     "view": view.run,
+    "datacenters": datacenters.run,
     "alarms": failures.false_alarms,
     "host": failures.host_killed,
     "leader": failures.leader_lost,

@@ -39,6 +39,7 @@ def inputs(size: Size) -> Iterator[Request]:
     yield from _tokens(size)
     yield from _denials()
     yield from _invitations()
+    yield from _datacenters()
     for target in _CONSTANT:
         yield Request(f"GET /v1/acl/{target}")
     for line in _ABSENT:
@@ -46,6 +47,21 @@ def inputs(size: Size) -> Iterator[Request]:
     yield Request("POST /v1/acl/templated-policy/preview/builtin/service", {"Name": "web"})
     yield Request("PUT /v1/acl/mode", {"Mode": "enforce"})
     yield Request("PUT /v1/acl/bootstrap", token=Token.NONE, expect=(403,))
+
+
+def _datacenters() -> Iterator[Request]:
+    """Yield the requests about other datacenters. The scenario `datacenters` measures a join."""
+    grants = {"Services": [f"{n:0256}" for n in range(SERVICES_MAX)]}
+    terms = {**grants, "Addresses": ["127.0.0.1:1"], "Insecure": True}
+    yield Request("PUT /v1/datacenters/invite", terms)
+    yield Request("PUT /v1/datacenters/join", {**terms, "Invitation": "rr1-x"}, expect=(400,))
+    yield Request("GET /v1/datacenters")
+    yield Request("PUT /v1/datacenter/none", grants, expect=(404,))
+    yield Request("DELETE /v1/datacenter/none", expect=(404,))
+    yield Request("GET /v1/kv/x?dc=none", expect=(500,))
+    yield Request("PUT /v1/internal/datacenter/admit", terms, token=Token.NONE, expect=(400,))
+    for name in ("poll", "feed"):
+        yield Request(f"GET /v1/internal/datacenter/{name}", token=Token.NONE, expect=(403,))
 
 
 def _invitations() -> Iterator[Request]:
