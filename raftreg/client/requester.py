@@ -357,7 +357,7 @@ class Requester:
                 ):
                     raise error
             if self.refuse_hidden:
-                refuse_if_hidden(request.path, response)
+                refuse_if_hidden(request.path, response, self.datacenter)
             return response
 
         try:

@@ -12,8 +12,10 @@ from raftreg.read_scopes import UNREADABLE_HEADER, scopes_of
 _EMPTY: Final = (b"[]", b"{}", b"null")
 
 
-def refuse_if_hidden(path: str, response: Response) -> None:
+def refuse_if_hidden(path: str, response: Response, datacenter: str = "") -> None:
     """Check the response to a read at a percent-encoded path. A list with any row passes.
+
+    `datacenter` is that of the client: its grants may be the cause, too.
 
     Raises:
         Forbidden: It is empty, and the token may not read its rows, or rows were left out.
@@ -28,5 +30,10 @@ def refuse_if_hidden(path: str, response: Response) -> None:
         for scope in scopes_of(unquote(path))
         if (scope.resource == unreadable if unreadable else not scope.is_sparse)
     )
+    if lacks and datacenter:
+        raise Forbidden(
+            f"Permission denied: the token lacks {lacks}, or {datacenter} does not grant that; "
+            "see `raftreg datacenter update` there"
+        )
     if lacks:
         raise Forbidden(f"Permission denied: the request lacks permission {lacks}")
