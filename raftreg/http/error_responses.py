@@ -20,7 +20,7 @@ class NoPathToDatacenter(RaftregError):
 
     code: ClassVar[str] = "no_path_to_datacenter"
     http_status: ClassVar[int] = 500
-    exit_code: ClassVar[int] = 4
+    exit_code: ClassVar[int] = 8
 
     def __init__(self, name: str = "", reason: str = "") -> None:
         super().__init__("No path to datacenter" + (reason and f" {quoted(name)}: {reason}"))

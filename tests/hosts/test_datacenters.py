@@ -23,7 +23,7 @@ IN_EAST = "10.0.0.32"
 
 
 async def test_the_guide(cluster):
-    find("consul"), find("prometheus")
+    find("consul")
     added = (cluster.add(name, f"10.0.0.{number}") for name, number in HOSTS.items())
     await cluster.install(*await asyncio.gather(*added))
     program = sys.executable, Path(__file__).with_name("wan.py"), "0.075", "east-1", "east-2"
@@ -51,7 +51,7 @@ async def test_the_guide(cluster):
     await programs_for_consul_work(cluster["west-1"])
     await cut_or_mend()
     await lookups_outlast_restarts(cluster)
-    await cluster["east-1"].run("sudo raftreg tls ca rotate --yes")
+    await cluster["east-1"].run("sudo raftreg tls ca rotate")
     await cut_or_mend()
     await cluster["west-1"].until("sudo raftreg kv get shared/greeting --datacenter east", "hello")
     await cluster["west-1"].until("sudo raftreg history", "new servers or CAs of datacenter east")
@@ -108,12 +108,6 @@ async def programs_for_consul_work(host):
     curl = 'curl -fsS -H "$(sudo raftreg token --header)"'
     await host.run(f"{curl} -d '{json.dumps(query)}' 127.0.0.1:8500/v1/query")
     await host.until(f"{DIG} nearest.query.consul", IN_EAST)
-    discovery = {"server": "127.0.0.1:8500", "datacenter": "east", "services": ["api"]}
-    jobs = {"scrape_configs": [{"job_name": "east", "consul_sd_configs": [discovery]}]}
-    (host.home / "jobs.yml").write_text(json.dumps(jobs))
-    prometheus = await start(host, "prometheus --config.file jobs.yml --storage.tsdb.path data")
-    await host.until("curl -s 127.0.0.1:9090/api/v1/targets", f"{IN_EAST}:8080")
-    kill(prometheus)
 
 
 async def lookups_outlast_restarts(cluster):

@@ -145,8 +145,10 @@ class SavedView:
                 return
             catalog, index = view.catalog, view.catalog.index
             frames = content_frames(index, Catalog(), view.config, view.acl)
-            is_packed = isinstance(catalog, PackedCatalog)
-            rows = packed_frames(catalog) if is_packed else catalog_frames(index, catalog)
+            if isinstance(catalog, PackedCatalog):
+                rows = packed_frames(catalog)
+            else:
+                rows = catalog_frames(index, catalog)
             parts = chain([reset_frame(index, view.epoch)], frames, rows)
             self._size_bytes = await finish_in_thread(write_file, self._path, time, parts)
             self._saved, self._problem = version, ""
