@@ -30,8 +30,8 @@ from jepsen_like.history import NEMESIS, Event, Operation, Type, operations
 SILENT_S: Final = "silent_s"
 DOWN_S: Final = 10.0
 LAG_S_MAX: Final = 5.0
-#: A lookup may wait so long for a confirmation.
-_CONFIRM_S: Final = {"default": 1.0, "consistent": 2.5}
+#: A lookup may wait so long for a confirmation. After a refusal, an agent asks a second server.
+_CONFIRM_S: Final = {"default": 1.0, "consistent": 5.0}
 #: The clocks of hosts may run this much slower than that of the history.
 _DRIFT: Final = 1.04
 _FORWARDED: Final = ("read", "write", "cas")
