@@ -34,6 +34,7 @@ from bench.scenarios.discovery import fill
 from bench.scenarios.idle import one_at_a_time
 
 INSTANCES = 50_000
+_IDLE_S = 3.0
 
 
 async def run(settings: RunSettings) -> list[Row]:
@@ -109,14 +110,18 @@ async def _join(east: Cluster, west: Cluster, _number: int) -> Sequence[Figures]
     word = (await _put(east, "datacenters/invite", **terms(east, "east")))["Invitation"]
     async with probing(west, PAUSE_S, probed) as prober, asyncio.timeout(10 * READY_S_MAX):
         await longest_holds_ms(prober)
+        first_s = west.cpu_s(measured)
+        await asyncio.sleep(_IDLE_S)
         before_bytes, before_s = west.rss_bytes(measured), west.cpu_s(measured)
+        began_s = time.perf_counter()
         await _put(west, "datacenters/join", Invitation=word, **terms(west, "west"))
         saved = partial(west.layout.directory.glob, "**/east-*/view.saved")
         while len(list(saved())) < len(west.servers):  # noqa: ASYNC110  # files of other processes
             await asyncio.sleep(0.1)
+        idle_s = (before_s - first_s) / _IDLE_S * (time.perf_counter() - began_s)
         return [
             Figures([(west.rss_bytes(measured) - before_bytes) / 1e6]),
-            Figures([west.cpu_s(measured) - before_s]),
+            Figures([west.cpu_s(measured) - before_s - idle_s], f"without {idle_s:.1f} s at rest"),
             Figures(await longest_holds_ms(prober)),
         ]
 
