@@ -32,6 +32,8 @@ from jepsen_like.workloads.steps import Ended, decoded, read, shown, write
 
 _NAME: Final = "jepsen-remote"
 _MODES: Final = ("default", "consistent", "stale", "cached", "dns")
+#: Longer than the timeouts of a server, so that the history has its errors.
+_TIMEOUT_S: Final = 12.0
 _FIRST_ADDRESS: Final = IPv4Address("198.18.0.0")
 _GRANT: Final = {"Policies": ["global-management"]}
 #: Terms of the join, for clusters with HTTPS and access control, with the latter, and with neither.
@@ -51,6 +53,7 @@ class _ToEast:
 
     async def request(self, node: str, method: str, path: str, **options: Any) -> Response:
         options["params"] = {**(options.get("params") or {}), "dc": "east"}
+        options["timeout_s"] = _TIMEOUT_S
         return await self._client.request(node, method, path, **options)
 
 
@@ -64,6 +67,7 @@ class Datacenters(Register):
     name = "datacenters"
     agents = 1
     east = True
+    timeout_s = 2 * _TIMEOUT_S
     rules = 'acl = "write"\n'
 
     def __init__(self, *, prompt_s: float = 3.0) -> None:
@@ -165,8 +169,8 @@ async def _look_up(client: Client, node: str, mode: str) -> tuple[int | None, fl
         except NoResponse as error:
             raise Ended(Type.FAIL, str(error)) from error
     else:
-        params = {"dc": "east"} | ({} if mode == "default" else {mode: ""})
-        response = await read(client, node, f"/v1/health/service/{_NAME}", params=params)
+        params = {} if mode == "default" else {mode: ""}
+        response = await read(_ToEast(client), node, f"/v1/health/service/{_NAME}", params=params)
         found = [row["Service"]["Address"] for row in shown(response, list)]
         is_stale = response.headers.get("x-consul-effective-consistency") == "stale"
         is_confirmed = mode == "consistent" or not is_stale
@@ -179,4 +183,4 @@ async def _converge(client: Client, node: str) -> None:
     for mode in _MODES:
         if (found := (await _look_up(client, node, mode))[0]) != expected:
             raise Ended(Type.FAIL, f"{mode} shows {found}, and east has {expected}")
-    await keys.get(client, node, "jepsen/local", params={"dc": "east"})
+    await keys.get(_ToEast(client), node, "jepsen/local")
