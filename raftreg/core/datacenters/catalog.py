@@ -19,7 +19,7 @@ from raftreg.core.results import quoted
 from raftreg.core.view.delta import CatalogDelta, Row, decode_delta
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import TooLarge
-from raftreg.model import Check, Node, ServiceInstance
+from raftreg.model import NAME_BYTES_MAX, Check, Node, ServiceInstance
 
 #: More than `row_limits` permits. It is checked before a row is decoded.
 ROW_BYTES_MAX: Final = 768 * 1024
@@ -84,9 +84,9 @@ class RemoteCatalog(Catalog):
             raise TooLarge("a frame has more than 65,535 rows")
         deltas, size_bytes = [], self.size_bytes
         for row in _split(data):
-            deltas.append(delta := _checked(row))
+            deltas.append(delta := _checked(row, encoded_bytes := len(memoryview(row))))
             if delta.row is not None:
-                size_bytes += ROW_BYTES + len(memoryview(row)) + _objects_bytes(delta.row)
+                size_bytes += ROW_BYTES + encoded_bytes + _objects_bytes(delta.row)
             if size_bytes > bytes_max:
                 raise TooLarge(f"it is larger than datacenter_copy_bytes_max ({bytes_max})")
             yield
@@ -105,7 +105,9 @@ class RemoteCatalog(Catalog):
                         if each.address == node.address:
                             moved = replace(each, address=new.address)
                             yield replace(delta, kind="service", id=each.id, row=moved)
-            elif isinstance(row, ServiceInstance) and node:
+            elif (
+                isinstance(row, ServiceInstance) and node and (row.address or row.tagged_addresses)
+            ):
                 yield replace(delta, row=remote_instance(row, node))
             else:
                 yield delta
@@ -134,7 +136,7 @@ class RemoteCatalog(Catalog):
         super()._apply_row(delta, changes)
         while changes.replaced:
             old, new = cast("tuple[Row | None, Row | None]", changes.replaced.pop())
-            self.size_bytes += _objects_bytes(new) - _objects_bytes(old)
+            self.size_bytes += _objects_bytes(new) - (_objects_bytes(old) if old else 0)
 
 
 def _parts(topics: list[Topic]) -> Iterator[Changes]:
@@ -163,15 +165,16 @@ def _objects_in(value: object) -> int:
     return len(msgspec.msgpack.encode(value).translate(None, _ASCII))
 
 
-def _checked(data: msgspec.Raw) -> CatalogDelta:
+def _checked(data: msgspec.Raw, size_bytes: int) -> CatalogDelta:
     """Decode a row; see `RemoteCatalog.receive` for the errors."""
-    if len(memoryview(data)) > ROW_BYTES_MAX:
+    if size_bytes > ROW_BYTES_MAX:
         raise TooLarge(f"a row has more than {ROW_BYTES_MAX} bytes")
     delta = decode_delta(data)
     row = delta.row
     if row is None:
         return delta
-    if refused := row_refusal(row, None):  # type: ignore[type-var]
+    is_small = size_bytes <= NAME_BYTES_MAX  # such a row is harmless
+    if not is_small and (refused := row_refusal(row, None)):  # type: ignore[type-var]
         raise TooLarge(f"node {quoted(delta.node)}: {refused.message}")
     if isinstance(row, Check):
         key = row.node, row.check_id

@@ -5,7 +5,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftreg.core.apply import apply
-from raftreg.core.datacenters.directory import directory_of
+from raftreg.core.datacenters.directory import ALONE, directory_of
 from raftreg.core.datacenters.records import (
     DATACENTERS_MAX,
     Datacenter,
@@ -69,3 +69,9 @@ def test_a_harmful_profile_is_not_decoded(fields):
     data = msgspec.json.encode(replace(row_of("east").profile, **fields))
     with pytest.raises(msgspec.ValidationError):
         msgspec.json.decode(data, type=Profile)
+
+
+def test_the_case_of_letters_does_not_count():
+    """Programs ask for "eu" where Consul's file has "EU", since Consul turns it into lower case."""
+    assert ALONE.is_own("eu", "EU")
+    assert not ALONE.is_own("us", "EU")
