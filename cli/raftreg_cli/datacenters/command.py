@@ -7,10 +7,11 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 import click
+import msgspec
 
 from raftreg.client.options import segment
 from raftreg.errors import ConfigurationError
-from raftreg.schema.access.joining import InvitationJson, parse_word
+from raftreg.schema.access.joining import InvitationJson, ServicePattern, parse_word
 from raftreg.schema.datacenters import (
     DATACENTER_PATH,
     DATACENTERS_PATH,
@@ -32,6 +33,16 @@ from raftreg_cli.output import Output, confirm, printable, yes_option
 _JOIN_S: Final = 20.0
 
 
+def _service(text: str) -> str:
+    try:
+        msgspec.convert(text, ServicePattern)
+    except msgspec.ValidationError:
+        raise click.BadParameter(
+            f"{text!r} is no name of a service, and no 'PREFIX*'. Repeat the option for each one"
+        ) from None
+    return text
+
+
 def _grants(command: F) -> F:
     """Add the options for the fields of `DatacenterGrantsBody`."""
     command = click.option(
@@ -44,6 +55,7 @@ def _grants(command: F) -> F:
     return click.option(
         "--service",
         "services",
+        type=_service,
         multiple=True,
         metavar="NAME",
         help="Service here that the other datacenter's sidecars may call, or 'PREFIX*'. "

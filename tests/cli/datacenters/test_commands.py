@@ -110,12 +110,15 @@ async def test_join_update_and_remove(apart: tuple[Side, Side], tmp_path: Path) 
         f"{update} --service a --service b* --no-policies"
     )
     await east(update, 2)
+    assert "'a,b' is no name of a service" in await east(f"{update} --service a,b", 2)
     await east(f"{update} --service a --no-services", 2)
     await east("datacenter remove west")
     await east("datacenter remove west", 4)
 
 
-async def test_commands_act_on_the_named_datacenter(joined: tuple[Side, Side]) -> None:
+async def test_commands_act_on_the_named_datacenter(
+    joined: tuple[Side, Side], tmp_path: Path
+) -> None:
     west, east = joined
     await east("services register --name api --port 81")
     await west.shows("lookup api --datacenter east", "east-1")
@@ -130,6 +133,13 @@ async def test_commands_act_on_the_named_datacenter(joined: tuple[Side, Side]) -
     assert "--recurse a/ --datacenter east`" in await west("kv delete a --datacenter east")
     await west("kv import --prefix copy/ --datacenter east", stdin=await east("kv export"))
     assert await east("kv get copy/a/b") == "1"
+    source, target = tmp_path / "template", tmp_path / "rendered"
+    source.write_text('{{ kv("a/b") }} {{ service("api")[0].port }}')
+    render = command_line(
+        "template", "--once", "--datacenter=east", f"--template={source}:{target}"
+    )
+    await asyncio.to_thread(subprocess.run, render, env=west.dev.environment(), check=True)
+    assert target.read_text() == "1 81"
     session = await west("session create --node east-1 --datacenter east")
     assert session.strip() in await east("session list")
 
