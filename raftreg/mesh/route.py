@@ -71,7 +71,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def peer(self) -> str:
-        """Its datacenter if that is another one; otherwise ""."""
+        """Name of a remote datacenter; "" for the local one."""
         return self.datacenter if self.remote else ""
 
     def members(self, instances: Sequence[Instance]) -> Sequence[Instance]:

@@ -35,7 +35,7 @@ log = structlog.get_logger("raftreg_agent.tokens")
 class TokenKind(enum.Enum):
     """Uses of a token, with Consul's names.
 
-    `REPLICATION` has no effect: there is one datacenter.
+    `REPLICATION` has no effect: datacenters share no tokens.
     """
 
     DEFAULT = "default"  #: for requests without a token

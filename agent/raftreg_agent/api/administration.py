@@ -225,7 +225,7 @@ class Administration:
         about="The address is that of its HTTP API (default port 8500; Consul's gossip "
         "port 8301 stands for it). The agent learns the other servers from it. Joining a host "
         "that is a member already succeeds. A server refuses: it joins a cluster when it starts.",
-        query=(Param("wan", "refused: federation of datacenters is not supported", Flag),),
+        query=(Param("wan", "refused: `raftreg datacenter join` joins datacenters", Flag),),
     )
     async def join(self, request: web.Request) -> web.Response:
         """Add the address of a server."""
@@ -234,7 +234,7 @@ class Administration:
         if not address:
             raise InvalidRequest("Missing address")
         if "wan" in query_of(request):
-            raise Rejected("WAN join is not possible: this registry is of one datacenter")
+            raise Rejected("WAN join is not possible: use `raftreg datacenter join`")
         try:
             await self._join(address)
         except Rejected:

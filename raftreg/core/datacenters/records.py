@@ -90,7 +90,7 @@ class Datacenter(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def name(self) -> str:
-        """Its public name."""
+        """Public name of the datacenter."""
         return self.profile.name
 
 

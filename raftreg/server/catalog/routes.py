@@ -69,7 +69,7 @@ class Catalog(Endpoints):
     async def register(self, request: web.Request) -> Reply:
         """Write a node, and the instance and checks in the body."""
         body, access = await self._json_body(request), authorization_of(request)
-        fields = self._own_fields(request, body)
+        fields = self._own_fields(body)
         if access is not UNCHECKED:
             _refuse_early(access, fields)
         command = catalog_registration(fields, datacenter=self._datacenter)
@@ -104,7 +104,7 @@ class Catalog(Endpoints):
     async def deregister(self, request: web.Request) -> Reply:
         """Delete an instance, a check, or a node with everything on it. It need not exist."""
         body = await self._json_body(request)
-        self._own_fields(request, body)
+        self._own_fields(body)
         command = catalog_deregistration(body)
         await self._require(request, lambda rows: rows.require_deregistration(command))
         reads = self._context.reads
@@ -131,11 +131,8 @@ class Catalog(Endpoints):
             is_likely=is_likely,
         )
 
-    def _own_fields(self, request: web.Request, body: object) -> Fields:
-        """Return the fields of a write.
-
-        Its datacenter and that of the query string must be this one.
-        """
+    def _own_fields(self, body: object) -> Fields:
+        """Return the fields of a write, which must not name another datacenter."""
         fields = Fields(body)
         self._context.check_datacenter(fields.text("Datacenter"))
         return fields

@@ -62,7 +62,7 @@ class CoordinateRoutes(Endpoints):
         answer=list[DatacenterCoordinatesJson],
     )
     async def datacenters(self, request: web.Request) -> Reply:
-        """Return the coordinates of the servers of this datacenter, the only one."""
+        """Return the coordinates of the servers of this datacenter only."""
         options = options_of(request)
         await self._context.reads.ready(options)
         state = self._context.reads.state

@@ -196,7 +196,7 @@ def _service(fields: Fields) -> QueryService:
     if not name:
         raise _invalid("Must provide a Service name to query")
     if fields.get("SamenessGroup"):
-        raise _invalid("SamenessGroup is not supported: there is one datacenter and no partition")
+        raise _invalid("SamenessGroup is not supported: use Failover.Datacenters")
     return QueryService(
         service=name,
         failover=_failover(fields.fields("Failover") or Fields({})),

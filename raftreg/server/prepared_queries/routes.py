@@ -139,8 +139,7 @@ class PreparedQueries(Endpoints):
     async def _body(self, request: web.Request) -> Fields:
         """Read the body of a write.
 
-        Its datacenter and that of the query string must be this one, and the caller must be allowed
-        to write its name.
+        The body must not name another datacenter, and the caller must be allowed to write its name.
         """
         fields = Fields(json.loads(await read_body(request, BODY_BYTES_MAX)))
         self._context.check_datacenter(fields.text("Datacenter"))
