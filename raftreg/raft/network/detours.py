@@ -4,7 +4,8 @@ The receiver judges a path, since only it can tell a slow line from a silent one
 
 - Each member sends each other one something at least every second tick: `alive`, if nothing else.
 - A member that has got no byte from a peer for `SILENT_TICKS` reports `unheard` to it at each tick,
-  through all other members, and `heard` once bytes arrive again.
+  through all other members, and `heard` once bytes arrive again. That report also goes directly,
+  since the relay's path may be the next to break.
 - The peer then wraps its messages in `relayed`, and sends them through a member that has brought
   the report. That member passes them on only directly, so there are no loops.
 
@@ -142,8 +143,9 @@ class Detours:
                 self._transport.send(peer, {"type": "alive"})
             if peer in unheard or peer in self._unheard:
                 report = {"type": "unheard" if peer in unheard else "heard"}
-                for relay in filter(self._is_near, peers):
-                    self._send_through(relay, peer, report)
+                for relay in peers:
+                    if self._is_near(relay) or (relay == peer and peer not in unheard):
+                        self._send_through(relay, peer, report)
         self._sent, self._unheard = set(), unheard
         for peer, detour in list(self._detours.items()):
             if self._tick - detour.tick >= GONE_TICKS or not self._transport.connected(
@@ -173,7 +175,7 @@ class Detours:
     def _reported(self, peer: str, offered: _Detour, report: str) -> None:
         """Begin, keep, move or end the detour to a peer."""
         present = self._detours.get(peer)
-        if present and (present.relay, present.run) == (offered.relay, offered.run):
+        if present and present.run == offered.run and offered.relay in (present.relay, peer):
             present.tick = offered.tick
             if report == "heard":
                 self._end(peer)

@@ -232,6 +232,19 @@ def test_a_detour_moves_when_its_relay_is_lost(make_world):
     assert lost_leases(world) == {relay.name}
 
 
+def test_a_detour_ends_when_the_cut_moves_to_the_path_of_its_relay(make_world):
+    world = make_world()
+    leader, (follower, third) = world.leader(), world.followers()
+    world.network.cut(follower.name, third.name)
+    world.run(2)
+    assert third.replica.status().detours == {follower.server_id: leader.server_id}
+
+    world.network.heal()
+    world.network.cut(leader.name, follower.name)
+    world.run(6)
+    assert not lost_leases(world)
+
+
 def test_a_follower_that_restarts_gets_a_snapshot_by_the_detour(make_world):
     world = make_world()
     leader, follower = world.leader(), world.followers()[0]
