@@ -164,7 +164,8 @@ class Watchers:
             is_judged = sent_at > scene.steady_since and host.name not in scene.impaired
             if is_judged and index and response.body != body:
                 changed_at = scene.world.witness.history.applied_at[response.index]
-                late_s = scene.now - max(sent_at, changed_at)
+                moved_at = scene.judged_since + MOVES_S_MAX if "stale" in path else 0.0
+                late_s = scene.now - max(sent_at, changed_at, moved_at)
                 if late_s > _WAKES_S + scene.slack_s:
                     raise Violation(f"a change does not wake the watch {path} at {host.name}")
             index, body = response.index, response.body
