@@ -57,6 +57,21 @@ def permitted(
     return Permitted(allowed, refused)
 
 
+def without_hidden_checks(
+    command: NodeSync, catalog: Catalog, shows: Callable[[str], bool]
+) -> NodeSync:
+    """Remove the checks of hidden instances whose ids a sync gives to other services.
+
+    The new instances would inherit these checks, and show them. Those that the sync writes stay.
+    """
+    node, hidden = command.node.name, list[str]()
+    for service_id, name in {row.id or row.name: row.name for row in command.services}.items():
+        held = catalog.service(node, service_id)
+        if held is not None and held.name != name and not shows(held.name):
+            hidden += (check.check_id for check in catalog.checks_of_instance(node, held.id))
+    return msgspec.structs.replace(command, remove_checks=(*command.remove_checks, *hidden))
+
+
 def _whole_instances(
     command: NodeSync, catalog: Catalog, refused: tuple[RefusedRow, ...]
 ) -> Permitted:

@@ -35,7 +35,7 @@ from raftreg.schema.catalog.node_sync import FAILURE, NodeSyncReply, NodeSyncReq
 from raftreg.schema.json import dumps
 from raftreg.schema.servers import IDENTITY_PATH
 from raftreg.schema.view_frames import DECIDES
-from raftreg.server.access.sync_permissions import FindDenial, permitted
+from raftreg.server.access.sync_permissions import FindDenial, permitted, without_hidden_checks
 from raftreg.server.expiry.routes import MSGPACK
 from raftreg.server.fastpath.pings import identity_body
 from raftreg.server.handlers import Context, Endpoints, read_body
@@ -93,6 +93,7 @@ class Internal(Endpoints):
         command, refused = permitted(command, catalog, denial, whole=sync.whole)
         if refused and sync.tokens is None:
             raise PermissionDenied(refused[0].reason)
+        command = without_hidden_checks(command, catalog, partial(agent.shows, Resource.SERVICE))
         await self._context.writes.run(request, command, urgent=urgent, rows=rows)
         return Reply(msgspec.json.encode(NodeSyncReply(refused)) if refused else TRUE)
 

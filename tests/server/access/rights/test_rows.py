@@ -83,6 +83,20 @@ async def test_a_service_cannot_take_a_reserved_check_id(filled, check_id):
     assert (await filled.ask("PUT", "/v1/catalog/register", json=body, **by(secret)))[0] == 403
 
 
+@pytest.mark.parametrize(("level", "inherited"), [("deny", []), ("read", ["alive"])])
+async def test_the_new_service_of_an_id_inherits_no_hidden_check(filled, level, inherited):
+    rules = f'{WEB} node "db-host" {{ policy = "write" }} service "db" {{ policy = "{level}" }}'
+    caller = by(await token(filled, rules))
+    sync = {
+        "type": "node-sync",
+        "node": {"name": "db-host", "address": "10.0.0.2"},
+        "services": [{"node": "db-host", "id": "db", "name": "web"}],
+    }
+    await filled.json("PUT", "/v1/internal/node-sync", json=sync, **caller)
+    checks = await filled.json("GET", "/v1/health/checks/web", **caller)
+    assert [row["CheckID"] for row in checks] == inherited
+
+
 async def test_a_service_may_write_its_own_maintenance(filled):
     own = check_op("set", "mine", CheckID="_service_maintenance:web", ServiceID="web")
     assert (await run(filled, WEB, own))[0] == 200
