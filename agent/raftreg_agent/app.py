@@ -220,6 +220,7 @@ class AgentApp:
         self._remote_forwarder = DatacenterForwarder(self._remote_client, *parts)
         remote.config = lambda: self.view.config
         remote.servers = OwnServers(self._rows_client, self.local.servers, lambda: current.address)
+        current.with_best_copy = remote.server_for
 
     def _collect_metrics(self) -> MetricsListener:
         """Register the collectors, and create the listener of `metrics_port`."""

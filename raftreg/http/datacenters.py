@@ -44,7 +44,7 @@ class DatacenterRouter:
 
     async def __call__(self, local: Handler, request: web.Request) -> web.StreamResponse:
         """Answer a request. `local` also checks the caller's permissions."""
-        name = request.query.get("dc", "") if "dc=" in request.query_string else ""
+        name = datacenter_of(request)
         if name and not self._directory().is_own(name, self._setting):
             if _is_about_a_datacenter(request):
                 return await self._elsewhere(request, fold(name), local)
@@ -55,6 +55,11 @@ class DatacenterRouter:
             if name:  # the query and the body disagree
                 raise
             return await self._elsewhere(request, fold(named.name), local)
+
+
+def datacenter_of(request: web.Request) -> str:
+    """Return the value of `?dc=`; "" without one."""
+    return request.query.get("dc", "") if "dc=" in request.query_string else ""
 
 
 def _is_about_a_datacenter(request: web.Request) -> bool:

@@ -50,6 +50,8 @@ BYTES_PER_S: Final = 2 << 20
 PAUSE_S: Final = 0.02
 NAME_PAUSE_S: Final = 0.0005
 BACKOFF: Final = Backoff(first_s=0.05, max_s=3.0)
+#: No node has this name. It is followed only to learn when a copy is down.
+_NO_ROWS: Final[Key] = ("node", "")
 
 log = structlog.get_logger(__name__)
 _pages = MsgpackDecoder[Page](Page)
@@ -141,6 +143,12 @@ class RemoteNames:
             return None
         await found.settled.wait()
         return found.rows
+
+    def server_for(self, datacenter: str) -> str:
+        """Return the URL of the server with the best copy of a datacenter; "" for any."""
+        self._use(where := fold(datacenter), _NO_ROWS)
+        followed = self._followed.get(where)
+        return "" if followed is None else followed.client.url
 
     def keep(self, names: Iterable[tuple[str, str]]) -> None:
         """Replace the pairs of datacenter and service that are followed regardless of limits."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
+from functools import cache
 from typing import Final
 
 from raftreg.client import RegistryClient
@@ -44,18 +45,26 @@ class ForwardedRead(Wait):
     Args:
         current: Ends the block.
         progress: That of the request.
+        datacenter: Its `?dc=`. Only a read that blocks moves to a better copy; others end soon.
         needs_current: The read fails if no server is current.
         blocks: It is a blocking query or a stream.
     """
 
     def __init__(
-        self, current: CurrentServer, progress: Progress, *, needs_current: bool, blocks: bool
+        self,
+        current: CurrentServer,
+        progress: Progress,
+        datacenter: str,
+        *,
+        needs_current: bool,
+        blocks: bool,
     ) -> None:
         super().__init__(current.reads)
         self.progress = progress
+        self.datacenter = datacenter if blocks else ""
         self.needs_current = needs_current
         self.blocks = blocks
-        self._current_before = current.address
+        self._current_before = current.address_for(self.datacenter)
 
     def should_move(self, address: str) -> bool:
         """Return whether to move to the current server. One that refused is retried later."""
@@ -75,6 +84,7 @@ class CurrentServer:
 
     Attributes:
         reads: The reads in progress.
+        with_best_copy: Returns the URL of the server to ask about another datacenter, or "".
     """
 
     def __init__(
@@ -85,6 +95,7 @@ class CurrentServer:
         read_timeout_s: float,
     ) -> None:
         self.reads: dict[ForwardedRead, None] = {}
+        self.with_best_copy: Callable[[str], str] = lambda _: ""
         self._view = view
         self._client = client
         self._now = now
@@ -107,14 +118,19 @@ class CurrentServer:
         """Seconds since any server was known to be current."""
         return min(self._view.known_age_s, self._now() - self._probed[0])
 
-    def steer(self, client: RegistryClient, *, again: bool = True) -> None:
+    def address_for(self, datacenter: str) -> str:
+        """Return the URL for a `?dc=`: the current server may be cut off from that datacenter."""
+        return (datacenter and self.with_best_copy(datacenter)) or self.address
+
+    def steer(self, client: RegistryClient, datacenter: str = "", *, again: bool = True) -> None:
         """Let a client try the current server first, if there is one.
 
         Args:
             client: The client.
+            datacenter: See `address_for`.
             again: Also if it has left that server since the last call, after a failure there.
         """
-        address = self.address
+        address = self.address_for(datacenter)
         if address and (again or self._steered.get(client) != address):
             self._steered[client] = address
             client.prefer(address)
@@ -135,11 +151,11 @@ class CurrentServer:
                 await asyncio.sleep(next_look_s(age_s))
 
     def _end_reads(self, *, is_lost: bool) -> None:
-        address = self.address
+        address_for = cache(self.address_for)
         for read in self.reads:
             if read.progress.is_transferring:
                 continue
-            if read.should_move(address):
+            if read.should_move(address_for(read.datacenter)):
                 read.end(Moved("another server is current"))
             elif is_lost and read.needs_current and read.waited_s >= self._grace_s(read):
                 read.end(NoCurrentServer("this agent reaches no server that has one"))

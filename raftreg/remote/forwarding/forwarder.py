@@ -39,6 +39,7 @@ from raftreg.errors import (
 from raftreg.http.access.authorizer import TOKEN_FROM_HEADER, Token, or_default, token_of
 from raftreg.http.access.permissions import PUBLIC
 from raftreg.http.connection_kind import connection_kind
+from raftreg.http.datacenters import datacenter_of
 from raftreg.http.error_responses import TooManyWatches
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import undocumented
@@ -104,6 +105,7 @@ class _Read(NamedTuple):
     headers: Mapping[str, str]
     wait_s: float
     needs_current: bool
+    datacenter: str = ""
 
     @property
     def accept(self) -> Container[int]:
@@ -280,7 +282,9 @@ class Forwarder:
         if request.method in {"GET", "HEAD"}:
             # Servers answer some other reads without a leader, such as those of their status.
             is_data = wait_s > 0 or request.path.startswith(KV_PREFIX)
-            read = _Read(path, params, headers, wait_s, is_data and not is_stale)
+            read = _Read(
+                path, params, headers, wait_s, is_data and not is_stale, datacenter_of(request)
+            )
             sent = self._read(read, Progress())
         else:
             body = await self._body(request)
@@ -292,7 +296,7 @@ class Forwarder:
         client = self._watch_client if read.wait_s else self._client
         now = asyncio.get_running_loop().time
         until_s, may_be_old = now() + read.wait_s, not self._compares_ages
-        self._current.steer(client, again=read.wait_s > 0)
+        self._current.steer(client, read.datacenter, again=read.wait_s > 0)
         while True:
             try:
                 answer = await self._send(client, read, progress)
@@ -305,12 +309,16 @@ class Forwarder:
                 if not read.is_repeated(error) or now() >= until_s + self.limits.read_timeout_s:
                     raise self._client_error(error, reads=True) from error
                 if isinstance(error, Moved):
-                    self._current.steer(client)
+                    self._current.steer(client, read.datacenter)
             read, progress = read.with_wait(until_s - now()), Progress()
 
     async def _send(self, client: RegistryClient, read: _Read, progress: Progress) -> Response:
         async with ForwardedRead(
-            self._current, progress, needs_current=read.needs_current, blocks=read.wait_s > 0
+            self._current,
+            progress,
+            read.datacenter,
+            needs_current=read.needs_current,
+            blocks=read.wait_s > 0,
         ):
             return await client.request(
                 "GET",  # `Content-Length` of a response to HEAD is computed from the body
@@ -357,8 +365,8 @@ class Forwarder:
 
     async def _follow(self, request: web.Request, *, is_stale: bool) -> web.StreamResponse:
         """Forward an event stream. The client reconnects when it ends, as it does to move."""
-        self._current.steer(self._watch_client)
-        progress = Progress()
+        progress, datacenter = Progress(), datacenter_of(request)
+        self._current.steer(self._watch_client, datacenter)
         try:
             async with (
                 self._watch_client.stream(
@@ -368,7 +376,9 @@ class Forwarder:
                     silence_s=3 * BEAT_S,
                     deadline_s=self.limits.read_timeout_s,
                 ) as stream,
-                ForwardedRead(self._current, progress, needs_current=not is_stale, blocks=True),
+                ForwardedRead(
+                    self._current, progress, datacenter, needs_current=not is_stale, blocks=True
+                ),
             ):
                 progress.begin(stream.address)
                 return await relay(request, end_to_end(stream.headers), aiter(stream))

@@ -18,6 +18,7 @@ from raftreg.client.requester import _Attempts
 from raftreg.client.transport.request import Request
 from raftreg.config import HttpLimits
 from raftreg.errors import InvalidRequest, RaftregError, UnknownOutcome
+from raftreg.http.datacenters import datacenter_of
 from raftreg.http.error_responses import NoPathToDatacenter, TooManyWatches
 from raftreg.http.middleware import route_of
 from raftreg.http.reads.delta_queries import can_follow
@@ -112,7 +113,7 @@ class DatacenterForwarder(Forwarder):
         """Do as `handle`. Raises `TooManyWatches` if too many requests are in progress."""
         if (count := self._requests - self.watches) >= self._watches_max:
             raise TooManyWatches(f"{count} requests of this agent wait for other datacenters")
-        self._current.steer(self._client)
+        self._current.steer(self._client, datacenter_of(request))
         self._requests += 1
         try:
             return await self.handle(request)

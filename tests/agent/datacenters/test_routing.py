@@ -77,6 +77,14 @@ async def test_a_server_without_a_copy_is_not_the_last_word(pair, site):
     assert (found.status, found.address) == (200, west.url)
 
 
+async def test_an_http_lookup_alone_makes_the_agent_watch_the_copy(pair, host):
+    await host.get("/v1/catalog/nodes?dc=west")
+    assert not host.remote._followed
+    await host.get("/v1/catalog/nodes?dc=EAST")
+    pair[0].lose(pair[1])
+    await eventually(lambda: host.remote._followed["east"].is_down)
+
+
 async def test_remote_watches_have_their_own_limit(pair, host):
     host.app.forwarder._watches_max = host.app._remote_forwarder._watches_max = 1
     path = f"/v1/catalog/nodes?index={pair[0].of(pair[1]).copy.catalog.index}&dc=east"

@@ -96,6 +96,7 @@ class _Run:
                 self.world.run(1)
 
     def cut(self) -> None:
+        self._cut_one_server()
         with self._fault("wan-cut", is_silent=True):
             self._cut(self.west, self.east)
             self.world.run(_LASTS_S)
@@ -159,6 +160,22 @@ class _Run:
         facts = {SILENT_S: world.timeline.now - began} if is_silent else {}
         world.note(self.load.recorder.note(f"stop-{name}", facts).f)
         self._link(self.east)
+
+    def _cut_one_server(self) -> None:
+        """The agent's server loses east. Lookups and a waiting query must find a better copy."""
+        world, scene = self.world, Scene(self.world)
+        agent, path = scene.hosts[-1], "catalog/service/late?dc=east"
+        home = [it for it in self.west if f"//{it.machine.address}:" in agent.app.view.address]
+        index = scene.request("GET", path, at=agent).index
+        waiting = world.spawn(lambda: scene.call("GET", f"{path}&index={index}", at=agent))
+        with self._fault("wan-cut-of-one"):
+            self._cut(home, self.east)
+            body = {"Node": "late", "Address": "192.0.2.4", "Service": {"Service": "late"}}
+            scene.demand("PUT", "catalog/register", body, self.east[0])
+            world.run_while(lambda: not waiting, "the blocking query")
+            found = [scene.demand("GET", path + mode, at=agent) for mode in ("", "&stale")]
+            if not all(b"late" in each for each in (waiting[0].body, *found)):
+                raise Violation(f"the agent stays with the old copy of {home[0].name}")
 
     def _link(
         self, far: Sequence[ServerProcess], round_trip_s: float = _ROUND_TRIP_S, bits: float = 0
