@@ -144,7 +144,7 @@ def _routes(pattern: str) -> Callable[[World, Rules, Request], bool]:
     return lambda _world, _rules, request: bool(re.search(pattern, request.route))
 
 
-#: Requests whose responses depend on hidden rows, by the reason (docs/operations/security.md).
+#: Requests whose responses depend on hidden rows, by reason (docs/operations/access-control.md).
 EXCEPTIONS: dict[str, Callable[[World, Rules, Request], bool]] = {
     "A writer learns that a node exists and that an id is taken, as it can't take it over": (
         _meets_hidden_row
@@ -166,6 +166,7 @@ _VARYING_FIELDS = re.compile(
 _VARYING_TEXT = re.compile(
     r"\w{8}-\w{4}-4\w{3}-\w{4}-\w{12}|(?<=127\.0\.0\.1:)\d{5}|(?<=known is )\d+"
     r"|(?<=index )\d+|(?<=index: )\d+"
+    r"|All checks passing|No checks found"  # an alias check follows the hidden checks of its host
 )
 
 
