@@ -75,7 +75,7 @@ async def forwarding(*steps):
         await client.request("GET", "/")
         first.steps, first.requests = steps, []
 
-        def steer(client, again=True):
+        def steer(client, _datacenter="", *, again=True):
             if again:
                 client.prefer(second.url)
 
