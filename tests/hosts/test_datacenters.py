@@ -7,6 +7,7 @@ import json
 import re
 import shutil
 import sys
+from contextlib import suppress
 from itertools import groupby
 from pathlib import Path
 from subprocess import PIPE
@@ -68,7 +69,8 @@ async def start(host, command):
 
 def kill(process):
     for each in psutil.Process(process.pid).children(recursive=True):
-        each.kill()
+        with suppress(psutil.NoSuchProcess):  # a program ends with its sidecar
+            each.kill()
 
 
 async def all_local_instances_die(host, command, instance):
