@@ -73,6 +73,15 @@ from raftreg.core.history import rules as history
 from raftreg.core.history.rules import HistoryConfigure, HistoryErase
 from raftreg.core.kv import writes as kv
 from raftreg.core.limits import rules as limits
+from raftreg.core.login import writes as logins
+from raftreg.core.login.records import (
+    AuthMethodDelete,
+    AuthMethodSet,
+    BindingRuleDelete,
+    BindingRuleSet,
+    Login,
+    LoginUse,
+)
 from raftreg.core.mesh import connect_ca
 from raftreg.core.mesh.connect_ca import AuthoritySet
 from raftreg.core.migration import owners
@@ -220,4 +229,10 @@ _HANDLERS: dict[type[Any], Callable[[State, Any, Changes], Result]] = {
     DatacenterGrant: datacenters.grant,
     DatacenterRefresh: datacenters.refresh,
     DatacenterRemove: datacenters.remove,
+    AuthMethodSet: logins.write_method,
+    AuthMethodDelete: logins.delete_method,
+    BindingRuleSet: logins.write_rule,
+    BindingRuleDelete: logins.delete_rule,
+    Login: logins.login,
+    LoginUse: logins.record_use,
 }

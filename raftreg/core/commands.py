@@ -40,6 +40,7 @@ from raftreg.core.datacenters.records import (
 )
 from raftreg.core.events import Event
 from raftreg.core.history.rules import HistoryConfigure, HistoryErase
+from raftreg.core.login.records import LoginCommand
 from raftreg.core.mesh.connect_ca import AuthoritySet
 from raftreg.core.migration.shared_keys import KeyCopies, SharedKeys
 from raftreg.decoding import MsgpackDecoder
@@ -453,6 +454,7 @@ Command = (
     | SharedKeysSet
     | KeysCopy
     | RequestClaim
+    | LoginCommand
     | InvitationCreate
     | InvitationRevoke
     | HostAdmit

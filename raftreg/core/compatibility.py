@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, get_args
 
 import msgspec
 
@@ -36,7 +36,16 @@ from raftreg.core.datacenters.records import (
     DatacenterRemove,
 )
 from raftreg.core.history.rules import HistoryConfigure, HistoryErase
-from raftreg.core.levels import DATACENTERS, FIRST, GRANTS, HISTORY, INVITATIONS, READABLE_TREES
+from raftreg.core.levels import (
+    DATACENTERS,
+    FIRST,
+    GRANTS,
+    HISTORY,
+    INVITATIONS,
+    LOGIN,
+    READABLE_TREES,
+)
+from raftreg.core.login.records import LoginCommand
 from raftreg.core.mesh.connect_ca import AuthoritySet
 
 _T = TypeVar("_T")
@@ -67,6 +76,7 @@ COMMANDS: Final[Mapping[type[msgspec.Struct], int]] = {
     PersonAdmit: GRANTS,
     RequestClaim: 1,
     SharedKeysSet: 1,
+    **dict.fromkeys(get_args(LoginCommand), LOGIN),
 }
 #: New fields of commands and of replicated rows, by type and name, each with its level.
 FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {

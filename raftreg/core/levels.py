@@ -31,7 +31,8 @@ NEWEST: Final = 3
 FEATURES: Final = {
     1: "access control",
     2: "invitations, limits of rows, request ids by token",
-    3: "grants, access for people, undo, datacenters, lock delays for semaphores and restores",
+    3: "grants, access for people, login, undo, datacenters, lock delays for semaphores and "
+    "restores",
 }
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.
 SAME_ENTRY: Final = 1
@@ -69,3 +70,5 @@ GRANTS: Final = 3
 HISTORY: Final = 3
 #: Clusters can be joined with other datacenters.
 DATACENTERS: Final = 3
+#: Workloads can log in by auth methods.
+LOGIN: Final = 3

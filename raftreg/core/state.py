@@ -17,6 +17,7 @@ from raftreg.core.events import EventRing
 from raftreg.core.history.rules import HistoryRules
 from raftreg.core.kv.table import KVStore
 from raftreg.core.levels import ENTRIES_IN_ANY_CASE, FIRST
+from raftreg.core.login.table import LoginTable
 from raftreg.core.mesh.connect_ca import Authority
 from raftreg.core.prepared_queries.table import PreparedQueryTable
 from raftreg.core.sessions.table import SessionTable
@@ -49,6 +50,7 @@ class State:
         queries: Prepared queries.
         coordinates: Network coordinates of nodes.
         acl: Settings, tokens, policies and roles of access control.
+        logins: Auth methods and binding rules. A restore treats them as a part of `acl`.
         invitations: Invitations by id. A restore keeps them: it must not make an ended one valid.
         history: Rules for the history. A restore keeps them: they are about this cluster's files.
         datacenters: Other datacenters by name. A restore keeps them: a test cluster with the
@@ -73,6 +75,7 @@ class State:
         "kv",
         "lock_delays",
         "lock_delays_kept",
+        "logins",
         "queries",
         "sessions",
         "sessions_changed",
@@ -101,6 +104,7 @@ class State:
         self.queries = PreparedQueryTable()
         self.coordinates = Coordinates()
         self.acl = AclTable()
+        self.logins = LoginTable()
         self.invitations: dict[str, Invitation] = {}
         self.history = HistoryRules()
         self.datacenters: dict[str, Datacenter] = {}
@@ -118,6 +122,7 @@ class State:
             + self.queries.size_bytes
             + self.coordinates.size_bytes
             + self.acl.size_bytes
+            + self.logins.size_bytes
         )
 
     @property
@@ -170,5 +175,6 @@ class State:
         self.coordinates = other.coordinates
         if not keep_acl and other.acl.settings.bootstrap_index:
             other.acl.adopt_mode(self.acl.settings)
-            self.acl = other.acl
+            self.acl, self.logins = other.acl, other.logins
+            self.logins.restart_uses(self.time_ms)
         self.catalog.index = self.catalog.index_floor = self.index

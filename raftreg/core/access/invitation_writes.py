@@ -137,7 +137,7 @@ def _host_refusal(state: State, command: HostAdmit, invitation: Invitation) -> R
         if table.token_with(token.secret_hash) not in (None, table.tokens.get(token.accessor)):
             text = "this host has joined under another name: use that one, or `sudo raftreg leave`"
             return Refused("conflict", text, 409)
-    if command.token.accessor not in table.tokens and len(table.tokens) + 2 > writes.TOKENS_MAX:
+    if command.token.accessor not in table.tokens and writes.token_room(state) < 2:
         text = f"there are {writes.TOKENS_MAX} tokens: `raftreg forget` hosts that are gone"
         return Refused("too_many", text, 400)
     return None

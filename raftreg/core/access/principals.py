@@ -88,11 +88,15 @@ class Principals:
         table: Returns the current tables. A restore may replace the object.
         datacenter: Grants for other datacenters have no effect.
         is_own: It is that of the tables, so its public name counts too.
+
+    Attributes:
+        used: Accessors of the tokens of logins that were found by their secret.
     """
 
     def __init__(
         self, table: Callable[[], AclTable], datacenter: str, *, is_own: bool = True
     ) -> None:
+        self.used: set[str] = set()
         self._is_own = is_own
         self._find_table = table
         self._datacenter = datacenter
@@ -115,7 +119,15 @@ class Principals:
     def with_hash(self, secret_hash: bytes, now_ms: int) -> Principal | None:
         """Return the principal of a secret by its hash; None as for `find`."""
         table = self._find_table()
-        return self._principal(table, table.token_with(secret_hash), now_ms)
+        token = table.token_with(secret_hash)
+        if token is not None and token.origin.method:
+            self.used.add(token.accessor)
+        return self._principal(table, token, now_ms)
+
+    def take_used(self) -> list[str]:
+        """Empty `used`, and return its tokens that still exist."""
+        used, self.used = self.used, set()
+        return [accessor for accessor in used if accessor in self._find_table().tokens]
 
     def of_accessor(self, accessor: str, now_ms: int) -> Principal | None:
         """Return the principal of a token by its public id; None as for `find`."""

@@ -95,10 +95,11 @@ class Grants(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Origin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Source of a token that an invitation or a grant has created.
+    """Source of a token that an invitation, a grant or a login has created.
 
     Attributes:
-        holder: Name of the host, the person or the local user.
+        holder: Name of the host, the person or the local user; the subject of a login.
+        method: Name of the auth method of a login.
         invitation: Id of the invitation.
         parent: Accessor of the host's token, for a grant. The token has no right that its parent
             lacks, and is deleted with it.
@@ -106,6 +107,7 @@ class Origin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
 
     holder: str = ""
+    method: str = ""
     invitation: str = ""
     parent: str = ""
     forget_after_s: float = 0.0

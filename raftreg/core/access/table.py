@@ -42,6 +42,7 @@ class AclTable:
         tokens: Tokens by accessor.
         policies, roles: Rows by id.
         generation: Another number after each change, and in each table.
+        generation_without_logins: The same, but logins and logouts leave it unchanged.
         removed_index: Registry index of the last removal of a policy or role; 0 if there was none
             since the table was made.
         size_bytes: Size of the rows that commands have written (`raftreg.core.limits.sizes`).
@@ -52,7 +53,7 @@ class AclTable:
         self.tokens: dict[str, AclToken] = {ANONYMOUS_ID: _ANONYMOUS}
         self.policies: dict[str, AclPolicy] = dict(FIXED_POLICIES)
         self.roles: dict[str, AclRole] = {}
-        self.generation = next(_generations)
+        self.generation = self.generation_without_logins = next(_generations)
         self.removed_index = 0
         self.size_bytes = 0
         self._accessors: dict[bytes, str] = {_ANONYMOUS.secret_hash: ANONYMOUS_ID}
@@ -84,7 +85,7 @@ class AclTable:
     def put_settings(self, row: AclSettings) -> None:
         """Replace the settings."""
         self.settings = row
-        self.generation = next(_generations)
+        self._changed()
 
     def put_token(self, row: AclToken) -> None:
         """Write a token; replaces the one with the same accessor."""
@@ -96,13 +97,19 @@ class AclTable:
         self.tokens[row.accessor] = row
         self.size_bytes += size_of(row) - (0 if old is _ANONYMOUS else size_of(old))
         self._accessors[row.secret_hash] = row.accessor
-        self.generation = next(_generations)
+        self._changed(by_login=old is None and bool(row.origin.method))
 
     def remove_token(self, accessor: str) -> None:
         """Delete an existing token, other than the anonymous one."""
-        self.size_bytes -= size_of(self.tokens[accessor])
-        self._unlink_token(self.tokens.pop(accessor))
+        row = self.tokens.pop(accessor)
+        self.size_bytes -= size_of(row)
+        self._unlink_token(row)
+        self._changed(by_login=bool(row.origin.method))
+
+    def _changed(self, *, by_login: bool = False) -> None:
         self.generation = next(_generations)
+        if not by_login:
+            self.generation_without_logins = self.generation
 
     def _unlink_token(self, row: AclToken) -> None:
         _unlink(self._accessors, row.secret_hash, row.accessor)
@@ -119,14 +126,14 @@ class AclTable:
         self.policies[row.id] = row
         self.size_bytes += size_of(row) - size_of(old)
         self._policy_ids[row.name.lower()] = row.id
-        self.generation = next(_generations)
+        self._changed()
 
     def remove_policy(self, policy_id: str, index: int = 0) -> None:
         """Delete an existing policy at a registry index. Links to it stay, and grant nothing."""
         self.removed_index = index
         self.size_bytes -= size_of(self.policies[policy_id])
         _unlink(self._policy_ids, self.policies.pop(policy_id).name.lower(), policy_id)
-        self.generation = next(_generations)
+        self._changed()
 
     def put_role(self, row: AclRole) -> None:
         """Write a role; replaces the one with the same id."""
@@ -136,14 +143,14 @@ class AclTable:
         self.roles[row.id] = row
         self.size_bytes += size_of(row) - size_of(old)
         self._role_ids[row.name.lower()] = row.id
-        self.generation = next(_generations)
+        self._changed()
 
     def remove_role(self, role_id: str, index: int = 0) -> None:
         """Delete an existing role at a registry index. Links to it stay, and grant nothing."""
         self.removed_index = index
         self.size_bytes -= size_of(self.roles[role_id])
         _unlink(self._role_ids, self.roles.pop(role_id).name.lower(), role_id)
-        self.generation = next(_generations)
+        self._changed()
 
     def adopt_mode(self, other: AclSettings) -> None:
         """Take over mode and default policy of other settings if their mode is stricter, or off."""

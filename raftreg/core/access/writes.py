@@ -30,14 +30,16 @@ from raftreg.core.access.records import (
     row_topic,
 )
 from raftreg.core.changes import ACL, Changes, Note, action_of
+from raftreg.core.login.records import AuthMethod, BindingRule
 from raftreg.core.results import Refused, quoted
 from raftreg.core.state import State
 
 TOKENS_MAX: Final = 50_000
 POLICIES_MAX: Final = 5_000
 ROLES_MAX: Final = 5_000
+DELETED_TOGETHER_MAX: Final = 1_000
 
-_Row = TypeVar("_Row", AclToken, AclPolicy, AclRole)
+_Row = TypeVar("_Row", AclToken, AclPolicy, AclRole, AuthMethod, BindingRule)
 
 
 def configure(state: State, command: AclConfigure, changes: Changes) -> bool:
@@ -111,32 +113,38 @@ def write_token(
             origin=old.origin,
         )
     elif old is not None:
-        return _invalid("Invalid Token: AccessorID is already in use")
+        return invalid("Invalid Token: AccessorID is already in use")
     elif table.token_with(token.secret_hash) is not None:
-        return _invalid("Invalid Token: SecretID is already in use")
-    elif is_limited and len(table.tokens) >= TOKENS_MAX:
-        return _too_many(TOKENS_MAX, "tokens")
+        return invalid("Invalid Token: SecretID is already in use")
+    elif is_limited and token_room(state) < 1:
+        return too_many(TOKENS_MAX, "tokens")
     put_token(state, token, changes)
     return token.accessor
+
+
+def token_room(state: State) -> int:
+    """Return the number of tokens that may be added. Tokens of logins have their own limit."""
+    return TOKENS_MAX - len(state.acl.tokens) + len(state.logins.used_ms)
 
 
 def put_token(state: State, token: AclToken, changes: Changes) -> None:
     """Create or replace a token without any check."""
     old = state.acl.tokens.get(token.accessor)
-    state.acl.put_token(_indexed(token, old, state.index))
+    state.acl.put_token(indexed(token, old, state.index))
     _publish(Note("token", action_of(old, token), token.accessor, token.description), changes)
 
 
 def delete_tokens(state: State, command: AclTokenDelete, changes: Changes) -> bool | Refused:
     """Delete tokens, with the tokens whose parents they are. Missing ones are ignored."""
     if ANONYMOUS_ID in command.accessors:
-        return _invalid("Delete operation not permitted on the anonymous token")
+        return invalid("Delete operation not permitted on the anonymous token")
     found = [accessor for accessor in command.accessors if accessor in state.acl.tokens]
     found += [child.accessor for accessor in found for child in state.acl.children(accessor)]
     for accessor in dict.fromkeys(found):
-        description = state.acl.tokens[accessor].description
+        token = state.acl.tokens[accessor]
+        state.logins.remove_token(token)
         state.acl.remove_token(accessor)
-        _publish(Note("token", "deleted", accessor, description), changes)
+        _publish(Note("token", "deleted", accessor, token.description), changes)
     return bool(found)
 
 
@@ -146,14 +154,14 @@ def write_policy(state: State, command: AclPolicySet, changes: Changes) -> str |
     old = table.policies.get(policy.id)
     if policy.id in FIXED_POLICIES:
         name = FIXED_POLICIES[policy.id].name
-        return _invalid(f"Changing the builtin {name} policy is not permitted")
+        return invalid(f"Changing the builtin {name} policy is not permitted")
     if command.update is not (old is not None):
-        return _wrong_id("policy", policy.id, exists=old is not None)
+        return wrong_id("policy", policy.id, exists=old is not None)
     if table.policy_named(policy.name) not in (None, old):
-        return _invalid(f"Invalid Policy: A Policy with Name {quoted(policy.name)} already exists")
+        return invalid(f"Invalid Policy: A Policy with Name {quoted(policy.name)} already exists")
     if old is None and len(table.policies) >= POLICIES_MAX:
-        return _too_many(POLICIES_MAX, "policies")
-    table.put_policy(_indexed(policy, old, state.index))
+        return too_many(POLICIES_MAX, "policies")
+    table.put_policy(indexed(policy, old, state.index))
     _publish(Note("policy", action_of(old, policy), policy.id, policy.name), changes)
     return policy.id
 
@@ -162,7 +170,7 @@ def delete_policy(state: State, command: AclPolicyDelete, changes: Changes) -> b
     """Delete a policy. Tokens and roles that link to it lose its rights."""
     if command.id in FIXED_POLICIES:
         name = FIXED_POLICIES[command.id].name
-        return _invalid(f"Delete operation not permitted on the builtin {name} policy")
+        return invalid(f"Delete operation not permitted on the builtin {name} policy")
     if command.id not in state.acl.policies:
         return False
     _publish(Note("policy", "deleted", command.id, state.acl.policies[command.id].name), changes)
@@ -175,12 +183,12 @@ def write_role(state: State, command: AclRoleSet, changes: Changes) -> str | Ref
     table, role = state.acl, command.role
     old = table.roles.get(role.id)
     if command.update is not (old is not None):
-        return _wrong_id("role", role.id, exists=old is not None)
+        return wrong_id("role", role.id, exists=old is not None)
     if table.role_named(role.name) not in (None, old):
-        return _invalid(f"Invalid Role: A Role with Name {quoted(role.name)} already exists")
+        return invalid(f"Invalid Role: A Role with Name {quoted(role.name)} already exists")
     if old is None and len(table.roles) >= ROLES_MAX:
-        return _too_many(ROLES_MAX, "roles")
-    table.put_role(_indexed(role, old, state.index))
+        return too_many(ROLES_MAX, "roles")
+    table.put_role(indexed(role, old, state.index))
     _publish(Note("role", action_of(old, role), role.id, role.name), changes)
     return role.id
 
@@ -200,16 +208,16 @@ def _publish(note: Note, changes: Changes) -> None:
     changes.topics[row_topic("settings" if note.kind == "acl" else note.kind, note.name)] = None
 
 
-def _indexed(row: _Row, old: _Row | None, index: int) -> _Row:
+def indexed(row: _Row, old: _Row | None, index: int) -> _Row:
     """Return a row with the indexes of its creation and of this change."""
     created = index if old is None else old.create_index
     return msgspec.structs.replace(row, create_index=created, modify_index=index)
 
 
-def _wrong_id(kind: str, row_id: str, *, exists: bool) -> Refused:
+def wrong_id(kind: str, row_id: str, *, exists: bool) -> Refused:
     """Return the refusal to create a row that exists, or to update one that does not."""
     if exists:
-        return _invalid(f"{kind} {quoted(row_id)} already exists")
+        return invalid(f"{kind} {quoted(row_id)} already exists")
     return missing(kind, row_id)
 
 
@@ -221,9 +229,11 @@ def missing(kind: str, id_or_name: str) -> Refused:
     return Refused("not_found", f"{kind} {quoted(id_or_name)} not found: ACL not found", 404)
 
 
-def _invalid(text: str) -> Refused:
+def invalid(text: str) -> Refused:
+    """Return the refusal of an invalid write."""
     return Refused("invalid_request", text, 400)
 
 
-def _too_many(most: int, kind: str) -> Refused:
+def too_many(most: int, kind: str) -> Refused:
+    """Return the refusal of a row in a full table."""
     return Refused("too_many", f"there are {most} {kind} already", 400)

@@ -28,6 +28,7 @@ from raftreg.core.commands import (
     SetLiveness,
     Txn,
 )
+from raftreg.core.login.records import AuthMethodDelete
 from raftreg.core.state import State
 from raftreg.model import Check, Node
 
@@ -36,7 +37,7 @@ ENTRY_MAX: Final = 2_000
 #: For commands whose work only `apply` finds out: chains to compile, keys under a prefix.
 _UNKNOWN: Final = ENTRY_MAX // 4
 _OF_UNKNOWN_EFFORT: Final = frozenset(
-    {ConfigSet, ConfigDelete, ConfigBatch, IntentionSet, IntentionDelete}
+    {ConfigSet, ConfigDelete, ConfigBatch, IntentionSet, IntentionDelete, AuthMethodDelete}
 )
 _TREE_VERBS: Final = (KVVerb.DELETE_TREE, KVVerb.GET_TREE)
 #: Locks that are released in the time of one row.

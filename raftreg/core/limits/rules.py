@@ -41,6 +41,8 @@ from raftreg.core.commands import (
 from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.core.config.intention_writes import SOURCES_MAX
 from raftreg.core.limits.row_limits import is_small, object_bytes, over_limit, row_refusal
+from raftreg.core.login.records import Login
+from raftreg.core.login.writes import login_refusal
 from raftreg.core.results import Refused
 from raftreg.core.state import State
 from raftreg.model import (
@@ -343,4 +345,5 @@ _RULES: Final[dict[type[Any], Callable[[State, Any], Refused | None]]] = {
     AclTokenSet: _rules,
     AclRoleSet: _rules,
     AclPolicySet: _rules,
+    Login: login_refusal,
 }

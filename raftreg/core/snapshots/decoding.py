@@ -20,6 +20,7 @@ from raftreg.core.history.rules import HistoryRules
 from raftreg.core.kv.table import KVStore
 from raftreg.core.levels import FIRST, LIMITS, NEWEST
 from raftreg.core.limits.sizes import without_tags
+from raftreg.core.login.records import AuthMethod, BindingRule
 from raftreg.core.mesh.connect_ca import Authority
 from raftreg.core.snapshots.layout import (
     FORMAT,
@@ -95,6 +96,9 @@ _decoders: dict[Table, MsgpackDecoder[_Rows]] = {
     Table.INVITATIONS: MsgpackDecoder(list[Invitation]),
     Table.HISTORY: MsgpackDecoder(list[HistoryRules]),
     Table.DATACENTERS: MsgpackDecoder(list[Datacenter]),
+    Table.AUTH_METHODS: MsgpackDecoder(list[AuthMethod]),
+    Table.BINDING_RULES: MsgpackDecoder(list[BindingRule]),
+    Table.LOGIN_USES: MsgpackDecoder(list[tuple[str, int]]),
 }
 
 
@@ -297,6 +301,8 @@ def _build(header: Header, level: int, tables: dict[Table, _Rows]) -> Generator[
         tables[Table.ACL_POLICIES],
         tables[Table.ACL_ROLES],
     )
+    yield
+    _build_logins(state, tables)
     state.invitations = {row.id: row for row in tables[Table.INVITATIONS]}
     state.history = tables[Table.HISTORY][-1] if tables[Table.HISTORY] else HistoryRules()
     state.datacenters = {row.name: row for row in tables[Table.DATACENTERS]}
@@ -346,6 +352,16 @@ def _build_history(state: State, rows: list[Version]) -> None:
     for row in rows:
         known = row.is_former or (row.kind, row.name) in state.config
         _require(known, f"a version is of {row.kind} {row.name!r}, which is missing")
+
+
+def _build_logins(state: State, tables: dict[Table, _Rows]) -> None:
+    """Load the tables of logins. Raises `KeyError` if a method or a use is missing."""
+    for method in tables[Table.AUTH_METHODS]:
+        state.logins.put_method(method)
+    for rule in tables[Table.BINDING_RULES]:
+        _require(rule.id not in state.logins.rules, f"binding rule {rule.id} exists twice")
+        state.logins.put_rule(rule)
+    state.logins.load_uses(state.acl.tokens.values(), dict(tables[Table.LOGIN_USES]))
 
 
 def _build_queries(state: State, header: Header, tables: dict[Table, _Rows]) -> None:

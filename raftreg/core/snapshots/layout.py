@@ -59,6 +59,9 @@ class Table(enum.IntEnum):
     INVITATIONS = 28
     HISTORY = 29
     DATACENTERS = 30
+    AUTH_METHODS = 31
+    BINDING_RULES = 32
+    LOGIN_USES = 33
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):

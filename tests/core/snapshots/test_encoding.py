@@ -34,6 +34,7 @@ from raftreg.core.snapshots.encoding import snapshot
 from raftreg.core.snapshots.layout import MAGIC, Table
 from raftreg.model import ConfigEntry, NodeCoordinate, PreparedQuery, QueryService
 from tests.core.datacenters.test_writes import row_of
+from tests.core.login.test_writes import login
 from tests.core.registry_rig import Registry, web, web_check
 
 ROOT = Root(
@@ -70,6 +71,7 @@ def filled() -> Registry:
     registry.run(AclBootstrap(token=token))
     registry.run(AclPolicySet(policy=AclPolicy(id="p", name="keys")))
     registry.run(AclRoleSet(role=AclRole(id="r", name="ops")))
+    registry.run(login(registry))
     registry.run(InvitationCreate(invitation=Invitation(secret_hash=b"i")))
     registry.run(HistoryErase(key="a", recurse=True))
     registry.state.datacenters["east"] = row_of("east")
