@@ -270,6 +270,7 @@ class AgentApp:
             headers[TOKEN_HEADER] = token
         for client in self._own_clients:
             client.use_headers(headers)
+        self._retried_by: object = None
         self._access_changed()
 
     def _access_changed(self) -> None:
@@ -277,8 +278,13 @@ class AgentApp:
         self._dns_view.refresh()
         if self._router is not None and self.access.lacks_tables():
             self._router.forget_routes()
-        self.local.ledger.retry_denied()
-        self.local.registrar.kick()
+        # A login mends no refusal, and each retry is a write.
+        if self._retried_by != (
+            now := (self.view.acl.generation_without_logins, self.view.refusal)
+        ):
+            self._retried_by = now
+            self.local.ledger.retry_denied()
+            self.local.registrar.kick()
 
     @property
     def dns_port(self) -> int:
@@ -338,6 +344,7 @@ class AgentApp:
         for name, run in (
             ("DNS token", partial(self._dns_identity.keep_fresh, self._dns_view)),
             ("denials", partial(self._rights.report, self._sync_client, self._rng)),
+            ("token uses", partial(self._rights.report_uses, self._sync_client)),
             ("view", self._follow_view),
             ("current server", self._current.run),
             ("servers", self.servers.run),

@@ -36,6 +36,21 @@ class AclAPI:
         )
         return _row(response.json(Row))
 
+    async def login(self, method: str, jwt: str, meta: Mapping[str, str] | None = None) -> Row:
+        """Exchange a JWT for a token by an auth method. `meta` goes into its description.
+
+        Raises:
+            Forbidden: The JWT is refused, or no binding rule matches.
+            IssuerDown: The JWT can't be verified now.
+        """
+        body = {"AuthMethod": method, "BearerToken": jwt, "Meta": dict(meta or {})}
+        return _row((await self._client.request("POST", "/v1/acl/login", json=body)).json(Row))
+
+    async def logout(self, secret: str = "") -> None:
+        """Delete the client's token, or another. Raises `Forbidden` unless it is of a login."""
+        headers = {TOKEN_HEADER: secret} if secret else None
+        await self._client.request("POST", "/v1/acl/logout", headers=headers)
+
     # -- tokens ------------------------------------------------------------------------------
 
     async def tokens(

@@ -11,6 +11,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
 from raftreg.client.access.defaults import Target, find_target
+from raftreg.client.access.tokens import TokenFile
 from raftreg.client.acl import AclAPI
 from raftreg.client.agent import AgentAPI
 from raftreg.client.cluster import OperatorAPI, SnapshotAPI, StatusAPI, TxnAPI
@@ -122,7 +123,7 @@ class RegistryClient(Requester):
         )
         self._file, self.refuse_hidden = target.file, refuse_hidden
         self.datacenter = datacenter
-        if target.file is not None:  # a grant may come later, and a server may drop root
+        if isinstance(target.token, TokenFile):  # a login replaces it, and a grant may come later
             self._headers = lambda: {TOKEN_HEADER: found} if (found := target.token()) else {}
         self.kv = KVAPI(self)
         self.catalog = CatalogAPI(self)

@@ -70,6 +70,13 @@ class NoPathToJoin(NoPath):
     code = "datacenter_unreachable"
 
 
+class IssuerDown(Rejected):
+    """A login can't be verified now. A retry is safe; the server itself is healthy."""
+
+    code = "issuer_down"
+    exit_code = 6
+
+
 _BY_STATUS: Final[dict[int, type[RaftregError]]] = {
     400: InvalidRequest,
     401: Forbidden,
@@ -89,6 +96,7 @@ _BY_STATUS: Final[dict[int, type[RaftregError]]] = {
 _NAMED: Final[tuple[type[RaftregError], ...]] = (
     *_BY_STATUS.values(),
     ConnectionLost,
+    IssuerDown,
     NoLeader,
     NoPath,
     NoPathToJoin,

@@ -228,6 +228,8 @@ class Acl(_BlockingAPI[AclAPI]):
     """Tokens, policies and roles."""
 
     bootstrap = _call(AclAPI.bootstrap)
+    login = _call(AclAPI.login)
+    logout = _call(AclAPI.logout)
     tokens = _call(AclAPI.tokens)
     token = _call(AclAPI.token)
     own_token = _call(AclAPI.own_token)

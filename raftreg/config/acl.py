@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -70,6 +70,8 @@ class AccessSettings(msgspec.Struct, frozen=True, kw_only=True):
             definition files that name none. If empty, the default token is used.
         agent_recovery_token_file: File with a token that administers this process, also while no
             server can be reached.
+        login_idle_s: Servers only: a token from a login without `MaxTokenTTL` is deleted after
+            this time without use, and within one more day. 0 keeps such tokens.
         open: Accept that everyone can use the HTTP API of this process, and log no warning about
             it.
         tokens: Tokens instead of files.
@@ -85,6 +87,7 @@ class AccessSettings(msgspec.Struct, frozen=True, kw_only=True):
     dns_token_file: str = ""
     config_file_service_registration_token_file: str = ""
     agent_recovery_token_file: str = ""
+    login_idle_s: Annotated[float, msgspec.Meta(ge=0)] = 2_592_000.0
     open: bool = False
     tokens: AclTokens = AclTokens()
 

@@ -51,6 +51,7 @@ def client_context(
     *,
     ca_file: str = "",
     ca_path: str = "",
+    ca_text: str = "",
     cert_file: str = "",
     key_file: str = "",
     verify: bool = True,
@@ -62,6 +63,7 @@ def client_context(
         ca_file: PEM file with the CA certificates to trust.
         ca_path: Directory of such files. Without both, the CAs of the system are trusted, and those
             of SSL_CERT_FILE.
+        ca_text: The CA certificates themselves. Invalid ones raise `ssl.SSLError`.
         cert_file: PEM file with the client's certificate; "": none.
         key_file: PEM file with its private key; "": it is in `cert_file`.
         verify: Check the server's certificate.
@@ -77,7 +79,11 @@ def client_context(
         _load_authorities(context, ca_file, ca_path)
     else:
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        context.load_default_certs()
+        if ca_text:
+            text = plain_pem(ca_text.encode()).decode("ascii", "ignore")
+            context.load_verify_locations(cadata=f"{text}\n")
+        else:
+            context.load_default_certs()
     if cert_file:
         _load_pair(context, cert_file, key_file or cert_file)
     names = frozenset(name.lower().rstrip(".") for name in further_names)

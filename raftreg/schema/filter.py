@@ -299,12 +299,13 @@ def required_value(text: str, field: str) -> str | None:
             return None
 
 
-def stored_filter(text: str, fields: Struct) -> Predicate:
+def stored_filter(text: str, fields: Struct, *, strict: bool = False) -> Predicate:
     """Compile an expression that `compile_filter` of this or an earlier version has accepted.
 
-    Its patterns have no budget, and a row that needs too much work is not selected.
+    Its patterns have no budget, and a row that needs too much work is not selected. With `strict`,
+    a comparison with a missing field never helps to select a row, be it negated or not.
     """
-    holds = _Filter(_parse(text), fields, compile_pattern).holds if text else _always
+    holds = _Filter(_parse(text), fields, compile_pattern, strict).holds if text else _always
 
     def selects(row: Row) -> bool:
         try:
@@ -354,11 +355,17 @@ class _Filter:
         expression: The parsed expression.
         fields: Fields of the rows.
         check: Called with each pattern before it is compiled.
+        strict: See `stored_filter`.
     """
 
     def __init__(
-        self, expression: _Expression, fields: Struct, check: Callable[[str], object]
+        self,
+        expression: _Expression,
+        fields: Struct,
+        check: Callable[[str], object],
+        strict: bool = False,
     ) -> None:
+        self._strict = strict
         self._fields = fields
         self._check = check
         self._steps = 0
@@ -377,21 +384,21 @@ class _Filter:
                 "regular expressions"
             )
 
-    def _compile(self, expression: _Expression) -> Predicate:
+    def _compile(self, expression: _Expression, negated: bool = False) -> Predicate:
         match expression:
             case _Match():
-                return self._compile_match(expression)
+                return self._compile_match(expression, negated)
             case _Not(inner):
-                positive = self._compile(inner)
+                positive = self._compile(inner, not negated)
                 return lambda row: not positive(row)
             case _Both("and", parts):
-                every = [self._compile(part) for part in parts]
+                every = [self._compile(part, negated) for part in parts]
                 return lambda row: all(holds(row) for holds in every)
             case _Both(_, parts):
-                some = [self._compile(part) for part in parts]
+                some = [self._compile(part, negated) for part in parts]
                 return lambda row: any(holds(row) for holds in some)
 
-    def _compile_match(self, match: _Match) -> Predicate:
+    def _compile_match(self, match: _Match, negated: bool) -> Predicate:
         """Return the predicate for a comparison, after checking its field and operator."""
         field: Field = self._fields
         for depth, name in enumerate(match.path, 1):
@@ -408,7 +415,7 @@ class _Filter:
         positive = self._positive(match, field, shown)
         is_negative = match.operator.startswith(("Not ", "Is Not "))
         test = (lambda value: not positive(value)) if is_negative else positive
-        missing = match.operator in _HOLDS_WITHOUT
+        missing = negated if self._strict else match.operator in _HOLDS_WITHOUT
         return lambda row: self._matches_at(row, match.path, test, missing)
 
     def _matches_at(

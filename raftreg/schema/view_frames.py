@@ -22,6 +22,8 @@ from raftreg.model import Check, Node, ServiceInstance
 
 #: Query parameter of agents that decide by the tables of access control; its value is `acl_rows`.
 DECIDES = "acl"
+#: Query parameter of agents that report which tokens of logins are in use.
+REPORTS_USES = "uses"
 #: Rows in a frame of the whole content.
 ROWS_PER_FRAME = 256
 #: A frame of entries, of ACL rows or of the whole content ends with the row that reaches this size.

@@ -91,6 +91,10 @@ from raftreg.server.history.routes import HistoryRoutes
 from raftreg.server.history.why_routes import WhyRoutes
 from raftreg.server.kv.routes import KV
 from raftreg.server.limits.quota import Quota
+from raftreg.server.login.issuers import Issuers
+from raftreg.server.login.method_routes import AuthMethods
+from raftreg.server.login.routes import Logins
+from raftreg.server.login.uses import TokenUses
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.mesh.ca_routes import ConnectAuthority
 from raftreg.server.mesh.call_records import CallRecords
@@ -286,7 +290,7 @@ class RegistryServer:
             node=settings.node,
         )
         bootstrap = BootstrapEntries(settings.config_entries_dir, replica, machine, clock)
-        access = AccessUpkeep(settings.acl, machine, clock, make_id)
+        access = AccessUpkeep(settings.acl, machine, clock, make_id, replica.cluster_time_ms)
         self._upkeep = Upkeep(replica, machine, clock, make_id, bootstrap, access)
         self._store = SharedStore(
             Consul(settings.consul, settings.http, clock, rng),
@@ -321,6 +325,7 @@ class RegistryServer:
             new_id=make_id,
         )
         self._views = ViewWriter(self._context.feed, replica.status, self.authorizer)
+        self._issuers, self._uses = Issuers(machine, clock), TokenUses(self._context)
         self._coordinates = CoordinateQueue(self._context.writes)
         self.datacenters = Remotes(self._context, rng, copies_dir)
         self.queries.others = self.datacenters.catalogs
@@ -416,6 +421,8 @@ class RegistryServer:
             "disks": self._disks.run,
             "backups": self.backups.run,
             "access reports": self.access_reports.run,
+            "issuers": self._issuers.run,
+            "token uses": self._uses.run,
             "rollouts": self.rollouts.run,
             "dates": self.dates.run,
             "chaos experiments": self.chaos.run,
@@ -466,6 +473,9 @@ class RegistryServer:
             AccessModes(context, self.access_reports),
             AuthorityRoutes(context, self.renew_certificates),
             AccessControl(context),
+            AuthMethods(context, self._issuers),
+            Logins(context, self._issuers),
+            self._uses,
             Snapshots(context),
             Events(context),
             UserInterface(context),

@@ -12,6 +12,7 @@ from pathlib import Path
 import orjson
 import pytest
 
+from bench.issuer import RULE, Issuer
 from tests.compat.compare import differences
 from tests.compat.requests import NEWER, Request, delete, get, post, put
 from tests.compat.sides import Side, both
@@ -28,6 +29,9 @@ KEYS = 'key_prefix "a/" { policy = "read" }'
 MISSING = {"status": "newer versions of Consul answer with 404, too"}
 FIXED = {"body*": "newer versions of Consul have a second fixed policy, and other texts"}
 REMOVED = {"*": "removed in Consul 1.11"}
+
+SUBJECT = {"body*.Subject": "raftreg's own"}
+ISSUER = Issuer()
 
 TABLE = (
     put("bootstrap"),
@@ -144,6 +148,21 @@ TABLE = (
     get(f"binding-rule/{NONE}"),
     post("login", {"AuthMethod": "x", "BearerToken": "y"}),
     post("logout"),
+    put("auth-method", ISSUER.method() | {"MaxTokenTTL": "1h", "DisplayName": "CI"}),
+    get("auth-method/ci"),
+    put("auth-method/ci", ISSUER.method() | {"Description": "d"}),
+    get("auth-methods"),
+    post("login", ISSUER.login()),
+    put("binding-rule", RULE | {"Selector": "value.job == web"}, keep="rule"),
+    put("binding-rule/{rule}", RULE | {"Description": "d"}),
+    get("binding-rule/{rule}"),
+    get("binding-rules?authmethod=ci"),
+    post("login", ISSUER.login() | {"Meta": {"b": "1", "a": "2"}}, meant=SUBJECT),
+    get("tokens?authmethod=ci", meant=SUBJECT),
+    delete("binding-rule/{rule}"),
+    delete("auth-method/ci"),
+    delete("auth-method/ci"),
+    get("tokens?authmethod=ci"),
     post("rules/translate", 'service "" { policy = "read" } key "a" {policy="write"}'),
     post("rules/translate", "nonsense {"),
     post(
@@ -182,8 +201,14 @@ acl token read -id={id}
 acl role delete -name=ops
 acl policy delete -name=keys
 acl policy delete -name=keys
+acl auth-method create -name=ci -type=jwt -config=@ci.json
+acl auth-method update -name=ci -description=d
 acl auth-method list
+acl binding-rule create -method=ci -bind-type=service -bind-name=web
 acl binding-rule list
+login -method=ci -bearer-token-file=jwt -token-sink-file={id}.token
+logout -token-file={id}.token
+acl auth-method delete -name=ci
 acl translate-rules key"a"{policy="write"}
 """.strip().splitlines()
 
@@ -232,6 +257,8 @@ def test_commands_do_the_same(secured: tuple[Side, Side], tmp_path: Path) -> Non
     """Exit code and output of each `consul acl` command, one after the other."""
     found, accessors = [], ["", ""]
     (tmp_path / "rules.hcl").write_text(KEYS)
+    (tmp_path / "ci.json").write_bytes(orjson.dumps(ISSUER.method()["Config"]))
+    (tmp_path / "jwt").write_text(ISSUER.sign())
     for command in COMMANDS:
         begun = [
             start(

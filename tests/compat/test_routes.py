@@ -30,6 +30,7 @@ EXCEPTIONS = {
     "* /v1/acl/hosts/*": "raftreg's own",
     "* /v1/acl/invitations*": "raftreg's own",
     "* /v1/acl/join*": "raftreg's own",
+    "POST /v1/acl/login/dry-run": "raftreg's own",
     "* /v1/acl/mode": "raftreg's own",
     "GET /v1/openapi.json": "raftreg's own",
     "* /v1/internal/[!u]*": "between agents and servers",

@@ -76,7 +76,7 @@ ROWS = [
     "core.access.invitation_writes.INVITATIONS_MAX "
     "schema.access.joining.ADDRESSES_MAX SERVICES_MAX",
     "core.access.host_writes.GRANTS_MAX schema.access.joining.SERVICES_MAX",
-    "server.access.joining.REFUSALS_MAX",
+    "server.access.recent_counts.REFUSALS_MAX",
     "http.access.denials.GROUPS_MAX",
     "raft.dedup.PROPOSERS_MAX OWNER_RESULTS_MAX",
     "LARGE_BYTES_MAX",

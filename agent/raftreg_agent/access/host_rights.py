@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import shlex
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
@@ -32,6 +33,7 @@ from raftreg.http.access.denials import (
     encode_report,
     lasting_denial,
 )
+from raftreg.http.access.token_uses import USES_PATH, report_uses
 from raftreg.problems import Problem
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.schema.catalog.node_sync import check_key, service_key
@@ -74,6 +76,7 @@ class HostRights:
     def __init__(self, local: LocalAgent, view: CatalogView, authorizer: Authorizer) -> None:
         self._local = local
         self._authorizer = authorizer
+        authorizer.held_secrets = local.row_tokens.held
         #: The leader may have a report that is not empty, also from before a restart.
         self._has_reported = True
         self._changed = asyncio.Event()
@@ -161,6 +164,11 @@ class HostRights:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(due_s - now()):
                     await self._changed.wait()
+
+    async def report_uses(self, client: RegistryClient) -> None:
+        """Report the tokens of logins that are used on this host, until cancelled."""
+        put = partial(client.request, "PUT", USES_PATH, repeat_s=0.0, wait_s=LASTING_EVERY_S)
+        await report_uses(self._authorizer, lambda accessors: put(json=accessors))
 
     async def _send(self, client: RegistryClient, lasting: list[Denial]) -> bool:
         """Send a report, unless it is empty as the last one was. Return False after an error."""

@@ -39,6 +39,12 @@ class RowTokens:
         """Return the secrets by `service_key` and `check_key`, without rows that have none."""
         return {key: secret for key, secret in self._pairs(services, checks) if secret}
 
+    def held(self) -> set[str]:
+        """Return the secrets of all registrations, and those for callers without a token."""
+        process = self._process
+        own = process.default, process.definitions, process.dns
+        return {*self._persistence.tokens.values(), *self._defined().values(), *own}
+
     def _pairs(
         self, services: Iterable[ServiceInstance], checks: Iterable[Check]
     ) -> Iterator[tuple[str, str]]:

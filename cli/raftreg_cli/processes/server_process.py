@@ -224,6 +224,7 @@ async def _start(
     server.renew_certificates = parts.renew_certificates or server.renew_certificates
     agent.problems.add_source(parts.problems)
     agent.tokens.on_change(server.authorizer.default_token_changed)
+    server.authorizer.held_secrets = agent.row_tokens.held
     server.metrics.register(AgentCollector(agent))
     agent.problems.add_source(
         partial(host_problems, agent, why_no_leader=lambda: replica.status().why_no_leader)

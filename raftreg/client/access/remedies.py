@@ -35,7 +35,8 @@ def token_remedy(
         is_local: The request is about this host.
     """
     found = _PERMISSION.search(refusal)
-    if file is None or not (found or refusal.startswith(UNKNOWN_TOKEN)):
+    is_unknown = refusal.startswith(UNKNOWN_TOKEN) and "auth method" not in refusal
+    if file is None or not (found or is_unknown):
         return ""
     if not file.is_of_host:
         return (

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -126,6 +126,7 @@ class Authorizer:
 
     Attributes:
         denials: Denials of this process.
+        held_secrets: Returns the tokens of this process and of its registrations.
         url_tokens: Requests with a token in the URL.
         now_ms, default_token, lags, awaits_tables: See the arguments.
     """
@@ -147,6 +148,7 @@ class Authorizer:
     ) -> None:
         self._default_is_local = default_is_local
         self.denials = Denials(now_ms)
+        self.held_secrets: Callable[[], Iterable[str]] = tuple
         self.url_tokens = UrlTokens()
         self.principals = Principals(table, datacenter)
         self._table = table

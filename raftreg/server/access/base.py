@@ -19,7 +19,7 @@ from raftreg.http.request_options import query_of
 from raftreg.schema import json
 from raftreg.schema.config.ignored_limits import TENANCY_PARAMETERS, in_fields, refuse_ignored
 from raftreg.schema.fields import Fields
-from raftreg.server.access.bodies import BODY_BYTES_MAX, is_uuid
+from raftreg.server.access.bodies import BODY_BYTES_MAX, is_uuid, not_found
 from raftreg.server.handlers import Endpoints, ReadRequest, read_body
 
 READ: Final = Need(Resource.ACL, Level.READ)
@@ -83,6 +83,13 @@ async def rendered(rows: Iterable[_Row], render: Callable[[_Row], _Response]) ->
         if len(found) % _RENDERED_TOGETHER == 0:
             await asyncio.sleep(0)
     return found
+
+
+def existing(row: _Row | None, kind: str, id_or_name: str) -> _Row:
+    """Return a row. Raises `NotFound` for None, also if it was deleted right after its write."""
+    if row is None:
+        raise not_found(kind, id_or_name)
+    return row
 
 
 def id_of(request: web.Request, kind: str) -> str:

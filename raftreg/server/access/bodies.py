@@ -43,13 +43,13 @@ _POLICY_NAME: Final = re.compile(
 )
 _ROLE_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,256}\Z")
 #: Names of nodes and services may have dots here.
-_IDENTITY: Final = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.-]{0,254}[A-Za-z0-9_])?\Z")
+IDENTITY: Final = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.-]{0,254}[A-Za-z0-9_])?\Z")
 #: Fields that clients send back from responses, without effect.
 _OF_RESPONSES: Final = """
     AuthMethod AuthMethodNamespace CreateIndex CreateTime Hash Legacy ModifyIndex Namespace
     Partition Type
 """
-_TOKEN_FIELDS: Final = names(f"{_OF_RESPONSES} ID Rules", TokenBody)
+_TOKEN_FIELDS: Final = names(f"{_OF_RESPONSES} ID Rules Subject", TokenBody)
 _POLICY_FIELDS: Final = names(f"{_OF_RESPONSES} Syntax", PolicyBody)
 _ROLE_FIELDS: Final = names(_OF_RESPONSES, RoleBody)
 _LINK_FIELDS: Final = names("", LinkJson)
@@ -75,7 +75,7 @@ def token_of(fields: Fields, table: AclTable, accessor: str, secret_hash: bytes)
     return AclToken(
         accessor=accessor,
         secret_hash=secret_hash,
-        description=_description(fields),
+        description=short_text(fields, "Description"),
         grants=_grants(fields, table, "token", local=local),
         roles=_links(fields, "Roles", "role", table),
         local=local,
@@ -105,7 +105,7 @@ def policy_of(fields: Fields, policy_id: str, level: int = levels.NEWEST) -> Acl
     return AclPolicy(
         id=policy_id,
         name=_name(fields, "Policy", _POLICY_NAME),
-        description=_description(fields),
+        description=short_text(fields, "Description"),
         rules=rules,
         datacenters=_datacenters(fields),
     )
@@ -122,7 +122,7 @@ def role_of(fields: Fields, table: AclTable, role_id: str) -> AclRole:
     return AclRole(
         id=role_id,
         name=_name(fields, "Role", _ROLE_NAME),
-        description=_description(fields),
+        description=short_text(fields, "Description"),
         grants=_grants(fields, table, "role", local=False),
     )
 
@@ -141,7 +141,7 @@ def template_of(fields: Fields, template: str) -> TemplatedPolicy:
         known = ", ".join(TEMPLATES)
         raise InvalidRequest(f"unknown templated policy {quoted(template)}: there are {known}")
     name = fields.text("Name")
-    if has_variable(template) and not _IDENTITY.match(name):
+    if has_variable(template) and not IDENTITY.match(name):
         raise InvalidRequest(f"templated policy {quoted(template)} needs the name of its object")
     return TemplatedPolicy(template, name if has_variable(template) else "")
 
@@ -174,10 +174,11 @@ def not_found(kind: str, id_or_name: str) -> NotFound:
     return NotFound(missing(kind, id_or_name).message)
 
 
-def _description(fields: Fields) -> str:
-    text = fields.text("Description")
-    if len(text) > DESCRIPTION_CHARS_MAX:
-        raise InvalidRequest(f"Description is longer than {DESCRIPTION_CHARS_MAX} characters")
+def short_text(fields: Fields, name: str, chars_max: int = DESCRIPTION_CHARS_MAX) -> str:
+    """Return a text. Raises `InvalidRequest` if it is too long."""
+    text = fields.text(name)
+    if len(text) > chars_max:
+        raise InvalidRequest(f"{name} is longer than {chars_max} characters")
     return text
 
 
@@ -248,7 +249,7 @@ def _service_identity(fields: Fields, owner: str, *, local: bool) -> ServiceIden
     name, datacenters = fields.text("ServiceName"), _datacenters(fields)
     if not name:
         raise InvalidRequest(f"Service identity is missing the service name field on this {owner}")
-    if not _IDENTITY.match(name):
+    if not IDENTITY.match(name):
         raise InvalidRequest(
             f"Service identity {quoted(name)} has an invalid name. Only alphanumeric characters, "
             "'-' and '_' are allowed"
@@ -264,7 +265,7 @@ def _node_identity(fields: Fields, owner: str) -> NodeIdentity:
     name, datacenter = fields.text("NodeName"), fields.text("Datacenter")
     if not name:
         raise InvalidRequest(f"Node identity is missing the node name field on this {owner}")
-    if not _IDENTITY.match(name):
+    if not IDENTITY.match(name):
         raise InvalidRequest(
             "Node identity has an invalid name. Only alphanumeric characters, '-' and '_' are "
             "allowed"

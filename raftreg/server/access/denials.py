@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import Literal, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 import msgspec
 from aiohttp import web
@@ -54,11 +54,13 @@ class ModeJson(TypedDict):
 
 
 class StateJson(TypedDict):
-    """State of access control."""
+    """State of access control. The numbers are left out while no login has a token."""
 
     Mode: Literal["off", "audit", "enforce"]
     DefaultPolicy: Literal["allow", "deny"]
     OldAgents: list[str]
+    LoginTokens: NotRequired[int]
+    MostLoginTokensOfASubject: NotRequired[int]
 
 
 class AccessModes(Endpoints):
@@ -142,6 +144,8 @@ class AccessModes(Endpoints):
             "DefaultPolicy": "allow" if present.allow_by_default else "deny",
             "OldAgents": list(known.old_agents),
         }
+        if counts := self._context.machine.state.logins.subjects.values():
+            body["LoginTokens"], body["MostLoginTokensOfASubject"] = sum(counts), max(counts)
         return Reply(dumps(body))
 
     @operation(

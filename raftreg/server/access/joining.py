@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable
 from pathlib import Path
-from typing import Final
 
 import msgspec
 import structlog
@@ -38,15 +35,11 @@ from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.schema.access.joining import CA_PATH, HOSTS_PATH, JOIN_PATH, JoinBody, Welcome
 from raftreg.server.access.base import OFF, AclEndpoints, while_on
 from raftreg.server.access.invitations import ca_of, check_can_admit, decoded_body, https_addresses
+from raftreg.server.access.recent_counts import RecentCounts
 from raftreg.server.handlers import Context
 from raftreg.server.writes import RefusedByRules
 from raftreg.tls.authority import certificates_only
 from raftreg.tls.rotation import rotation_of
-
-#: Refused requests of one address in a period, and addresses that are told apart.
-REFUSALS_MAX: Final = 10
-REFUSALS_PERIOD_S: Final = 60.0
-_ADDRESSES_MAX: Final = 100
 
 _log = structlog.get_logger("raftreg.server.acl.joining")
 _join_decoder = JsonDecoder[JoinBody](JoinBody)
@@ -59,41 +52,12 @@ class TooManyRefusals(RaftregError):
     http_status = 429
 
 
-class _Refusals:
-    """Counts refused requests by address. Addresses beyond `_ADDRESSES_MAX` share a count.
-
-    Args:
-        now: Returns monotonic seconds.
-    """
-
-    def __init__(self, now: Callable[[], float]) -> None:
-        self._now = now
-        self._since_s = now()
-        self._counts: Counter[str] = Counter()
-
-    def _key(self, address: str) -> str:
-        if self._now() - self._since_s >= REFUSALS_PERIOD_S:
-            self._since_s = self._now()
-            self._counts.clear()
-        return address if address in self._counts or len(self._counts) < _ADDRESSES_MAX else ""
-
-    def are_too_many(self, address: str) -> bool:
-        """Return whether an address has reached its limit."""
-        return self._counts[self._key(address)] >= REFUSALS_MAX
-
-    def add(self, address: str, node: str, reason: str) -> None:
-        """Count and log a refusal, unless the address has reached its limit."""
-        if not self.are_too_many(address):
-            self._counts[self._key(address)] += 1
-            _log.warning("join_refused", client=address, node=node, reason=reason)
-
-
 class Joining(AclEndpoints):
     """Endpoints for `raftreg join` and `raftreg leave`."""
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
-        self._refusals = _Refusals(context.clock.monotonic)
+        self._refusals = RecentCounts(context.clock.monotonic)
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
@@ -135,9 +99,7 @@ class Joining(AclEndpoints):
         """Create the tokens of a host, unless it has them already. A refusal makes no log entry."""
         body, client = await decoded_body(request, _join_decoder), request.remote or ""
         # Hosts behind one address must not lock each other out, and no secret can be guessed.
-        if self._refusals.are_too_many(client) and not (
-            self._token(body) or self._invitation(body)
-        ):
+        if self._refusals.is_full(client) and not (self._token(body) or self._invitation(body)):
             raise TooManyRefusals(f"too many refused invitations from {client}: wait a minute")
         await self._context.reads.ready(DEFAULT_READ)
         if self._token(body):
@@ -146,7 +108,9 @@ class Joining(AclEndpoints):
             try:
                 is_server = await self._admit(body, client)
             except (RefusedByRules, Conflict) as error:
-                self._refusals.add(client, body.node or "", error.message)
+                if self._refusals.add(client):
+                    node = body.node or ""
+                    _log.warning("join_refused", client=client, node=node, reason=error.message)
                 raise
         return Reply(msgspec.json.encode(self._welcome(body, server=is_server)))
 

@@ -65,13 +65,18 @@ class GrantsJson(TypedDict, total=False):
 
 
 class TokenJson(GrantsJson):
-    """A token. `SecretID` is `<hidden>` unless the token is new or the caller's own."""
+    """A token. `SecretID` is `<hidden>` unless the token is new or the caller's own.
+
+    Tokens of logins have an `AuthMethod`, and the `Subject` of their JWT.
+    """
 
     AccessorID: str
     SecretID: NotRequired[str]
     Description: str
     Roles: NotRequired[list[LinkJson]]
     Local: bool
+    AuthMethod: NotRequired[str]
+    Subject: NotRequired[str]
     ExpirationTime: NotRequired[str]
     CreateTime: str
     Hash: str
@@ -165,6 +170,8 @@ def token_json(token: AclToken, table: AclTable, secret: str = HIDDEN) -> TokenJ
     roles = [table.roles[id_] for id_ in token.roles if id_ in table.roles]
     if roles:
         shown["Roles"] = [{"ID": row.id, "Name": row.name} for row in roles]
+    if token.origin.method:
+        shown["AuthMethod"], shown["Subject"] = token.origin.method, token.origin.holder
     if token.expires_ms:
         shown["ExpirationTime"] = timestamp(token.expires_ms)
     return shown

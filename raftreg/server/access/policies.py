@@ -5,8 +5,6 @@ See https://developer.hashicorp.com/consul/api-docs/acl/policies and …/acl/rol
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from aiohttp import web
 
 from raftreg.core.access.commands import AclPolicyDelete, AclPolicySet, AclRoleDelete, AclRoleSet
@@ -23,12 +21,13 @@ from raftreg.server.access.base import (
     AclEndpoints,
     check_id,
     creates,
+    existing,
     id_of,
     rendered,
     route_table,
     while_on,
 )
-from raftreg.server.access.bodies import not_found, policy_of, role_of
+from raftreg.server.access.bodies import policy_of, role_of
 from raftreg.server.access.json import (
     PolicyBody,
     PolicyJson,
@@ -39,8 +38,6 @@ from raftreg.server.access.json import (
     role_json,
 )
 from raftreg.server.writes import write_head
-
-_Row = TypeVar("_Row")
 
 
 class Policies(AclEndpoints):
@@ -70,7 +67,7 @@ class Policies(AclEndpoints):
         )
         command = AclPolicySet(policy=policy, update=not creates(request, path_id))
         outcome = await self._context.writes.run(request, command)
-        row = _existing(self.table.policies.get(str(outcome.result)), "policy", str(outcome.result))
+        row = existing(self.table.policies.get(str(outcome.result)), "policy", str(outcome.result))
         return Reply(json.dumps(policy_json(row, self.table)), head=write_head(outcome))
 
     @operation(
@@ -117,7 +114,7 @@ class Policies(AclEndpoints):
         """Return a policy by its id."""
         reading, index = await self._read(request)
         policy_id = id_of(request, "policy")
-        row = _existing(self.table.policies.get(policy_id), "policy", policy_id)
+        row = existing(self.table.policies.get(policy_id), "policy", policy_id)
         return reading.reply(index, policy_json(row, self.table))
 
     @operation(
@@ -133,7 +130,7 @@ class Policies(AclEndpoints):
         """Return a policy by its name."""
         reading, index = await self._read(request)
         name = request.match_info["name"]
-        row = _existing(self.table.policy_named(name), "policy", name)
+        row = existing(self.table.policy_named(name), "policy", name)
         return reading.reply(index, policy_json(row, self.table))
 
 
@@ -162,7 +159,7 @@ class Roles(AclEndpoints):
         role = role_of(fields, self.table, path_id or self._context.new_id())
         command = AclRoleSet(role=role, update=not creates(request, path_id))
         outcome = await self._context.writes.run(request, command)
-        row = _existing(self.table.roles.get(str(outcome.result)), "role", str(outcome.result))
+        row = existing(self.table.roles.get(str(outcome.result)), "role", str(outcome.result))
         return Reply(json.dumps(role_json(row, self.table)), head=write_head(outcome))
 
     @operation(
@@ -209,7 +206,7 @@ class Roles(AclEndpoints):
         """Return a role by its id."""
         reading, index = await self._read(request)
         role_id = id_of(request, "role")
-        row = _existing(self.table.roles.get(role_id), "role", role_id)
+        row = existing(self.table.roles.get(role_id), "role", role_id)
         return reading.reply(index, role_json(row, self.table))
 
     @operation(
@@ -225,7 +222,7 @@ class Roles(AclEndpoints):
         """Return a role by its name."""
         reading, index = await self._read(request)
         name = request.match_info["name"]
-        row = _existing(self.table.role_named(name), "role", name)
+        row = existing(self.table.role_named(name), "role", name)
         return reading.reply(index, role_json(row, self.table))
 
 
@@ -242,10 +239,3 @@ def _routes(endpoints: Policies | Roles, kind: str, plural: str) -> list[web.Rou
             f"DELETE {by_id}": endpoints.delete,
         }
     )
-
-
-def _existing(row: _Row | None, kind: str, id_or_name: str) -> _Row:
-    """Return a row. Raises `NotFound` for None, also if it was deleted right after its write."""
-    if row is None:
-        raise not_found(kind, id_or_name)
-    return row

@@ -16,9 +16,6 @@ from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
 KEPT_S: Final = 300.0
 SECRETS_MAX: Final = 10_000
 
-_KEEP: Final = LeaderRequest(b"\xa6keepit", str, bool)
-_TELL: Final = LeaderRequest(b"\xa6tellit", bytes, str)
-
 
 class RecentSecrets:
     """Remembers the secrets of new tokens at the leader, for requests to any server.
@@ -26,27 +23,34 @@ class RecentSecrets:
     Args:
         leader: Sends the secrets to the leader.
         clock: Source of time.
+        prefix: Keeps these secrets and their limit apart from those of other instances.
+        kept_s: Time for which a secret is remembered.
     """
 
-    def __init__(self, leader: LeaderChannel, clock: Clock) -> None:
+    def __init__(
+        self, leader: LeaderChannel, clock: Clock, prefix: bytes = b"", kept_s: float = KEPT_S
+    ) -> None:
+        self._kept_s = kept_s
+        self._keeping = LeaderRequest(prefix + b"\xa6keepit", str, bool)
+        self._telling = LeaderRequest(prefix + b"\xa6tellit", bytes, str)
         self._leader = leader
         self._clock = clock
         #: Secret and end of its time, by the hash of the secret, the oldest first.
         self._kept: dict[bytes, tuple[str, float]] = {}
-        leader.handle(_KEEP, self._keep)
-        leader.handle(_TELL, self._tell)
+        leader.handle(self._keeping, self._keep)
+        leader.handle(self._telling, self._tell)
 
     async def keep(self, secret: str) -> None:
         """Remember the secret of a new token. Without a leader it is not remembered."""
         try:
-            await self._leader.send(_KEEP, secret)
+            await self._leader.send(self._keeping, secret)
         except RaftregError:
             return
 
     async def find(self, secret_hash: bytes) -> str:
         """Return the secret with a hash; "" if it is not remembered any more."""
         try:
-            return await self._leader.send(_TELL, secret_hash)
+            return await self._leader.send(self._telling, secret_hash)
         except RaftregError:
             return ""
 
@@ -54,7 +58,7 @@ class RecentSecrets:
         self._forget_old()
         if len(self._kept) >= SECRETS_MAX:
             return False
-        self._kept.setdefault(hash_secret(secret), (secret, self._clock.monotonic() + KEPT_S))
+        self._kept.setdefault(hash_secret(secret), (secret, self._clock.monotonic() + self._kept_s))
         return True
 
     async def _tell(self, secret_hash: bytes) -> str:

@@ -95,6 +95,9 @@ class AccessReports:
         machine: Tells whether access control is on. Otherwise nothing is reported.
         clock: Source of time.
         node: Name of this server's node.
+
+    Attributes:
+        agents_without_uses: Number of agents at this server that report no uses of tokens.
     """
 
     def __init__(
@@ -106,6 +109,7 @@ class AccessReports:
         clock: Clock,
         node: str,
     ) -> None:
+        self.agents_without_uses = 0
         self._replica = replica
         self._leader = leader
         self._denials = denials
@@ -143,6 +147,15 @@ class AccessReports:
             if not self._old_agents[node]:
                 del self._old_agents[node]
             self._wake.set()
+
+    @contextmanager
+    def followed_without_uses(self) -> Iterator[None]:
+        """Count an agent in `agents_without_uses`, until the block ends."""
+        self.agents_without_uses += 1
+        try:
+            yield
+        finally:
+            self.agents_without_uses -= 1
 
     async def send(self, report: Report) -> None:
         """Send a report to the leader.

@@ -21,7 +21,6 @@ from raftreg.http.access.permissions import (
     BY_HANDLER,
     PUBLIC,
     AclNotFound,
-    PermissionDenied,
     authorization_of,
 )
 from raftreg.http.operation import DATACENTER, PLAIN, operation
@@ -32,7 +31,6 @@ from raftreg.server.access.base import (
     MISSING,
     OFF,
     READ,
-    WRITE,
     AclEndpoints,
     route_table,
     while_on,
@@ -48,7 +46,6 @@ from raftreg.server.handlers import Context, read_body
 
 QUESTIONS_MAX: Final = 64
 
-_NO_METHODS: Final = "auth methods are not supported: create tokens with PUT /v1/acl/token"
 #: Routes from before Consul 1.4, with those that replace them.
 _FORMER: Final = {
     "PUT create": "PUT /v1/acl/token",
@@ -58,7 +55,6 @@ _FORMER: Final = {
     "PUT clone/{id}": "PUT /v1/acl/token/{accessor}/clone",
     "GET list": "GET /v1/acl/tokens",
 }
-_REFUSED: Final = {**OFF, 403: "always, while access control is on"}
 _NEVER: Final = "0001-01-01T00:00:00Z"
 _WITH_NAME: Final = (
     '{"type":"object","properties":{"name":{"type":"string","minLength":1}},"required":["name"]}'
@@ -136,18 +132,6 @@ class _Others(AclEndpoints):
                     "GET templated-policies": self.templates,
                     "GET templated-policy/name/{name:.+}": self.template,
                     "POST templated-policy/preview/{name:.+}": self.preview,
-                    "POST login": self.login,
-                    "POST logout": self.logout,
-                    "GET auth-methods": self.no_rows,
-                    "GET binding-rules": self.no_rows,
-                    "GET auth-method/{name}": self.no_row,
-                    "GET binding-rule/{id}": self.no_row,
-                    "DELETE auth-method/{name}": self.nothing_to_delete,
-                    "DELETE binding-rule/{id}": self.nothing_to_delete,
-                    "PUT auth-method": self.no_methods,
-                    "PUT auth-method/{name}": self.no_methods,
-                    "PUT binding-rule": self.no_methods,
-                    "PUT binding-rule/{id}": self.no_methods,
                     **dict.fromkeys(_FORMER, self.former),
                 }
             ),
@@ -294,66 +278,6 @@ class _Others(AclEndpoints):
             "LastError": _NEVER,
         }
         return Reply(json.dumps(shown))
-
-    @operation("Refused: there is no auth method", tag="acl", needs=PUBLIC, also=_REFUSED)
-    @while_on
-    async def login(self, request: web.Request) -> NoReturn:
-        """Raise AclNotFound, as for an unknown auth method. The body is not read."""
-        del request
-        raise AclNotFound
-
-    @operation("Refused: no token was made by a login", tag="acl", needs=PUBLIC, also=_REFUSED)
-    @while_on
-    async def logout(self, request: web.Request) -> NoReturn:
-        """Raise PermissionDenied."""
-        del request
-        raise PermissionDenied("Permission denied: this token was not created by a login")
-
-    @operation(
-        "Returns an empty list: auth methods and binding rules are not supported",
-        tag="acl",
-        needs=READ,
-        query=(DATACENTER,),
-        answer=list[str],
-        also=OFF,
-    )
-    @while_on
-    async def no_rows(self, request: web.Request) -> Reply:
-        """Return an empty list."""
-        reading, index = await self._read(request)
-        return reading.reply(index, [])
-
-    @operation(
-        "Always 404: auth methods and binding rules are not supported",
-        tag="acl",
-        needs=READ,
-        also=MISSING,
-    )
-    @while_on
-    async def no_row(self, request: web.Request) -> NoReturn:
-        """Raise NotFound."""
-        (name,) = request.match_info.values()
-        raise NotFound(f"{quoted(name)} not found: {_NO_METHODS}")
-
-    @operation(
-        "Does nothing: auth methods and binding rules are not supported",
-        tag="acl",
-        needs=WRITE,
-        answer=bool,
-        also=OFF,
-    )
-    @while_on
-    async def nothing_to_delete(self, request: web.Request) -> Reply:
-        """Return true, as for everything that does not exist."""
-        del request
-        return Reply(b"true")
-
-    @operation("Refused: auth methods are not supported", tag="acl", needs=WRITE, also=OFF)
-    @while_on
-    async def no_methods(self, request: web.Request) -> NoReturn:
-        """Raise InvalidRequest."""
-        del request
-        raise InvalidRequest(_NO_METHODS)
 
     @operation(
         "Removed: a route from before Consul 1.4",

@@ -6,6 +6,8 @@ was created within the last minutes.
 
 from __future__ import annotations
 
+import math
+
 import msgspec
 from aiohttp import web
 
@@ -21,6 +23,7 @@ from raftreg.core.access.records import (
 )
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.access.writes import bootstrap_refusal
+from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.authorizer import token_of as token_of_request
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, AclNotFound, authorization_of
@@ -28,7 +31,7 @@ from raftreg.http.operation import DATACENTER, Param, operation
 from raftreg.http.reply import Reply
 from raftreg.http.request_options import query_of
 from raftreg.schema import json
-from raftreg.schema.fields import Fields
+from raftreg.schema.fields import Duration, Fields
 from raftreg.server.access.base import (
     MISSING,
     OFF,
@@ -61,7 +64,8 @@ _FILTERS = (
     Param("policy", "only tokens that link to the policy with this id"),
     Param("role", "only tokens that link to the role with this id"),
     Param("servicename", "only tokens with the identity of this service"),
-    Param("authmethod", "only tokens of this auth method; no token matches"),
+    Param("authmethod", "only tokens of this auth method"),
+    Param("unused", "only tokens of logins whose last recorded use is this old", Duration),
 )
 
 
@@ -254,13 +258,17 @@ class Tokens(AclEndpoints):
         """Return all tokens that have not expired."""
         reading, index = await self._read(request)
         query, now_ms = query_of(request), self._now_ms()
+        used_ms, before_ms = self._context.machine.state.logins.used_ms, math.inf
+        if unused := query.get("unused"):
+            before_ms = self._context.replica.cluster_time_ms() - parse_duration(unused) * 1000
         found = (
             row
             for row in self.table.tokens.values()
             if not 0 < row.expires_ms <= now_ms
             and _matches(row, query.get("policy", ""), query.get("role", ""))
             and _is_of_service(row, query.get("servicename", ""))
-            and not query.get("authmethod")
+            and query.get("authmethod", "").lower() in ("", row.origin.method.lower())
+            and used_ms.get(row.accessor, math.inf) <= before_ms
         )
         table = self.table
         return reading.reply(index, await rendered(found, lambda row: token_stub_json(row, table)))

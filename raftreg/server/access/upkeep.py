@@ -1,7 +1,7 @@
 """Duties of the leader for access control.
 
-It creates the configured management token, turns access control on, deletes expired tokens, and
-replaces tokens in prepared queries of earlier versions by their hashes.
+It creates the configured management token, turns access control on, deletes expired and idle
+tokens, and replaces tokens in prepared queries of earlier versions by their hashes.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from raftreg.core.access.records import (
     stored_secret,
 )
 from raftreg.core.access.table import AclTable
+from raftreg.core.access.writes import DELETED_TOGETHER_MAX
 from raftreg.core.commands import Command, QuerySet
 from raftreg.core.compatibility import level_of
 from raftreg.core.identity import identity_of
@@ -31,7 +32,8 @@ from raftreg.errors import ConfigurationError
 from raftreg.server.access.bodies import is_uuid
 from raftreg.server.machine import RegistryMachine
 
-DELETED_TOGETHER_MAX = 1_000
+#: Time for the reports of uses to arrive that have failed while there was no leader.
+REPORTS_MS = 600_000
 _SECRET_CHARS_MIN = 32
 
 _log = structlog.get_logger("raftreg.server.access_upkeep")
@@ -45,6 +47,7 @@ class AccessUpkeep:
         machine: Holds the state.
         clock: Gives the wall time, by which tokens expire.
         new_id: Makes a random UUID.
+        cluster_time_ms: Gives the time by which tokens become idle.
 
     Raises:
         ConfigurationError: The file of the initial management token can't be read, or has no UUID.
@@ -56,7 +59,10 @@ class AccessUpkeep:
         machine: RegistryMachine,
         clock: Clock,
         new_id: Callable[[], str],
+        cluster_time_ms: Callable[[], int] = int,
     ) -> None:
+        self._cluster_time_ms = cluster_time_ms
+        self._asked_ms = self._leads_since_ms = 0
         self._settings = settings
         self._machine = machine
         self._clock = clock
@@ -119,7 +125,18 @@ class AccessUpkeep:
     def _expired(self, table: AclTable) -> Command | None:
         now_ms = self._now_ms()
         found = [row.accessor for row in table.tokens.values() if 0 < row.expires_ms <= now_ms]
+        found += (each for each in self._idle() if not table.tokens[each].expires_ms)
         return AclTokenDelete(accessors=tuple(found[:DELETED_TOGETHER_MAX])) if found else None
+
+    def _idle(self) -> list[str]:
+        """Return the idle tokens of logins, once this server has led for `REPORTS_MS`."""
+        now_ms, idle_ms = self._cluster_time_ms(), self._settings.login_idle_s * 1000
+        if now_ms - self._asked_ms > REPORTS_MS:
+            self._leads_since_ms = now_ms
+        self._asked_ms = now_ms
+        if not idle_ms or now_ms - self._leads_since_ms < REPORTS_MS:
+            return []
+        return self._machine.state.logins.idle(now_ms - idle_ms)
 
     def _plain_token(self) -> Command | None:
         """Store the hash of a token that an earlier version has stored as text in a query."""

@@ -34,7 +34,7 @@ from raftreg.model import Node
 from raftreg.schema.catalog.node_sync import FAILURE, NodeSyncReply, NodeSyncRequest
 from raftreg.schema.json import dumps
 from raftreg.schema.servers import IDENTITY_PATH
-from raftreg.schema.view_frames import DECIDES
+from raftreg.schema.view_frames import DECIDES, REPORTS_USES
 from raftreg.server.access.sync_permissions import FindDenial, permitted, without_hidden_checks
 from raftreg.server.expiry.routes import MSGPACK
 from raftreg.server.fastpath.pings import identity_body
@@ -130,8 +130,12 @@ class Internal(Endpoints):
         )
         if resumes_at() is None:
             await self._confirm_state(has_content=bool(params.get("epoch")))
-        old = self._context.access_reports.followed_by_old_agent(node)
-        with contextlib.nullcontext() if DECIDES in params else old:
+        reports = self._context.access_reports
+        with contextlib.ExitStack() as stack:
+            if DECIDES not in params:
+                stack.enter_context(reports.followed_by_old_agent(node))
+            if REPORTS_USES not in params:
+                stack.enter_context(reports.followed_without_uses())
             return await self._views.respond(request, self._context.reads.hub, check, resumes_at)
 
     @undocumented(needs=BY_HANDLER)

@@ -22,7 +22,7 @@ from raftreg.config.tls import TlsSettings
 from raftreg.core.access.host_tokens import lookup_secret
 from raftreg.errors import ConfigurationError, Conflict, Forbidden, RaftregError, Unreachable
 from raftreg.schema.access.joining import parse_word
-from raftreg.server.access.joining import REFUSALS_MAX
+from raftreg.server.access.recent_counts import REFUSALS_MAX
 from raftreg.tls.own_certificates import OwnCertificates, new_authority
 from raftreg_cli.setup import join
 from raftreg_cli.setup.host import Host

@@ -286,13 +286,8 @@ async def test_questions_about_permissions(acl: Acl) -> None:
 
 
 async def test_what_consul_has_and_this_registry_has_not(acl: Acl) -> None:
-    """There are no auth methods, and old routes name the new ones."""
-    assert await acl.get("GET auth-methods") == await acl.get("GET binding-rules") == []
+    """Old routes name the new ones."""
     assert (await acl.get("GET replication"))["Enabled"] is False
-    assert await acl.ask("POST login", {"AuthMethod": "x"}) == (403, "ACL not found")
-    assert (await acl.ask("POST logout"))[0] == 403
-    assert (await acl.ask("PUT auth-method", {"Name": "x"}))[0] == 400
-    assert (await acl.ask("GET auth-method/x"))[0] == 404
     for request, instead in (
         ("PUT create", "PUT /v1/acl/token"),
         ("GET info/x", "GET /v1/acl/token/{accessor}"),

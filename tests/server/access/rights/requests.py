@@ -233,6 +233,7 @@ BODIES: dict[str, Callable[[Draw], Any]] = {
         "Service": d.name(),
         "Upstreams": [{"Name": d.name()}],
     },
+    "PUT /v1/internal/token-uses": lambda _: [uuid_of("none")],
     "POST /v1/agent/mesh/report": lambda d: _REPORT | {"Service": d.name()},
     **dict.fromkeys(
         ("POST /v1/acl/authorize", "POST /v1/internal/acl/authorize"),
@@ -256,6 +257,7 @@ BODIES: dict[str, Callable[[Draw], Any]] = {
             "PUT /v1/acl/hosts/{node}/grants",
             "DELETE /v1/acl/hosts/{node}/grants/{user}",
             "DELETE /v1/acl/join",
+            "POST /v1/acl/logout",
             "PUT /v1/health/external/{verb}/{node}/{check}",
             "PUT /v1/session/destroy/{id}",
             "PUT /v1/session/renew/{id}",

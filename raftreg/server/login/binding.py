@@ -1,0 +1,162 @@
+"""Binding rules: turns the claims of a workload into rights. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from functools import lru_cache
+from typing import Any, ClassVar, Final, NamedTuple
+
+from raftreg.core.access.builtin import MANAGEMENT_NAME, READ_ONLY_NAME, TEMPLATES
+from raftreg.core.access.records import (
+    AclPolicy,
+    AclRole,
+    Grants,
+    NodeIdentity,
+    ServiceIdentity,
+    TemplatedPolicy,
+)
+from raftreg.core.access.table import AclTable
+from raftreg.core.login.records import BindingRule
+from raftreg.core.results import quoted
+from raftreg.errors import InvalidRequest
+from raftreg.model import SERVER_SERVICE
+from raftreg.schema.filter import Predicate, compile_filter, stored_filter
+from raftreg.schema.filter_fields import Field, Struct, Text, TextMap, Texts
+from raftreg.server.access.bodies import IDENTITY, has_variable
+from raftreg.server.login.configs import Config, JwtConfig
+
+BIND_TYPES: Final = ("service", "node", "role", "policy", "templated-policy")
+_CLAIM: Final = re.compile(r"\$\{\s*(\w+)\.([^\s{}]+)\s*\}")
+_LINK_NAME: Final = re.compile(r"[A-Za-z0-9_/-]{1,256}\Z")
+#: Agents find the servers by that service.
+_RESERVED: Final = (SERVER_SERVICE, MANAGEMENT_NAME, READ_ONLY_NAME)
+#: Stored selectors may name claims that their method no longer maps.
+_ANY_CLAIMS: Final = Struct(
+    (("value", TextMap()), ("list", TextMap(Texts())), ("serviceaccount", TextMap()))
+)
+
+Right = ServiceIdentity | NodeIdentity | TemplatedPolicy | AclRole | AclPolicy
+
+
+class Identity(NamedTuple):
+    """A verified workload.
+
+    Attributes:
+        subject: Its name at the issuer. Replicas may share it.
+        claims: Its claims by group and name, as in `value.job`. Missing ones are left out.
+    """
+
+    subject: str
+    claims: dict[str, dict[str, Any]]
+
+
+class Binding(NamedTuple):
+    """Result of a rule: its right with a description, or else an error; "" if it does not match."""
+
+    right: Right | None = None
+    text: str = ""
+
+
+class _Group(Struct, frozen=True):
+    """Mapped claims. A selector can test which of them a JWT has."""
+
+    operators: ClassVar = TextMap.operators
+
+
+def check_rule(rule: BindingRule, config: Config) -> None:
+    """Raise `InvalidRequest` if a rule can never bind anything, as for a misspelt claim."""
+    if rule.bind_type not in BIND_TYPES:
+        raise _invalid(f"BindType must be one of {', '.join(BIND_TYPES)}")
+    if rule.bind_type == "templated-policy" and rule.bind_name not in TEMPLATES:
+        raise _invalid(f"BindName must be one of {', '.join(TEMPLATES)}")
+    groups = _groups(config)
+    try:
+        compile_filter(rule.selector, Struct(tuple(groups.items())))
+    except InvalidRequest as error:
+        raise _invalid(f"Selector is invalid: {error.message}") from None
+    example = {
+        group: {name: "a" for name, field in claims.fields if isinstance(field, Text)}
+        for group, claims in groups.items()
+    }
+    try:
+        _name(rule, example)
+    except ValueError as error:
+        field = "BindVars.Name" if rule.bind_type == "templated-policy" else "BindName"
+        raise _invalid(f"invalid {field}: {error}") from None
+
+
+def _groups(config: Config) -> dict[str, _Group]:
+    def group(claims: Iterable[str], field: Field) -> _Group:
+        return _Group(tuple((name, field) for name in claims))
+
+    if isinstance(config, JwtConfig):
+        values, lists = config.values.values(), config.lists.values()
+        return {"value": group(values, Text()), "list": group(lists, Texts())}
+    return {"serviceaccount": group(("namespace", "name", "uid"), Text())}
+
+
+def _invalid(text: str) -> InvalidRequest:
+    return InvalidRequest(f"Invalid Binding Rule: {text}")
+
+
+def bind(rule: BindingRule, identity: Identity, table: AclTable, datacenter: str) -> Binding:
+    """Apply a rule to a workload. A missing claim never helps it to match."""
+    if not _selector(rule.selector)(identity.claims):
+        return Binding()
+    try:
+        name = _name(rule, identity.claims)
+    except ValueError as error:
+        return Binding(text=str(error))
+    rights: dict[str, Right | None] = {
+        "service": ServiceIdentity(name),
+        "node": NodeIdentity(name, datacenter),
+        "role": table.role_named(name),
+        "policy": table.policy_named(name),
+        "templated-policy": TemplatedPolicy(rule.bind_name, name),
+    }
+    if (right := rights[rule.bind_type]) is None:
+        return Binding(text=f"there is no {rule.bind_type} {quoted(name)}")
+    kind = rule.bind_name if isinstance(right, TemplatedPolicy) else rule.bind_type
+    return Binding(right, f"{kind} {name}".rstrip())
+
+
+@lru_cache(maxsize=1024)
+def _selector(text: str) -> Predicate:
+    return stored_filter(text, _ANY_CLAIMS, strict=True)
+
+
+def _name(rule: BindingRule, claims: dict[str, dict[str, Any]]) -> str:
+    """Return the name that a rule binds, in lower case; "" for a template without a variable.
+
+    Raises:
+        ValueError: A claim is missing, or the name is invalid with it.
+    """
+
+    def claim(found: re.Match[str]) -> str:
+        value = claims.get(found[1], {}).get(found[2])
+        if not isinstance(value, str) or not value:
+            raise ValueError(f"there is no claim {found[1]}.{found[2]}")
+        return value
+
+    is_template = rule.bind_type == "templated-policy"
+    if is_template and not has_variable(rule.bind_name):
+        return ""
+    name, inserted = _CLAIM.subn(claim, rule.variable if is_template else rule.bind_name)
+    if inserted and name.lower() in _RESERVED:
+        raise ValueError(f"a claim can't choose the name {quoted(name)}")
+    if not (_LINK_NAME if rule.bind_type in ("role", "policy") else IDENTITY).match(name):
+        raise ValueError(f"{quoted(name)} is not a valid name")
+    return name.lower()
+
+
+def rights_of(bindings: Sequence[Binding]) -> tuple[Grants, tuple[str, ...]]:
+    """Return the grants and the roles of a token, without duplicates."""
+    rights = dict.fromkeys(each.right for each in bindings)
+    grants = Grants(
+        policies=tuple(each.id for each in rights if isinstance(each, AclPolicy)),
+        service_identities=tuple(each for each in rights if isinstance(each, ServiceIdentity)),
+        node_identities=tuple(each for each in rights if isinstance(each, NodeIdentity)),
+        templated_policies=tuple(each for each in rights if isinstance(each, TemplatedPolicy)),
+    )
+    return grants, tuple(each.id for each in rights if isinstance(each, AclRole))

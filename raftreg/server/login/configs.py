@@ -1,0 +1,143 @@
+"""Reads the `Config` of each type of auth method. Pure."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+from yarl import URL
+
+from raftreg.core.login.records import AuthMethod
+from raftreg.core.results import quoted
+from raftreg.errors import InvalidRequest
+from raftreg.schema import json
+from raftreg.schema.fields import Fields, names
+
+#: Items in each list or map of a configuration, and keys that one login tries.
+ITEMS_MAX: Final = 64
+REVIEWER: Final = "ServiceAccountJWT"
+#: Only asymmetric ones: with HS256, anybody who has the public key could sign.
+_ALGORITHMS: Final = (
+    *(f"{kind}{bits}" for kind in ("RS", "PS", "ES") for bits in (256, 384, 512)),
+    "EdDSA",
+)
+_SOURCES: Final = ("JWKSURL", "OIDCDiscoveryURL", "JWTValidationPubKeys")
+_JWT_FIELDS: Final = names(
+    f"""{" ".join(_SOURCES)} JWKSCACert OIDCDiscoveryCACert JWTSupportedAlgs BoundAudiences
+    BoundIssuer ClaimMappings ListClaimMappings ExpirationLeeway NotBeforeLeeway ClockSkewLeeway"""
+)
+_KUBERNETES_FIELDS: Final = names(f"Host CACert {REVIEWER}")
+
+
+class JwtConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """Settings of the type `jwt`.
+
+    Attributes:
+        source: The field that gives the keys, by a `url` or as `public_keys`.
+        ca: CAs for the URL, in PEM format; "": those of the system.
+        issuers: Accepted values of `iss`; empty: any.
+        values, lists: Names for binding rules, by claim or JSON pointer.
+        after_start_s, before_end_s: Lifetime of a JWT without an end, and without a start.
+    """
+
+    source: str
+    url: str
+    ca: str
+    public_keys: tuple[str, ...]
+    algorithms: tuple[str, ...]
+    audiences: tuple[str, ...]
+    issuers: tuple[str, ...]
+    values: dict[str, str]
+    lists: dict[str, str]
+    after_start_s: float
+    before_end_s: float
+    skew_s: float
+
+
+class KubernetesConfig(msgspec.Struct, frozen=True):
+    """Settings of the type `kubernetes`: the API server, and the JWT that may review others."""
+
+    url: str
+    ca: str
+    reviewer: str
+
+
+Config = JwtConfig | KubernetesConfig
+
+
+def config_of(method: AuthMethod) -> Config:
+    """Return the settings of an auth method. Raises `InvalidRequest` for invalid ones."""
+    read = {"jwt": _jwt, "kubernetes": _kubernetes}.get(method.type)
+    if read is None:
+        raise InvalidRequest(
+            f"Invalid Auth Method: Type must be jwt or kubernetes, not {quoted(method.type)}"
+        )
+    # Clients in Go also send the empty fields of other types.
+    given: dict[str, Any] = {key: item for key, item in json.loads(method.config).items() if item}
+    for name, value in given.items():
+        if isinstance(value, list | dict) and len(value) > ITEMS_MAX:
+            raise _invalid(f"{quoted(name)} has more than {ITEMS_MAX} items")
+    return read(Fields(given, "Config"))
+
+
+def _jwt(fields: Fields) -> JwtConfig:
+    fields.refuse_unknown(_JWT_FIELDS)
+    sources = [name for name in _SOURCES if name in fields]
+    if len(sources) != 1:
+        raise _invalid(f"exactly one of {', '.join(_SOURCES)} must be set")
+    url = _url(fields, sources[0]) if sources[0].endswith("URL") else ""
+    algorithms = fields.texts("JWTSupportedAlgs") or ("RS256",)
+    if not set(algorithms) <= set(_ALGORITHMS):
+        raise _invalid(f"JWTSupportedAlgs may only have {', '.join(_ALGORITHMS)}")
+    issuers = (url.rstrip("/"), f"{url.rstrip('/')}/") if "OIDCDiscoveryURL" in fields else ()
+    return JwtConfig(
+        source=sources[0],
+        url=url,
+        ca=fields.text("JWKSCACert", "OIDCDiscoveryCACert"),
+        public_keys=fields.texts("JWTValidationPubKeys"),
+        algorithms=algorithms,
+        audiences=fields.texts("BoundAudiences"),
+        issuers=(fields.text("BoundIssuer"),) if "BoundIssuer" in fields else issuers,
+        values=_mappings(fields, "ClaimMappings"),
+        lists=_mappings(fields, "ListClaimMappings"),
+        after_start_s=_leeway_s(fields, "ExpirationLeeway", 150.0),
+        before_end_s=_leeway_s(fields, "NotBeforeLeeway", 150.0),
+        skew_s=_leeway_s(fields, "ClockSkewLeeway", 60.0),
+    )
+
+
+def _kubernetes(fields: Fields) -> KubernetesConfig:
+    fields.refuse_unknown(_KUBERNETES_FIELDS)
+    reviewer = fields.text(REVIEWER).strip()
+    if not (reviewer and reviewer.isascii() and reviewer.isprintable()):
+        raise _invalid(f"{REVIEWER} must be the JWT of a service account")
+    url = _url(fields, "Host", "" if "://" in fields.text("Host") else "https://")
+    return KubernetesConfig(url.rstrip("/"), fields.text("CACert"), reviewer)
+
+
+def _url(fields: Fields, name: str, scheme: str = "") -> str:
+    text = scheme + fields.text(name).strip()
+    try:
+        url = URL(text)
+        is_valid = url.scheme in ("http", "https") and url.host and "@" not in url.authority
+    except ValueError:
+        is_valid = False
+    if not is_valid:
+        raise _invalid(f"{name} must be a URL such as https://host/path, without a password")
+    return text
+
+
+def _mappings(fields: Fields, name: str) -> dict[str, str]:
+    found = fields.text_map(name)
+    if len(set(found.values())) < len(found):
+        raise _invalid(f"{name} gives two claims the same name")
+    return found
+
+
+def _leeway_s(fields: Fields, name: str, default_s: float) -> float:
+    """Return a leeway. As in Consul, 0 means the default, and a negative one means 0."""
+    return max(fields.duration_s(name) or default_s, 0.0)
+
+
+def _invalid(text: str) -> InvalidRequest:
+    return InvalidRequest(f"Invalid Auth Method: {text}")

@@ -1,0 +1,83 @@
+"""The verifiers of all auth methods at this server."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+import aiohttp
+
+from raftreg.background import logged_errors
+from raftreg.client.transport.aiohttp_connector import tcp_connector
+from raftreg.clock import Clock
+from raftreg.core.login.records import AuthMethod
+from raftreg.server.login.configs import JwtConfig, config_of
+from raftreg.server.login.issuer_client import IssuerClient
+from raftreg.server.login.key_sets import KeySet
+from raftreg.server.login.token_reviews import TokenReviews
+from raftreg.server.machine import RegistryMachine
+
+PERIOD_S: Final = 10.0
+
+Verifier = KeySet | TokenReviews
+
+
+class Issuers:
+    """Has a verifier for each auth method in the state, as long as its `Config` stays.
+
+    `run` must have started before the first request.
+    """
+
+    def __init__(self, machine: RegistryMachine, clock: Clock) -> None:
+        self._machine = machine
+        self._clock = clock
+        self._verifiers: dict[tuple[str, bytes], Verifier] = {}
+        self._session: aiohttp.ClientSession | None = None
+
+    def of(self, method: AuthMethod) -> Verifier:
+        """Return the verifier of a stored method."""
+        key = method.name, method.config
+        return self._verifiers.get(key) or self._verifiers.setdefault(key, self._new(method))
+
+    async def check(self, method: AuthMethod) -> None:
+        """Try a new configuration. Raises `InvalidRequest` if no login could use it."""
+        verifier = self._new(method)
+        await verifier.check()
+        self._verifiers.setdefault((method.name, method.config), verifier)
+
+    async def run(self) -> None:
+        """Refresh keys until cancelled, so that each server has them when their issuer fails."""
+        try:
+            async with asyncio.TaskGroup() as self._tasks:
+                while True:
+                    await asyncio.sleep(PERIOD_S)
+                    with logged_errors("issuers"):
+                        self._refresh()
+        finally:
+            if self._session is not None:
+                await self._session.close()
+
+    def _refresh(self) -> None:
+        methods = self._machine.state.logins.methods.values()
+        self._verifiers = {(row.name, row.config): self.of(row) for row in methods}
+        for each in self._verifiers.values():
+            if isinstance(each, KeySet):
+                each.refresh()
+
+    def _new(self, method: AuthMethod) -> Verifier:
+        config = config_of(method)
+        client = IssuerClient(self._open_session, config.ca)
+        if isinstance(config, JwtConfig):
+            return KeySet(method.name, config, client, self._clock, self._tasks.create_task)
+        return TokenReviews(config, client)
+
+    def _open_session(self) -> aiohttp.ClientSession:
+        if self._session is None:
+            self._session = aiohttp.ClientSession(
+                connector=tcp_connector(limit=0),  # no issuer waits for another one
+                cookie_jar=aiohttp.DummyCookieJar(),
+                headers={"Accept-Encoding": "identity"},
+                auto_decompress=False,
+                trust_env=True,  # HTTPS_PROXY
+            )
+        return self._session

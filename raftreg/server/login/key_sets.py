@@ -1,0 +1,141 @@
+"""Auth methods of the type `jwt`: keeps the keys of an issuer, and verifies by them."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Annotated, Any, Final
+
+import msgspec
+import structlog
+
+from raftreg.background import logged_errors
+from raftreg.client.failures import IssuerDown
+from raftreg.clock import Clock
+from raftreg.errors import InvalidRequest
+from raftreg.server.login import jwts
+from raftreg.server.login.binding import Identity
+from raftreg.server.login.configs import JwtConfig
+from raftreg.server.login.issuer_client import IssuerClient
+
+REFRESH_S: Final = 600.0
+#: Least time between two fetches that logins cause.
+REFETCH_S: Final = 5.0
+#: Time for which keys count while their issuer is down.
+KEPT_S: Final = 86_400.0
+
+Spawn = Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
+
+_log = structlog.get_logger("raftreg.server.login")
+
+
+class _Discovery(msgspec.Struct):
+    jwks_uri: str
+
+
+class _Keys(msgspec.Struct):
+    keys: Annotated[list[jwts.Claims], msgspec.Meta(max_length=4096)]
+
+
+class KeySet:
+    """The keys of an auth method with this name and configuration, at this server."""
+
+    def __init__(
+        self, name: str, config: JwtConfig, client: IssuerClient, clock: Clock, spawn: Spawn
+    ) -> None:
+        self._spawn = spawn
+        self._name = name
+        self._config = config
+        self._client = client
+        self._clock = clock
+        self._keys: list[jwts.Key] = []
+        self._fetched_s = self._asked_s = -math.inf
+        #: Ids of the keys for which logins have asked at `_asked_s`.
+        self._asked_for: set[str] = set()
+        self._fetch: asyncio.Task[None] | None = None
+
+    async def check(self) -> None:
+        """Load the keys of a new configuration. Raises `InvalidRequest` if there are none."""
+        try:
+            await self._load()
+        except IssuerDown:  # Nomad looks for "error checking JWKSURL"
+            text = f"error checking {self._config.source}: {self._client.failure}"
+            raise InvalidRequest(f"Invalid Auth Method: {text}") from None
+
+    def refresh(self) -> None:
+        """Start a fetch if the keys are old."""
+        if self._clock.monotonic() - self._fetched_s >= REFRESH_S:
+            self._fetching(0.0)
+
+    async def identify(self, jwt: str) -> Identity:
+        """Verify a JWT. Only a JWT with an unknown key waits for the issuer.
+
+        Raises:
+            BadJwt: The JWT is refused.
+            IssuerDown: Its key is unknown, and the issuer does not answer.
+        """
+        config = self._config
+        if self._clock.monotonic() - self._fetched_s > KEPT_S:
+            self._keys = []
+        kid = jwts.key_id(jwt, config)
+        claims = jwts.signed_claims(jwt, kid, self._keys, config)
+        if claims is None and not any(not config.url or key.id == kid != "" for key in self._keys):
+            await self._ask_for(kid)
+            claims = jwts.signed_claims(jwt, kid, self._keys, config)
+        if claims is None:
+            raise jwts.BadJwt("has no valid signature by a key of this auth method")
+        return jwts.identity_of(claims, config, self._clock.wall())
+
+    async def _ask_for(self, kid: str) -> None:
+        """Wait for the next fetch, unless a recent one has failed or has lacked this key."""
+        client, now = self._client, self._clock.monotonic
+        pause_s = max(self._asked_s + REFETCH_S - now(), 0.0)
+        if not (pause_s and (client.failure or kid in self._asked_for)):
+            with client.waiting():
+                await asyncio.wait([self._fetching(pause_s, is_asked=True)])
+            self._asked_for.add(kid)
+        if client.failure:
+            raise client.error()
+
+    def _fetching(self, pause_s: float, *, is_asked: bool = False) -> asyncio.Task[None]:
+        """Return the running fetch, or start one. It outlasts the logins that wait for it."""
+
+        async def fetch() -> None:
+            await asyncio.sleep(pause_s)
+            before = self._client.failure
+            with logged_errors("keys of an auth method"), suppress(IssuerDown):
+                await self._load()
+            if self._client.failure not in ("", before):
+                _log.warning("keys_not_fetched", method=self._name, reason=self._client.failure)
+            self._asked_for.clear()
+            if is_asked:
+                self._asked_s = self._clock.monotonic()
+
+        if self._fetch is None or self._fetch.done():
+            self._fetch = self._spawn(fetch())
+        return self._fetch
+
+    async def _load(self) -> None:
+        """Replace the keys. After an error or an empty response the known ones stay."""
+        async with self._client.exchange():
+            if self._config.url:
+                found = await self._client.request("GET", await self._url(), _Keys)
+                keys = await asyncio.to_thread(jwts.keys_of_set, found.keys)
+            else:
+                keys = [jwts.key_of_pem(each) for each in self._config.public_keys]
+            if not keys:
+                raise ValueError("it has no usable public key")
+        self._keys, self._fetched_s = keys, self._clock.monotonic()
+
+    async def _url(self) -> str:
+        """Return the URL of the keys; see OpenID Connect Discovery 1.0, section 4."""
+        url = self._config.url
+        if self._config.source != "OIDCDiscoveryURL":
+            return url
+        document = f"{url.rstrip('/')}/.well-known/openid-configuration"
+        found = (await self._client.request("GET", document, _Discovery)).jwks_uri
+        if not found.startswith(("https:", url[:5])):
+            raise ValueError("its jwks_uri does not use HTTPS")
+        return found

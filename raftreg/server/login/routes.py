@@ -1,0 +1,259 @@
+"""/v1/acl/login and /v1/acl/logout. Anybody can send a login, so a refusal proposes nothing."""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Final, NamedTuple
+
+import structlog
+from aiohttp import web
+from msgspec.structs import replace
+
+from raftreg import slices
+from raftreg.core.access.commands import AclTokenDelete
+from raftreg.core.access.records import AclToken, Origin, hash_secret
+from raftreg.core.login.records import AuthMethod, BindingRule, Login
+from raftreg.core.results import quoted
+from raftreg.errors import ACL_NOT_FOUND, Conflict, Forbidden, NotProposed, RaftregError
+from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, PermissionDenied, authorization_of
+from raftreg.http.operation import DATACENTER, operation
+from raftreg.http.reply import TRUE, Reply
+from raftreg.http.request_origin import address_of
+from raftreg.raft.api import RequestId
+from raftreg.raft.dedup import owned
+from raftreg.schema import json
+from raftreg.schema.fields import Fields
+from raftreg.server.access.base import OFF, READ, AclEndpoints, route_table, while_on
+from raftreg.server.access.json import TokenJson, token_json
+from raftreg.server.access.recent_counts import RecentCounts
+from raftreg.server.access.recent_secrets import RecentSecrets
+from raftreg.server.handlers import Context, read_body
+from raftreg.server.history.actors import actor_of
+from raftreg.server.login.binding import Binding, Identity, bind, rights_of
+from raftreg.server.login.issuers import Issuers
+from raftreg.server.login.json import DryRunJson, LoginBody, description_of
+from raftreg.server.login.jwts import JWT_BYTES_MAX, check_form
+from raftreg.server.writes import REQUEST_ID_HEADER, parse_request_id, write_head
+
+#: Logins with one JWT, in a minute at one server.
+REPEATS_MAX: Final = 100
+_JWTS_MAX: Final = 65_536
+_SUBJECT_CHARS_MAX: Final = 256
+_ATTEMPTS: Final = 4
+#: Longer than a client repeats a request.
+_SECRETS_KEPT_S: Final = 60.0
+_ERRORS: Final = {
+    **OFF,
+    403: "the JWT is refused, or no rule binds anything",
+    413: "the JWT or `Meta` is too long",
+    429: "too many tokens, or too many logins with this JWT",
+}
+
+_log = structlog.get_logger("raftreg.server.login")
+
+
+class Repeated(Conflict):
+    """A JWT was sent too often. Its code keeps clients from trying the other servers."""
+
+    http_status = 429
+
+
+class _Decision(NamedTuple):
+    """A verified workload, with the result of each rule of its method."""
+
+    method: AuthMethod
+    identity: Identity
+    rules: list[BindingRule]
+    bindings: list[Binding]
+
+
+class Logins(AclEndpoints):
+    """Endpoints of logins."""
+
+    def __init__(self, context: Context, issuers: Issuers) -> None:
+        super().__init__(context)
+        self._issuers = issuers
+        self._secrets = RecentSecrets(context.leader, context.clock, b"login", _SECRETS_KEPT_S)
+        self._sent = RecentCounts(context.clock.monotonic, REPEATS_MAX, _JWTS_MAX, shares=False)
+        self._refusals = RecentCounts(context.clock.monotonic)
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        return route_table(
+            {
+                "POST login": self.login,
+                "POST login/dry-run": self.dry_run,
+                "POST logout": self.logout,
+            }
+        )
+
+    @operation(
+        "Exchanges a JWT for a token",
+        tag="acl",
+        needs=PUBLIC,
+        about="The token of the request is ignored.",
+        query=(DATACENTER,),
+        body=LoginBody,
+        answer=TokenJson,
+        also=_ERRORS,
+    )
+    @while_on
+    async def login(self, request: web.Request) -> Reply:
+        """Create a token with the rights that the binding rules give."""
+        try:
+            return await self._login(request)
+        except RaftregError as error:
+            if self._refusals.add(request.remote or ""):
+                _log.warning("login_refused", client=address_of(request)[:64], reason=error.message)
+            raise
+
+    async def _login(self, request: web.Request) -> Reply:
+        fields = await _body(request)
+        description, digest = description_of(fields), _digest(_jwt(fields))
+        if not self._sent.add(digest):
+            raise Repeated(
+                f"this JWT was sent {REPEATS_MAX} times within a minute: keep using its token"
+            )
+        request_id = _request_id(request, digest + fields.text("AuthMethod"))
+        for _ in range(_ATTEMPTS):
+            decision = await self._decide(fields)
+            if (
+                reply := await self._create(request, decision, description, request_id)
+            ) is not None:
+                return reply
+            request_id = None
+        raise NotProposed("the rules of this auth method keep changing: try again")
+
+    async def _decide(self, fields: Fields) -> _Decision:
+        """Verify the JWT of a request, and apply the rules."""
+        await self._context.authorizer.catch_up(strict=True)
+        table, name = self._context.machine.state.logins, fields.text("AuthMethod")
+        if (method := table.method(name)) is None:
+            shown = quoted(name.partition(".")[0])  # a JWT in the wrong field must not be logged
+            raise Forbidden(f"{ACL_NOT_FOUND}: auth method {shown} not found")
+        rules, jwt = table.rules_of(name), _jwt(fields)
+        check_form(jwt)
+        identity = await self._issuers.of(method).identify(jwt)
+        bindings = (bind(rule, identity, self.table, self._datacenter) for rule in rules)
+        return _Decision(method, identity, rules, await slices.finish(slices.listed(bindings)))
+
+    async def _create(
+        self,
+        request: web.Request,
+        decision: _Decision,
+        description: str,
+        request_id: RequestId | None,
+    ) -> Reply | None:
+        """Create the token; for a repeated request, return that of the first one.
+
+        Returns:
+            None if the rules have changed meanwhile, or the first token or its secret is gone.
+        """
+        secret = self._context.new_id()
+        token = self._token(decision, description, secret)
+        if request_id is not None:
+            await self._secrets.keep(secret)
+        name = f"login {token.origin.method}: {token.origin.holder}"
+        outcome = await self._context.writes.propose(
+            Login(token=token, revision=decision.method.revision),
+            replace(actor_of(request), token=name),
+            request_id,
+        )
+        row = self.table.tokens.get(str(outcome.result))
+        if row is not None and row.secret_hash != token.secret_hash:
+            secret = await self._secrets.find(row.secret_hash)
+        if row is None or not secret:
+            return None
+        return Reply(json.dumps(token_json(row, self.table, secret)), head=write_head(outcome))
+
+    def _token(self, decision: _Decision, description: str, secret: str) -> AclToken:
+        """Return a new token. Raises `Forbidden` if it would have no right."""
+        method, identity, _, bindings = decision
+        if not any(each.right for each in bindings):
+            cause = next((f": {each.text}" for each in bindings if each.text), "")
+            raise Forbidden(
+                f"Permission denied: no binding rule of {quoted(method.name)} matches{cause}"
+            )
+        (grants, roles), now_ms = rights_of(bindings), self._now_ms()
+        return AclToken(
+            accessor=self._context.new_id(),
+            secret_hash=hash_secret(secret),
+            description=description,
+            grants=grants,
+            roles=roles,
+            local=method.locality != "global",
+            created_ms=now_ms,
+            expires_ms=method.token_ttl_ms and now_ms + method.token_ttl_ms,
+            origin=Origin(holder=identity.subject[:_SUBJECT_CHARS_MAX], method=method.name),
+        )
+
+    @operation(
+        "Shows the claims of a JWT and the result of each binding rule",
+        tag="acl",
+        needs=READ,
+        query=(DATACENTER,),
+        body=LoginBody,
+        answer=DryRunJson,
+        also=OFF,
+    )
+    @while_on
+    async def dry_run(self, request: web.Request) -> Reply:
+        """Verify a JWT as a login does, and create no token."""
+        _, identity, rules, bindings = await self._decide(await _body(request))
+        groups = identity.claims.items()
+        shown: DryRunJson = {
+            "Subject": identity.subject,
+            "Claims": {f"{group}.{k}": v for group, claims in groups for k, v in claims.items()},
+            "Rules": [
+                {
+                    "ID": rule.id,
+                    "Selector": rule.selector,
+                    "Binds": binding.right is not None,
+                    "Result": binding.text or "no match",
+                }
+                for rule, binding in zip(rules, bindings, strict=True)
+            ],
+        }
+        return Reply(json.dumps(shown))
+
+    @operation(
+        "Deletes the token of the request, which a login has created",
+        tag="acl",
+        needs=BY_HANDLER,
+        query=(DATACENTER,),
+        answer=bool,
+        also=OFF,
+    )
+    @while_on
+    async def logout(self, request: web.Request) -> Reply:
+        """Delete the caller's token, but never the default token of a host."""
+        context, caller = self._context, authorization_of(request).principal
+        is_default = context.authorizer.token_of(request).source == "default"
+        if not caller or is_default or caller.accessor not in context.machine.state.logins.used_ms:
+            raise PermissionDenied("Permission denied: this token was not created by a login")
+        command = AclTokenDelete(accessors=(caller.accessor,))
+        outcome = await context.writes.propose(command, actor_of(request))
+        return Reply(TRUE, head=write_head(outcome))
+
+
+async def _body(request: web.Request) -> Fields:
+    return Fields(json.loads(await read_body(request, 2 * JWT_BYTES_MAX, "Login with its JWT ")))
+
+
+def _jwt(fields: Fields) -> str:
+    return fields.text("BearerToken").strip()
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:32]
+
+
+def _request_id(request: web.Request, credentials: str) -> RequestId | None:
+    """Return the id of a request, bound to its JWT: nobody else may get the secret by that id.
+
+    All logins have one owner, so that they don't displace the request ids of other callers.
+    """
+    if (text := request.headers.get(REQUEST_ID_HEADER)) is None:
+        return None
+    given = parse_request_id(text)
+    return replace(given, proposer=owned("login", _digest(f"{credentials}/{given.proposer}")))

@@ -1,0 +1,83 @@
+"""Auth methods of the type `kubernetes`: the API server verifies each JWT."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from typing import Final
+
+import msgspec
+
+from raftreg.errors import InvalidRequest
+from raftreg.server.login.binding import Identity
+from raftreg.server.login.configs import KubernetesConfig
+from raftreg.server.login.issuer_client import IssuerClient
+from raftreg.server.login.jwts import BadJwt
+
+REVIEWS_MAX: Final = 16
+_API: Final = "authentication.k8s.io/v1"
+_ACCOUNT: Final = re.compile(r"system:serviceaccount:([a-z0-9-]+):([a-z0-9][a-z0-9.-]*)")
+_NAME_ANNOTATION: Final = "consul.hashicorp.com/service-name"
+
+
+class _User(msgspec.Struct, frozen=True):
+    username: str = ""
+    uid: str = ""
+
+
+class _Status(msgspec.Struct):
+    authenticated: bool = False
+    user: _User = _User()
+    error: str = ""
+
+
+class _Review(msgspec.Struct):
+    status: _Status
+
+
+class _Metadata(msgspec.Struct):
+    annotations: dict[str, str] = {}
+
+
+class _Account(msgspec.Struct):
+    metadata: _Metadata
+
+
+class TokenReviews:
+    """Verifies the JWTs of one Kubernetes cluster."""
+
+    def __init__(self, config: KubernetesConfig, client: IssuerClient) -> None:
+        self._url = config.url
+        self._headers = {"Authorization": f"Bearer {config.reviewer}"}
+        self._client = client
+        self._running = asyncio.Semaphore(REVIEWS_MAX)
+
+    async def check(self) -> None:
+        """Raise `InvalidRequest` for an invalid CA. The API server need not run yet."""
+        try:
+            await self._client.tls()
+        except ValueError as error:
+            raise InvalidRequest(f"Invalid Auth Method: error checking CACert: {error}") from None
+
+    async def identify(self, jwt: str) -> Identity:
+        """Return the service account of a JWT. Raises `BadJwt` or `IssuerDown`."""
+        with self._client.waiting():
+            async with self._client.exchange(), self._running:
+                found = await self._review(jwt)
+        if isinstance(found, str):
+            raise BadJwt(f"is refused by Kubernetes: {found.replace(jwt, '')[:256]}")
+        return found
+
+    async def _review(self, jwt: str) -> Identity | str:
+        """Return the service account, or why there is none."""
+        request, headers = self._client.request, self._headers
+        url = f"{self._url}/apis/{_API}/tokenreviews"
+        body = {"apiVersion": _API, "kind": "TokenReview", "spec": {"token": jwt}}
+        status = (await request("POST", url, _Review, json=body, headers=headers)).status
+        if not status.authenticated or not (named := _ACCOUNT.fullmatch(status.user.username)):
+            return status.error or "it is not that of a service account"
+        url = f"{self._url}/api/v1/namespaces/{named[1]}/serviceaccounts/{named[2]}"
+        account = await request("GET", url, _Account, headers=headers)
+        name = account.metadata.annotations.get(_NAME_ANNOTATION, named[2])
+        claims = {"namespace": named[1], "name": name, "uid": status.user.uid}
+        return Identity(status.user.username, {"serviceaccount": claims})

@@ -1,0 +1,75 @@
+"""Claims, selectors and the names that rules bind."""
+
+import pytest
+
+from bench.issuer import RULE
+from tests.server.login.conftest import log_in, set_up, signed
+
+CONFIG = {
+    "ClaimMappings": {"job": "job", "ref": "ref", "/a~1b/1": "deep", "ok": "ok"},
+    "ListClaimMappings": {"groups": "groups", "teams": "teams"},
+}
+SELECTORS = {
+    "": True,
+    'value.job == "web" and value.deep == 7 and value.ok == true': True,
+    '"ref" not in value and "job" in value': True,
+    '"ops" in list.groups': True,
+    'value.ref == "x" or value.job == "web"': True,
+    'value.ref != "x"': False,
+    'value.ref == ""': False,
+    'not value.ref == "x"': False,
+    'not (value.job == "web" and not value.ref != "x")': False,
+    'value.ref not matches "x"': False,
+    '"guests" not in list.teams': False,
+}
+
+
+async def test_a_missing_claim_never_helps_a_rule(acl):
+    await set_up(acl, **CONFIG)
+    for selector in filter(None, SELECTORS):
+        await acl.get("PUT binding-rule", RULE | {"Selector": selector})
+    jwt = signed(ok=True, groups="ops", teams=["guests", {}], **{"a/b": [0, 7.0]})
+    shown = await acl.get("POST login/dry-run", {"AuthMethod": "ci", "BearerToken": jwt})
+    assert {rule["Selector"]: rule["Binds"] for rule in shown["Rules"]} == SELECTORS
+    assert shown["Claims"]["list.groups"] == ["ops"]
+    assert await acl.get("GET tokens?authmethod=ci") == []
+
+
+async def test_a_token_has_the_rights_of_all_rules(acl):
+    await set_up(acl, {"BindType": "role", "BindName": "of-${value.job}"})
+    assert (await log_in(acl))[1].endswith('matches: there is no role "of-web"')
+    await acl.get("PUT role", {"Name": "of-web"})
+    await acl.get("PUT policy", {"Name": "web"})
+    for kind in ("service", "service", "node", "policy"):
+        await acl.get("PUT binding-rule", RULE | {"BindType": kind})
+    template = {"BindName": "builtin/service-keys", "BindVars": {"Name": "${value.job}"}}
+    await acl.get("PUT binding-rule", RULE | template | {"BindType": "templated-policy"})
+    _, token = await log_in(acl, signed(job="Web"))
+    assert [each["Name"] for each in token["Roles"] + token["Policies"]] == ["of-web", "web"]
+    assert token["ServiceIdentities"] == [{"ServiceName": "web"}]
+    assert token["NodeIdentities"] == [{"NodeName": "web", "Datacenter": "dc1"}]
+    assert token["TemplatedPolicies"][0]["TemplateVariables"] == {"Name": "web"}
+
+
+@pytest.mark.parametrize("job", ["", "*", "a/b", "web\n", "\u212a", "${value.job}", "Consul"])
+async def test_names_are_checked_after_substitution(acl, job):
+    await set_up(acl)
+    assert (await log_in(acl, signed(job=job)))[0] == 403
+
+
+async def test_a_rule_that_can_never_bind_is_refused(acl):
+    rule = await set_up(acl, **CONFIG)
+    for wrong in (
+        {"Selector": "value.jbo == a"},
+        {"Selector": "value.job =="},
+        {"BindName": "${value.jbo}"},
+        {"BindName": "${list.groups}"},
+        {"BindName": "${lower(value.job)}"},
+        {"BindName": ""},
+        {"BindType": "token"},
+        {"BindType": "templated-policy"},
+        {"BindType": "templated-policy", "BindName": "builtin/node"},
+        {"AuthMethod": "none"},
+    ):
+        assert (await acl.ask(f"PUT binding-rule/{rule['ID']}", rule | wrong))[0] == 400, wrong
+    assert await acl.get("GET binding-rules?authmethod=ci") == [rule]

@@ -1,0 +1,137 @@
+"""Issuers that rotate their keys, hang, fail, or answer nonsense."""
+
+import asyncio
+
+import pytest
+from aiohttp import web
+
+from bench.issuer import RULE
+from raftreg.server.login import issuer_client, key_sets
+from raftreg.server.login.token_reviews import REVIEWS_MAX
+from tests.server.access.test_routes import Acl
+from tests.server.login.conftest import issuer, log_in, set_up, signed
+from tests.support.waiting import eventually
+
+REVIEWS = "/apis/authentication.k8s.io/v1/tokenreviews"
+ACCOUNT = {"username": "system:serviceaccount:shop:web"}
+
+
+@pytest.fixture
+async def rule(platform, acl):
+    return await set_up(acl, JWKSURL=f"{platform.url}/keys")
+
+
+async def test_a_new_key_works_at_once_and_an_unknown_one_is_fetched_once(rule, platform, acl):
+    unusable = [{"kty": "oct", "k": "YQ"}, {"kty": "RSA", "n": 1}, {"kty": []}, {}]
+    platform.pages["/keys"] = {"keys": [*unusable, issuer("next").jwk]}
+    assert (await log_in(acl, signed("next")))[0] == 200
+    acl.api.advance(key_sets.REFETCH_S)
+    for _ in range(5):
+        assert "signature" in (await log_in(acl))[1]
+    assert platform.requests == 3
+
+
+async def test_a_removed_key_ends_without_a_login_that_asks(rule, platform, acl):
+    platform.pages["/keys"] = {"keys": [issuer("next").jwk]}
+    acl.api.advance(key_sets.REFRESH_S)
+    acl.api.server._issuers._refresh()
+
+    async def is_refused():
+        return (await log_in(acl))[0] == 403
+
+    await eventually(is_refused)
+
+
+async def test_a_hanging_issuer_delays_only_logins_with_unknown_keys(rule, platform, acl):
+    platform.answers.clear()
+    platform.pages["/keys"]["keys"].append(issuer("next").jwk)
+    waiting = asyncio.gather(*(log_in(acl, signed("next")) for _ in range(5)))
+    await eventually(lambda: platform.requests == 2)
+    assert (await log_in(acl))[0] == 200
+    await acl.get(f"DELETE binding-rule/{rule['ID']}")
+    platform.answers.set()
+    assert {text for _, text in await waiting} == {
+        'Permission denied: no binding rule of "ci" matches'
+    }
+    assert platform.requests == 2
+
+
+async def test_known_keys_serve_for_a_day(rule, platform, acl, monkeypatch):
+    monkeypatch.setattr(issuer_client, "FETCH_S", 0.05)
+    platform.answers.clear()
+    acl.api.advance(key_sets.KEPT_S - 1)
+    status, said = await log_in(acl, signed("next"))
+    assert (status, "no response within" in said) == (500, True)
+    monkeypatch.setattr(issuer_client, "FETCH_S", 600.0)
+    assert (await log_in(acl))[0] == 200
+    acl.api.advance(2)
+    assert (await log_in(acl))[0] == 500  # without a wait
+    platform.answers.set()
+    acl.api.advance(key_sets.REFETCH_S)
+    assert (await log_in(acl))[0] == 200
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        {"text": '{"keys": []}'},
+        {"text": ""},
+        {"text": '{"keys": [{"a":' + "[" * 100_000},
+        {"text": " " * 2**21},
+        {"status": 302, "headers": {"Location": "/keys"}},
+    ],
+)
+async def test_a_bad_response_costs_no_known_key(rule, platform, acl, response):
+    platform.pages["/bad"] = web.Response(**response)
+    status, said = await acl.ask("PUT auth-method", issuer().method(JWKSURL=f"{platform.url}/bad"))
+    assert (status, "error checking JWKSURL" in said) == (400, True)
+    platform.pages["/keys"] = web.Response(**response)
+    assert (await log_in(acl, signed("next")))[0] == 500
+    assert (await log_in(acl))[0] == 200
+
+
+async def test_discovery_binds_the_issuer(platform, acl):
+    platform.pages["/.well-known/openid-configuration"] = {"jwks_uri": f"{platform.url}/keys"}
+    await set_up(acl, OIDCDiscoveryURL=platform.url)
+    assert (await log_in(acl, signed(iss=platform.url)))[0] == 200
+    assert "issuer" in (await log_in(acl, signed(iss="https://other")))[1]
+
+
+@pytest.fixture
+async def kubernetes(platform, acl):
+    config = {"Host": platform.url, "ServiceAccountJWT": "a.b.c"}
+    await acl.get("PUT auth-method", {"Name": "ci", "Type": "kubernetes", "Config": config})
+    await acl.get("PUT binding-rule", RULE | {"BindName": "${serviceaccount.name}"})
+    platform.pages[REVIEWS] = {"status": {"authenticated": True, "user": ACCOUNT}}
+    platform.pages["/api/v1/namespaces/shop/serviceaccounts/web"] = {"metadata": {}}
+    return platform
+
+
+async def test_only_a_confirmed_service_account_logs_in(kubernetes, acl):
+    assert (await log_in(acl))[1]["ServiceIdentities"] == [{"ServiceName": "web"}]
+    for status, page in (
+        (403, {"status": {"user": ACCOUNT}}),
+        (403, {"status": {"authenticated": True, "user": {"username": "admin"}}}),
+        (500, {}),
+        (500, web.Response(status=401)),
+    ):
+        kubernetes.pages[REVIEWS] = page
+        assert (await log_in(acl))[0] == status
+
+
+async def test_few_logins_wait_for_a_hanging_api_server(kubernetes, acl, monkeypatch):
+    monkeypatch.setattr(issuer_client, "WAITING_MAX", 20)
+    kubernetes.answers.clear()
+    logins = asyncio.as_completed([log_in(acl) for _ in range(21)])
+    assert "20 logins wait" in (await next(logins))[1]
+    await eventually(lambda: kubernetes.requests == REVIEWS_MAX)
+    kubernetes.answers.set()
+    assert {(await each)[0] for each in logins} == {200}
+
+
+async def test_only_a_writer_sees_the_jwt_of_the_reviewer(kubernetes, acl):
+    reader = await acl.get("PUT token", {"Policies": [{"Name": "builtin/global-read-only"}]})
+    seen = await Acl(acl.api, reader["SecretID"]).get("GET auth-method/ci")
+    assert seen["Config"]["ServiceAccountJWT"] == "<hidden>"
+    await acl.get("PUT auth-method/ci", seen)
+    assert (await acl.get("GET auth-method/ci"))["Config"]["ServiceAccountJWT"] == "a.b.c"
