@@ -231,7 +231,7 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
         output: Output = options.pop("output")
         addresses: str = options.pop("addresses")
         timeout_s: float = options.pop("timeout_s")
-        given = _token(options.pop("token"), options.pop("token_file"))
+        given, file = _token(options.pop("token"), options.pop("token_file"))
         context = click.get_current_context()
         if context.get_parameter_source("addresses") is ParameterSource.DEFAULT:
             addresses = ""
@@ -239,7 +239,12 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
             raise click.UsageError("--http-addr is empty: write HOST:PORT")
         is_local = context.command_path.partition(" ")[2] in _OF_THIS_HOST
         find = functools.partial(
-            find_target, tls=_tls(options), token=given, is_local=is_local, is_command=True
+            find_target,
+            tls=_tls(options),
+            token=given,
+            token_file=file,
+            is_local=is_local,
+            is_command=True,
         )
         target = find(addresses or None)
         servers, tls = tuple(target.addresses), client_tls(target.tls)
@@ -305,9 +310,9 @@ def _tls(options: dict[str, Any]) -> TlsOptions:
     return msgspec.structs.replace(TlsOptions.from_environment(), **given)
 
 
-def _token(token: str | None, file: Path | None) -> str | None:
-    """Return the token; None without one. A file wins if the command line names it."""
+def _token(token: str | None, file: Path | None) -> tuple[str | None, str]:
+    """Return the token, or else None and the file to follow. A file on the command line wins."""
     source = click.get_current_context().get_parameter_source("token_file")
     if file is None or (token and source is not ParameterSource.COMMANDLINE):
-        return token and token.strip()
-    return token_in(file)
+        return token and token.strip(), ""
+    return (None, str(file)) if file.is_file() else (token_in(file), "")

@@ -1,8 +1,9 @@
-"""Durations on the command line, in the format of Consul and Go: `10s`, `1m30s`."""
+"""Durations on the command line, in the format of Consul and Go: `10s`, `1m30s`; also `7d`."""
 
 from __future__ import annotations
 
 import math
+import re
 from typing import Any, Final
 
 import click
@@ -73,7 +74,9 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in cli
         number = _number(text)
         if number is None:
             try:
-                return parse_duration(text)
+                return parse_duration(
+                    re.sub(r"^([0-9]{1,6})d", lambda d: f"{int(d[1]) * 24}h", text)
+                )
             except InvalidRequest:
                 self.fail(f"{text!r} is not a duration: write 10s or 1m30s", param, ctx)
         if not self._bare and number:

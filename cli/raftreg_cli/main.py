@@ -53,6 +53,8 @@ COMMANDS = {
     "kv": "raftreg_cli.kv.command:kv",
     "leave": "raftreg_cli.setup.command:leave",
     "lock": "raftreg_cli.commands.lock:lock",
+    "login": "raftreg_cli.login.command:login",
+    "logout": "raftreg_cli.login.command:logout",
     "lookup": "raftreg_cli.commands.lookup:lookup",
     "maint": "raftreg_cli.commands.this_host:maint",
     "members": "raftreg_cli.commands.hosts:members",

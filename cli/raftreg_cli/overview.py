@@ -61,7 +61,9 @@ GROUPS: Final = {
     "Control access": {
         "grant": "Let a user of this host act as a service",
         "token": "Print the token that this user's commands send",
-        "acl": "Manage tokens, policies and roles",
+        "login": "Exchange the JWT of a job, pod or CI run for a token",
+        "logout": "Delete the token of a login",
+        "acl": "Manage tokens, policies, roles and auth methods",
         "tls": "Make certificates for HTTPS, and rotate the CAs",
     },
     "Work with other systems": {

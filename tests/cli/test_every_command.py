@@ -15,7 +15,7 @@ from tests.cli.conftest import Ran
 
 NOBODY = "127.0.0.1:1"
 #: They have work to do while no registry answers.
-PATIENT = frozenset({"kubernetes run", "kubernetes setup", "run", "template", "watch"})
+PATIENT = frozenset({"kubernetes run", "kubernetes setup", "login", "run", "template", "watch"})
 #: They start processes, or are scripts for a shell.
 WITHOUT_DATA = frozenset({"agent", "dev", "envoy", "proxy", "server"})
 #: Their numbers change from moment to moment.

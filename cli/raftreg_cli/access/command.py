@@ -22,6 +22,8 @@ from raftreg_cli.output import Output, show
 @click.group(
     cls=LazyGroup,
     found_at={
+        "auth-method": "raftreg_cli.login.methods:auth_method",
+        "binding-rule": "raftreg_cli.login.rules:binding_rule",
         "denials": "raftreg_cli.access.denials:denials",
         "enforce": "raftreg_cli.access.denials:enforce",
         "policy": "raftreg_cli.access.policies:policy",
@@ -30,7 +32,7 @@ from raftreg_cli.output import Output, show
     },
 )
 def acl() -> None:
-    """Manage access control: tokens, policies and roles."""
+    """Manage access control: tokens, policies, roles and auth methods."""
 
 
 @acl.command("bootstrap")

@@ -113,7 +113,7 @@ def rules_of(given: str) -> str:
         ConfigurationError: The file can't be read.
         InvalidRequest: The rules are invalid, or too long.
     """
-    text, place = _text(given)
+    text, place = given_text(given)
     try:
         warnings = parse_rules(text).warnings
     except InvalidRequest as error:
@@ -128,8 +128,8 @@ def rules_of(given: str) -> str:
     return text
 
 
-def _text(given: str) -> tuple[str, str]:
-    """Return the text that `rules_of` reads, and the name of its file; "" if it has none."""
+def given_text(given: str) -> tuple[str, str]:
+    """Return a text that may be `@FILE` or `-`, and the name of its file; "" if it has none."""
     if given == "-":
         return text_in(sys.stdin.buffer.read(_RULES_FILE_BYTES_MAX), "stdin"), "stdin"
     if given.startswith("@"):
@@ -146,6 +146,7 @@ def token_text(row: Row) -> str:
     if "SecretID" in row:
         fields.append(("SecretID", [row["SecretID"]]))
     fields.append(("Description", [row["Description"]]))
+    fields += [(name, [row[name]]) for name in ("AuthMethod", "Subject") if row.get(name)]
     fields += [("Local", ["true"])] if row.get("Local") else []
     if not str(row["CreateTime"]).startswith(_NEVER):
         fields.append(("Created", [_time(row["CreateTime"])]))
@@ -166,6 +167,11 @@ def role_text(row: Row) -> str:
     """Return a role as lines for people."""
     fields = [("ID", [row["ID"]]), ("Name", [row["Name"]]), ("Description", [row["Description"]])]
     return _lines([*fields, *_grants(row)])
+
+
+def fields_text(row: Row) -> str:
+    """Return the fields of a row as lines for people, without empty ones and indexes."""
+    return _lines([(name, [value]) for name, value in row.items() if value and "Index" not in name])
 
 
 def summary(row: Row) -> str:

@@ -7,9 +7,11 @@ from typing import Any
 import click
 
 from raftreg.client.options import Read
+from raftreg.durations import format_duration
 from raftreg_cli.access.grants import change_options, changed, completed, with_grants
 from raftreg_cli.access.rows import Row, find, links, summary, templated_policies, token_text
 from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.durations import DURATION
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
 
@@ -92,13 +94,25 @@ def _show_new(call: Call, made: Row) -> None:
 
 
 @token.command("list")
+@click.option("--method", help="Only the tokens of this auth method, with their subjects.")
+@click.option(
+    "--unused",
+    "unused_s",
+    type=DURATION,
+    help="Only tokens of logins without a use for this time, as in 7d. Uses are recorded daily.",
+)
 @reads
 @with_client
-async def list_(call: Call, read: Read) -> None:
+async def list_(call: Call, method: str | None, unused_s: float | None, read: Read) -> None:
     """List all tokens."""
-    found = await call.client.acl.tokens(read=read)
-    rows = [(row["AccessorID"], row["Description"], summary(row)) for row in found]
-    call.show(found, columns(("ACCESSORID", "DESCRIPTION", "RIGHTS"), rows))
+    unused = None if unused_s is None else format_duration(unused_s)
+    found = await call.get("/v1/acl/tokens", **read.params(authmethod=method, unused=unused))
+    names = ["AccessorID", "Description"]
+    if method or unused:
+        found = [row for row in found if row.get("AuthMethod")]  # 0.3 ignores `unused`
+        names.insert(1, "Subject")
+    rows = [(*(row.get(name, "") for name in names), summary(row)) for row in found]
+    call.show(found, columns((*map(str.upper, names), "RIGHTS"), rows))
 
 
 @token.command("read")

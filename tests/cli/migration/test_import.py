@@ -70,6 +70,7 @@ AUTH_METHOD = {
 OBJECTS: list[tuple[str, str, dict[str, Any]]] = [
     ("PUT", "/v1/acl/policy", {"Name": "web", "Description": "of web", "Rules": RULES}),
     ("PUT", "/v1/acl/auth-method", AUTH_METHOD),
+    ("PUT", "/v1/acl/binding-rule", {"AuthMethod": "k8s", "BindType": "role", "BindName": "a"}),
     (
         "PUT",
         "/v1/acl/create",
@@ -184,11 +185,12 @@ def _import_everything(sides: tuple[Side, Side], run: Callable[..., Ran]) -> Non
     consul, raftreg = sides
     shown = run()
     assert shown.code == 0, shown.err
-    assert shown.out.startswith("to write      1 policy, 1 role, 4 tokens, 8 configuration entries")
+    assert shown.out.startswith(
+        "to write      1 policy, 1 role, 1 auth method, 1 binding rule, 4 tokens, 8 configuration"
+    )
     assert (
         'not possible  policy/typo: Invalid rules, line 1: unknown resource "servce"' in shown.out
     )
-    assert "not possible  auth method/k8s: raftreg has no logins" in shown.out
     assert re.search(r"not possible  token/\S* \(old\): it has rules of its own", shown.out)
     assert "default_policy" not in shown.out
     assert "note          calls between services without an intention are denied" in shown.out

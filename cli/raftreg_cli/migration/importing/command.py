@@ -34,7 +34,7 @@ from raftreg_cli.migration.plan import Side
 )
 @with_both
 async def import_(sides: Sides, /, writes: bool, replaced: tuple[str, ...], deletes: bool) -> int:
-    """Copy tokens, policies, roles, configuration entries, intentions and prepared queries.
+    """Copy tokens, policies, roles, auth methods, configuration, intentions and queries.
 
     Tokens keep their secrets, so programs need no new ones. You can run it again at any time:
     objects that were changed in raftreg meanwhile are listed, and not overwritten.

@@ -26,6 +26,7 @@ from raftreg.core.commands import Command, ConfigSet, QuerySet
 from raftreg.core.config.entries import KINDS
 from raftreg.core.config.entry_history import SECRETS
 from raftreg.core.config.intentions import normalised
+from raftreg.core.login.records import AuthMethod, AuthMethodSet, BindingRule, BindingRuleSet
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.model import ConfigEntry, PreparedQuery
@@ -40,10 +41,11 @@ from raftreg.server.access.bodies import (
     token_of,
 )
 from raftreg.server.access.json import HIDDEN
+from raftreg.server.login.json import checked_rule, method_of, rule_of
 from raftreg.server.prepared_queries.json import query_of
 
 Row = dict[str, Any]
-Record = AclPolicy | AclRole | AclToken | ConfigEntry | PreparedQuery
+Record = AclPolicy | AclRole | AclToken | AuthMethod | BindingRule | ConfigEntry | PreparedQuery
 #: Fields of links, which name objects by id and name. Ids may differ between the registries.
 _LINKS: Final = ("Policies", "Roles")
 #: Stands for a token that a response does not show.
@@ -56,6 +58,8 @@ class Kind(enum.Enum):
 
     POLICY = "policy"
     ROLE = "role"
+    METHOD = "auth-method"
+    RULE = "binding-rule"
     TOKEN = "token"
     ENTRY = "entry"
     QUERY = "query"
@@ -65,7 +69,7 @@ def id_of(kind: Kind, row: Row) -> str:
     """Return the id of an object; for configuration entries, kind and name."""
     if kind is Kind.ENTRY:
         return f"{row['Kind']}/{row['Name']}"
-    return str(row["AccessorID" if kind is Kind.TOKEN else "ID"]).lower()
+    return str(row[{Kind.TOKEN: "AccessorID", Kind.METHOD: "Name"}.get(kind, "ID")]).lower()
 
 
 def record_of(kind: Kind, row: Row, state: State) -> Record:
@@ -97,6 +101,8 @@ def stored(kind: Kind, row: Row, state: State) -> Record:
     if kind is Kind.QUERY:
         row = {**row, "Token": _SOME_TOKEN if row["Token"] else ""}
         return msgspec.structs.replace(query_of(Fields(row), row["ID"]), **index)
+    if kind is Kind.RULE:  # its method may no longer map its claims
+        return msgspec.structs.replace(rule_of(Fields(row), row["ID"]), **index)
     if kind is Kind.POLICY:  # an earlier version may have accepted more rules
         policy = _policy({**row, "Rules": ""}, state)
         return msgspec.structs.replace(policy, rules=row.get("Rules", ""), **index)
@@ -112,6 +118,10 @@ def put(state: State, record: Record) -> None:
             state.acl.put_role(record)
         case AclToken():
             state.acl.put_token(record)
+        case AuthMethod():
+            state.logins.put_method(record)
+        case BindingRule():
+            state.logins.put_rule(record)
         case ConfigEntry():
             state.config[record.kind, record.name] = record
         case PreparedQuery():
@@ -128,6 +138,10 @@ def present(state: State, record: Record) -> Record | None:
         case AclToken():
             known = state.acl.tokens.get(record.accessor)
             return known or state.acl.token_with(record.secret_hash)
+        case AuthMethod():
+            return state.logins.method(record.name)
+        case BindingRule():
+            return state.logins.rules.get(record.id)
         case ConfigEntry():
             return state.config.get((record.kind, state.config.spelling(record.kind, record.name)))
         case PreparedQuery():
@@ -137,7 +151,7 @@ def present(state: State, record: Record) -> Record | None:
 
 def with_id_of(record: Record, old: Record) -> Record:
     """Return a record with the id of the object that it replaces."""
-    if isinstance(record, ConfigEntry):
+    if isinstance(record, ConfigEntry | AuthMethod):
         return msgspec.structs.replace(record, name=key_of(old))
     if not isinstance(record, AclToken):
         return msgspec.structs.replace(record, id=key_of(old))
@@ -152,7 +166,7 @@ def key_of(record: Record) -> str:
     match record:
         case AclToken():
             return record.accessor
-        case ConfigEntry():
+        case ConfigEntry() | AuthMethod():
             return record.name
         case _:
             return record.id
@@ -167,6 +181,10 @@ def command(record: Record, *, update: bool) -> Command:
             return AclRoleSet(role=record, update=update)
         case AclToken():
             return AclTokenSet(token=record, update=update)
+        case AuthMethod():
+            return AuthMethodSet(method=record)
+        case BindingRule():
+            return BindingRuleSet(rule=record, update=update)
         case ConfigEntry():
             return ConfigSet(entry=record)
         case PreparedQuery():
@@ -194,7 +212,9 @@ def content(record: Record) -> Any:
             hidden = dict.fromkeys(SECRETS.get(record.kind, ()), "hidden")
             body = {name: value for name, value in record.body.items() if value != {}}
             return {**body, **{name: text for name, text in hidden.items() if name in body}}
-        case AclPolicy():
+        case AuthMethod():
+            return msgspec.structs.replace(record, **_INDEXES, revision=0)
+        case AclPolicy() | BindingRule():
             return msgspec.structs.replace(record, **_INDEXES)
 
 
@@ -242,7 +262,7 @@ def _token(row: Row, state: State) -> AclToken:
     accessor, secret = id_of(Kind.TOKEN, row), row.get("SecretID", "")
     if method := row.get("AuthMethod"):
         raise InvalidRequest(
-            f"a login with the auth method {method!r} created it: create a token for its program"
+            f"a login with the auth method {method!r} created it: its program must log in again"
         )
     if row.get("Legacy") or row.get("Rules"):
         raise InvalidRequest(
@@ -274,6 +294,8 @@ def _query(row: Row, state: State) -> PreparedQuery:
 _READERS: Final[Mapping[Kind, Callable[[Row, State], Record]]] = {
     Kind.POLICY: _policy,
     Kind.ROLE: _role,
+    Kind.METHOD: lambda row, _: method_of(Fields(row)),
+    Kind.RULE: lambda row, state: checked_rule(rule_of(Fields(row), row["ID"]), state.logins),
     Kind.TOKEN: _token,
     Kind.ENTRY: _entry,
     Kind.QUERY: _query,

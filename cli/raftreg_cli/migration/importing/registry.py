@@ -36,7 +36,6 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         objects: By kind.
         has_access_control: Access control is on. Otherwise there are no tokens, policies and roles.
-        logins: Auth methods, through which programs get tokens.
         allows: An object that no rule mentions is accessible; None if this is unknown.
         allows_calls: A call between services that no intention covers is allowed; None if there is
             no service mesh.
@@ -44,7 +43,6 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
 
     objects: Objects
     has_access_control: bool
-    logins: Sequence[str] = ()
     allows: bool | None = None
     allows_calls: bool | None = True
 
@@ -97,21 +95,21 @@ async def read(client: RegistryClient, side: Side) -> Found:
         ),
         Kind.QUERY: await client.query.list(),
     }
-    logins: Sequence[str] = ()
     if is_on:
         objects[Kind.POLICY] = await _each("policy", "ID", response.json(), client)
         objects[Kind.ROLE] = await client.acl.roles()
+        methods = await _get(client, "/v1/acl/auth-methods")
+        objects[Kind.METHOD] = await _each("auth-method", "Name", methods, client)
+        objects[Kind.RULE] = await _get(client, "/v1/acl/binding-rules")
         tokens: Sequence[Row] = await client.acl.tokens()
         if side is Side.CONSUL:
             tokens = await _each("token", "AccessorID", tokens, client)
-            logins = [row["Name"] for row in await _get(client, "/v1/acl/auth-methods")]
         objects[Kind.TOKEN] = tokens
     checked = "/v1/connect/intentions/check?source=raftreg-bridge&destination=raftreg-bridge"
     call = await _of_mesh(client, checked)
     return Found(
         objects=objects,
         has_access_control=is_on,
-        logins=logins,
         allows=await _allows(client, side) if is_on else None,
         allows_calls=None if call is None else call["Allowed"],
     )

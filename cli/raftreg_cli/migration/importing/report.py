@@ -20,6 +20,8 @@ from raftreg_cli.output import printable
 _NOUNS: Final = {
     Kind.POLICY: ("policy", "policies"),
     Kind.ROLE: ("role", "roles"),
+    Kind.METHOD: ("auth method", "auth methods"),
+    Kind.RULE: ("binding rule", "binding rules"),
     Kind.TOKEN: ("token", "tokens"),
     Kind.ENTRY: ("configuration entry", "configuration entries"),
     Kind.QUERY: ("prepared query", "prepared queries"),
@@ -56,15 +58,9 @@ def report(plan: Plan, consul: Found, raftreg: Found) -> Report:
         gone=[each.item.name for each in plan.gone],
         equal=len(plan.equal),
         kept=plan.kept,
-        impossible=[*plan.impossible, *_logins(consul)],
+        impossible=plan.impossible,
         notes=[*_notes(consul, raftreg), *_warnings(plan.writes)],
     )
-
-
-def _logins(consul: Found) -> Iterator[Item]:
-    for name in consul.logins:
-        reason = "raftreg has no logins: create a token for each program that uses it"
-        yield Item(f"auth method/{name}", "", reason)
 
 
 def _warnings(writes: Iterable[Write]) -> Iterator[str]:

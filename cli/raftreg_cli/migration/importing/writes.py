@@ -114,8 +114,8 @@ async def _write(client: RegistryClient, step: Write) -> int:
             "PUT", "/v1/config", params={"cas": step.old_index or 0}, json=body
         )
         return _unchanged(response).index
-    if step.kind is Kind.TOKEN and creates:
-        return (await client.request("PUT", "/v1/acl/token", json=step.body)).index
+    if step.kind in (Kind.TOKEN, Kind.METHOD) and creates:
+        return (await client.request("PUT", f"/v1/acl/{step.kind.value}", json=step.body)).index
     body = {name: value for name, value in step.body.items() if name not in _IDS}
     params = {"cas": 0 if creates else None}
     return (await client.request("PUT", _path(step), params=params, json=body)).index

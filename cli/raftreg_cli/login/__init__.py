@@ -1,0 +1,1 @@
+"""`raftreg login`, and the commands for auth methods and binding rules."""
