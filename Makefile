@@ -131,7 +131,7 @@ sim: $(VENV)/.dev ## simulated clusters under faults (SEEDS= how many, SEED= rep
 fleet: $(VENV)/.dev ## no healthy host of 1,000 simulated agents dies in failures (AGENTS=10000)
 	@echo "==> running a simulated fleet"
 	@$(BIN)/python -m bench.fleet --agents $(or $(AGENTS),1000) --scale 0.3 \
-	  leader-kill tenth-dies cut servers-restart agents-restart overload
+	  leader-kill tenth-dies cut servers-restart agents-restart overload logins
 
 jepsen: $(VENV)/.dev ## real clusters under real faults: each workload, each nemesis; minutes
 	@$(BIN)/python -m jepsen_like matrix --short $(if $(SEED),--seed $(SEED)) $(ARGS)

@@ -22,10 +22,12 @@ from bench.fleet.outcome import Meter, Outcome, delay_s
 from bench.fleet.renewals import RENEW_S, TTL_S
 from bench.fleet.secured import token_file
 from bench.fleet.traffic import WATCHED_PATH
+from bench.issuer import RULE, Issuer
 from bench.systems import Raftreg
 from raftreg_agent.mesh.reports import FORWARD_S
 
 CHANGES_PER_S: Final = 100
+LOGINS_PER_S: Final = 100
 OVERLOAD_FACTOR: Final = 10
 COPIES: Final = 20
 #: Duration of a steady load, and of a fault, in seconds.
@@ -142,6 +144,25 @@ async def _change(fleet: Fleet, meter: Meter, scale: float) -> None:
         "server_mb_per_s": sent_mb / meter.outcome.seconds,
     }
     meter.count_faults(report)
+
+
+async def _log_in(fleet: Fleet, meter: Meter, scale: float) -> None:
+    """Send logins at a steady rate. Every agent gets every new token."""
+    issuer, request = Issuer(), fleet.client.request
+    await request("PUT", "/v1/acl/auth-method", json=issuer.method())
+    await request("PUT", "/v1/acl/binding-rule", json=RULE)
+
+    async def log_in(number: int) -> float:
+        await asyncio.sleep(number / LOGINS_PER_S)
+        body, began_s = issuer.login(), CLOCK.monotonic()
+        await request("POST", "/v1/acl/login", json=body)
+        return CLOCK.monotonic() - began_s
+
+    taken_s = await asyncio.gather(*map(log_in, range(round(LOGINS_PER_S * FAULT_S * scale))))
+    meter.outcome.figures["p99_s"] = sorted(taken_s)[len(taken_s) * 99 // 100]
+    await _recover(fleet, meter, CLOCK.monotonic())
+    await meter.end()
+    await request("DELETE", "/v1/acl/auth-method/ci")
 
 
 async def _lose(share: float, fleet: Fleet, meter: Meter, _: float) -> None:
@@ -261,6 +282,7 @@ async def _wake(fleet: Fleet, meter: Meter, _: float) -> None:
 EVENTS: Final[dict[str, Event]] = {
     "idle": _idle,
     "changes": _change,
+    "logins": _log_in,
     "host-dies": partial(_lose, 0.0),
     "tenth-dies": partial(_lose, 0.1),
     "leader-kill": _kill_leader,

@@ -7,7 +7,7 @@ import resource
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from bench.fleet.events import CHANGES_PER_S
+from bench.fleet.events import CHANGES_PER_S, LOGINS_PER_S
 from bench.fleet.outcome import Outcome
 from bench.fleet.run import Job, outcomes
 from bench.fleet.slow_clock import why_unavailable
@@ -18,7 +18,7 @@ from bench.report import Details, Goal, Row
 EVENTS_AT: Final = 5000
 #: The events in the other sizes.
 _OTHERS: Final = {
-    1000: ["idle"],
+    1000: ["idle", "logins"],
     10_000: ["idle", "leader-kill", "servers-restart", "agents-restart"],
 }
 _QUICK_AT: Final = 100
@@ -28,6 +28,7 @@ _NONE: Final = Goal(0, worst=0)
 #: For each event: its description, and the figure that matters most, with its words and its goal.
 _ROWS: Final[dict[str, tuple[str, str, str, Goal | None]]] = {
     "changes": (f"{CHANGES_PER_S} changes a second", "p99_s", "at all agents, p99", Goal(1)),
+    "logins": (f"{LOGINS_PER_S} logins a second", "p99_s", "answered, p99", None),
     "host-dies": ("a host dies", "gone_s", "out of discovery", Goal(4)),
     "tenth-dies": ("a tenth of the hosts die", "gone_s", "out of discovery", Goal(4)),
     "leader-kill": ("leader killed", "whole_s", "whole again", None),

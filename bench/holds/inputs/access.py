@@ -7,28 +7,24 @@ from collections.abc import Iterator
 from bench.holds.inputs.variants import also_refused, listing
 from bench.holds.request import Request, Token, filling, uuid_of
 from bench.holds.store import Size
+from bench.issuer import RULE, Issuer
 from raftreg.core.access.rule_limits import TOKEN_RULES_CHARS_MAX
 from raftreg.core.access.rules import RULES_BYTES_MAX
+from raftreg.core.login.writes import METHOD_RULES_MAX
+from raftreg.http.access.token_uses import USES_PATH
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.schema.access.joining import SERVICES_MAX
 from raftreg.server.access.bodies import LINKS_MAX
 from raftreg.server.access.routes import QUESTIONS_MAX
+from raftreg.server.login.configs import ITEMS_MAX
+from raftreg.server.login.jwts import JWT_BYTES_MAX
 
 #: Routes of features of Consul that raftreg lacks. Their responses are constant.
 _ABSENT = (
-    *("POST login", "POST logout", "POST rules/translate", "GET rules/translate/x"),
-    *("PUT auth-method", "PUT binding-rule", "PUT create", "PUT update", "GET list"),
-    *(
-        f"{verb} {kind}/x"
-        for verb in ("GET", "PUT", "DELETE")
-        for kind in ("auth-method", "binding-rule")
-    ),
+    *("POST rules/translate", "GET rules/translate/x", "PUT create", "PUT update", "GET list"),
     *("PUT destroy/x", "GET info/x", "PUT clone/x"),
 )
-_CONSTANT = (
-    *("mode", "replication", "auth-methods", "binding-rules", "templated-policies"),
-    "templated-policy/name/builtin/service",
-)
+_CONSTANT = ("mode", "replication", "templated-policies", "templated-policy/name/builtin/service")
 
 
 def inputs(size: Size) -> Iterator[Request]:
@@ -39,6 +35,7 @@ def inputs(size: Size) -> Iterator[Request]:
     yield from _tokens(size)
     yield from _denials()
     yield from _invitations()
+    yield from _logins(max(1, METHOD_RULES_MAX * min(size.percent, 100) // 100))
     yield from _datacenters()
     for target in _CONSTANT:
         yield Request(f"GET /v1/acl/{target}")
@@ -47,6 +44,25 @@ def inputs(size: Size) -> Iterator[Request]:
     yield Request("POST /v1/acl/templated-policy/preview/builtin/service", {"Name": "web"})
     yield Request("PUT /v1/acl/mode", {"Mode": "enforce"})
     yield Request("PUT /v1/acl/bootstrap", token=Token.NONE, expect=(403,))
+
+
+def _logins(count: int) -> Iterator[Request]:
+    """Yield the requests of a method with the most keys, and with many long selectors."""
+    issuer, path, rule = Issuer(), "/v1/acl/auth-method", f"/v1/acl/binding-rule/{uuid_of('rule')}"
+    keys = [Issuer().pem] * (ITEMS_MAX - 1) + [issuer.pem]
+    yield Request(f"PUT {path}", issuer.method())
+    yield Request(f"PUT {path}/ci", issuer.method(JWTValidationPubKeys=keys))
+    selectors = (" and ".join([f"value.job != {n}"] * 190) for n in range(count))
+    first, *rules = (Request("PUT /v1/acl/binding-rule", RULE | {"Selector": s}) for s in selectors)
+    yield Request(f"PUT {rule}?cas=0", first.body)
+    yield from (Request(f"GET {rule}"), Request(f"DELETE {rule}"), first.but(before=rules))
+    body = issuer.login(padding=[0] * (JWT_BYTES_MAX // 3))
+    yield Request("POST /v1/acl/login", body, token=Token.NONE)
+    yield Request("POST /v1/acl/login/dry-run", body)
+    yield Request("POST /v1/acl/logout", expect=(403,))
+    yield Request(f"PUT {USES_PATH}", ["a"] * 30_000, headers={AGENT_HEADER: "edge"})
+    yield from map(Request, (f"GET {path}s", f"GET {path}/ci", "GET /v1/acl/binding-rules"))
+    yield Request(f"DELETE {path}/ci")
 
 
 def _datacenters() -> Iterator[Request]:
