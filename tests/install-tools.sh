@@ -94,15 +94,19 @@ if ! command -v consul >/dev/null; then
   if apt-cache policy consul | grep -q 'Candidate: [0-9]'; then install_packages consul; else install_consul; fi
 fi
 
-# Kubernetes' programs and Helm, from conda-forge: Debian has none of them. tests/support/tools.py
-# looks for kube-apiserver, kube-controller-manager, kubectl, helm and etcd in this folder.
-kubernetes=/usr/local/lib/raftreg-kubernetes
-if [[ ! -x $kubernetes/bin/kube-apiserver ]]; then
-  if micromamba=$(command -v micromamba); then
-    echo "==> installing: kubernetes helm etcd coredns"
-    "${as_root[@]}" "$micromamba" create -q -y -p "$kubernetes" --override-channels -c conda-forge \
-      kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm etcd coredns
+# Install programs that Debian lacks from conda-forge, into a folder that tests/support/tools.py knows.
+# Usage: from_conda NAME PROGRAM PACKAGE…
+from_conda() {
+  local folder=/usr/local/lib/raftreg-$1 micromamba
+  if [[ -x $folder/bin/$2 ]]; then
+    :
+  elif micromamba=$(command -v micromamba); then
+    echo "==> installing: ${*:3}"
+    "${as_root[@]}" "$micromamba" create -q -y -p "$folder" --override-channels -c conda-forge "${@:3}"
   else
-    echo "The tests of Kubernetes need micromamba: install it, and run this script again." >&2
+    echo "The tests of $1 need micromamba: install it, and run this script again." >&2
   fi
-fi
+}
+
+from_conda kubernetes kube-apiserver kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm etcd coredns
+from_conda nomad nomad nomad=1.11

@@ -78,6 +78,12 @@ ROWS = [
     "core.access.host_writes.GRANTS_MAX schema.access.joining.SERVICES_MAX",
     "server.access.recent_counts.REFUSALS_MAX",
     "http.access.denials.GROUPS_MAX",
+    "core.login.writes.METHODS_MAX METHOD_RULES_MAX server.login.configs.ITEMS_MAX "
+    "server.access.bodies.DESCRIPTION_CHARS_MAX",
+    "server.login.jwts.JWT_BYTES_MAX server.login.json.META_BYTES_MAX",
+    "core.login.writes.LOGIN_TOKENS_MAX SUBJECT_TOKENS_MAX server.login.routes.REPEATS_MAX",
+    "server.login.issuer_client.RESPONSE_BYTES_MAX FETCH_S WAITING_MAX "
+    "server.login.token_reviews.REVIEWS_MAX",
     "raft.dedup.PROPOSERS_MAX OWNER_RESULTS_MAX",
     "LARGE_BYTES_MAX",
     "raft.cluster.membership.SERVERS_MAX",

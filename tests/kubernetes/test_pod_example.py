@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 
 import pytest
 import yaml
@@ -26,6 +27,7 @@ async def test_the_pods_are_restricted_and_their_settings_agree(control_plane, n
     assert {pod["metadata"]["labels"]["app"] for pod in pods} == {"api", "web", "report"}
 
     for pod in pods:
+        await shell.run(f"kubectl -n {namespace} create sa {pod['spec']['serviceAccountName']}")
         body = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}, "spec": pod["spec"]}
         await shell.run(create, json.dumps(body))
         agent, sidecar = pod["spec"]["initContainers"]
@@ -37,10 +39,11 @@ async def test_the_pods_are_restricted_and_their_settings_agree(control_plane, n
         assert {each.name: each.address for each in called} == aliases
 
 
-def test_the_probe_uses_the_path_that_the_definition_exposes():
-    sidecar = load_definitions(EXAMPLE, "pod-api-1").services["api"].sidecar.service
+def test_the_probe_uses_the_path_that_the_definition_exposes(tmp_path):
+    shutil.copy(EXAMPLE / "api.json", tmp_path)
+    sidecar = load_definitions(tmp_path, "pod-api-1").services["api"].sidecar.service
     (exposed,) = sidecar.proxy["Expose"]["Paths"]
-    deployment = yaml.safe_load((EXAMPLE / "api.yaml").read_text())
+    deployment, _ = yaml.safe_load_all((EXAMPLE / "api.yaml").read_text())
     probe = deployment["spec"]["template"]["spec"]["containers"][0]["readinessProbe"]["httpGet"]
     assert probe == {"path": exposed["Path"], "port": exposed["ListenerPort"]}
 

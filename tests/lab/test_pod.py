@@ -27,7 +27,6 @@ async def test_pods_call_by_name_and_leave_nothing_behind(shell, namespace):
     await _assert_only_mesh_ports_are_open(shell)
     async with _host_outside(shell, release):
         await follow(shell, PAGE, "Call a service outside")
-    tokens = await shell.run("raftreg acl token list --json")
     # The agents must learn the Job's intention from a server with a new address.
     await chart.delete(shell, "pod raftreg-0")
     await shell.until("raftreg lookup api", "pod-api-")
@@ -39,6 +38,11 @@ async def test_pods_call_by_name_and_leave_nothing_behind(shell, namespace):
         await follow(shell, PAGE, "Update")
         await _until_hosts_are_pods(shell)
     assert set(answers) == {"api greets web"}, answers
+
+    async def only_running_pods_have_tokens():
+        return len(json.loads(await shell.run("raftreg acl token list --method pods --json"))) == 3
+
+    await until("the other pods have logged out", only_running_pods_have_tokens, poll_s=1)
     print(f"during the update: {answers}")  # noqa: T201
 
     victim = (await _pods(shell, "api"))[0]
@@ -47,7 +51,6 @@ async def test_pods_call_by_name_and_leave_nothing_behind(shell, namespace):
     assert victim not in await shell.run("raftreg lookup api")
     assert await shell.run(f"{IN_WEB} wget -qO- http://api/") == "api greets web\n"
     await _until_hosts_are_pods(shell)
-    assert await shell.run("raftreg acl token list --json") == tokens
 
 
 async def _pods(shell, apps):
@@ -58,22 +61,23 @@ async def _pods(shell, apps):
 
 
 def _processes(pod):
-    """Return the first process of each container of a pod."""
+    """Return the processes of a pod, without those of its probes."""
     return [
         each
         for each in psutil.process_iter(["environ", "cmdline"])
-        if (each.info["environ"] or {}).get("HOSTNAME") == pod
-        and each.parent().name().startswith("containerd-shim")
+        if (each.info["environ"] or {}).get("HOSTNAME") == pod and "-c" not in each.info["cmdline"]
     ]
 
 
 async def _memory(shell):
-    """Return the resident and the private memory of a pod's agent and sidecar."""
+    """Return the resident and the private memory of a pod's login, agent and sidecar."""
     found = {
-        each.info["cmdline"][-1]: each.memory_full_info()
+        each.info["cmdline"][:3][-1]: each.memory_full_info()
         for each in _processes((await _pods(shell, "api"))[0])
     }
-    return {name: (found[name].rss >> 20, found[name].uss >> 20) for name in ("agent", "proxy")}
+    return {
+        name: (found[name].rss >> 20, found[name].uss >> 20) for name in ("login", "agent", "proxy")
+    }
 
 
 async def _assert_only_mesh_ports_are_open(shell):
@@ -100,7 +104,7 @@ async def _until_hosts_are_pods(shell):
 async def _kill(shell, pod):
     """End a pod as a lost node does: no process of it can deregister."""
     processes = _processes(pod)
-    assert len(processes) == 3
+    assert len(processes) == 4
     for each in processes:
         each.suspend()
     await shell.run(f"kubectl delete pod {pod} --grace-period 1")

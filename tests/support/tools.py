@@ -14,8 +14,9 @@ import pytest
 NOT_INSTALLED = "not installed: "
 #: And that of a test that was skipped for another lack of the machine.
 UNABLE = "not possible on this machine: "
-#: Where `make test-tools` puts Kubernetes' programs and Helm.
+#: Where `make test-tools` puts Kubernetes' programs and Helm, and Nomad.
 KUBERNETES = Path("/usr/local/lib/raftreg-kubernetes/bin")
+NOMAD = Path("/usr/local/lib/raftreg-nomad/bin")
 
 
 def find(name: str, folder: Path | None = None) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
@@ -47,7 +47,7 @@ class TokenKeeper:
     ) -> None:
         self.path = path
         self._acl, self._now = client.acl, client.clock.monotonic
-        self._login = lambda: client.acl.login(method, jwt(), meta)
+        self._login: Callable[[], Awaitable[Row]] = lambda: client.acl.login(method, jwt(), meta)
         #: The former token stays valid until it expires, since a program may still use it.
         self._secrets: deque[str] = deque(maxlen=2)
         self._renew_at_s = math.inf

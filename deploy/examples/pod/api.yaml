@@ -14,6 +14,7 @@ spec:
     metadata:
       labels: {app: api}
     spec:
+      serviceAccountName: api
       containers:
         - name: api
           image: python:3.11-slim
@@ -32,7 +33,8 @@ spec:
             capabilities: {drop: [ALL]}
       volumes:
         - {name: greeter, configMap: {name: greeter}}
-        - name: mesh
-          projected:
-            defaultMode: 0440
-            sources: [{secret: {name: api-token}}, {configMap: {name: api-definition}}]
+        - {name: mesh, configMap: {name: api-definition}}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: api}

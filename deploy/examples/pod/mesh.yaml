@@ -1,6 +1,6 @@
 # Gives the pods of a Deployment or Job an agent and a sidecar. Each pod brings:
-# - the label `app` with the name of its service;
-# - the volume `mesh` with its `token`, and with its definition if others call it.
+# - the label `app` and a service account, both with the name of its service;
+# - the volume `mesh`, with its definition if others call it.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: any}
@@ -19,7 +19,23 @@ spec:
         - name: agent
           image: raftreg
           restartPolicy: Always
-          args: [agent]
+          # Gets the token of agent and sidecar, renews it, and logs out when the agent has ended.
+          args:
+            - login
+            - --http-addr=https://$(RAFTREG_JOIN)
+            - --ca-file=/run/servers/ca.pem
+            - --method=pods
+            - --bearer-token-file=/run/identity/jwt
+            - --token-sink-file=/run/login/token
+            - --
+            - raftreg
+            - agent
+          startupProbe:
+            exec:
+              command: [test, -s, /run/login/token]
+            periodSeconds: 1
+            timeoutSeconds: 5
+            failureThreshold: 180
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: RAFTREG_NODE, value: pod-$(POD)}
@@ -30,13 +46,15 @@ spec:
             - {name: RAFTREG_TLS_OUTGOING, value: "true"}
             - {name: RAFTREG_TLS_CA_FILE, value: /run/servers/ca.pem}
             - {name: RAFTREG_ACL_ENFORCE, value: "true"}
-            - {name: RAFTREG_ACL_AGENT_TOKEN_FILE, value: /run/mesh/token}
+            - {name: RAFTREG_ACL_AGENT_TOKEN_FILE, value: /run/login/token}
           volumeMounts:
             - {name: mesh, mountPath: /run/mesh}
+            - {name: raftreg-identity, mountPath: /run/identity}
+            - {name: raftreg-login, mountPath: /run/login}
             - {name: raftreg-servers, mountPath: /run/servers}
             - {name: raftreg-data, mountPath: /var/lib/raftreg}
           resources:
-            requests: {cpu: 20m, memory: 80Mi}
+            requests: {cpu: 20m, memory: 120Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -47,7 +65,7 @@ spec:
           args: [proxy]
           env:
             - {name: RAFTREG_SERVICE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['app']"}}}
-            - {name: RAFTREG_HTTP_TOKEN_FILE, value: /run/mesh/token}
+            - {name: RAFTREG_HTTP_TOKEN_FILE, value: /run/login/token}
           # The program starts when it can call others. The admin port is on loopback, which httpGet can't reach.
           startupProbe:
             exec:
@@ -56,7 +74,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 90
           volumeMounts:
-            - {name: mesh, mountPath: /run/mesh}
+            - {name: raftreg-login, mountPath: /run/login, readOnly: true}
           resources:
             requests: {cpu: 50m, memory: 80Mi}
           securityContext:
@@ -66,3 +84,7 @@ spec:
       volumes:
         - {name: raftreg-servers, configMap: {name: raftreg-servers}}
         - {name: raftreg-data, emptyDir: {}}
+        - {name: raftreg-login, emptyDir: {medium: Memory}}
+        - name: raftreg-identity
+          projected:
+            sources: [{serviceAccountToken: {path: jwt, audience: raftreg}}]

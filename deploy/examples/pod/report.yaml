@@ -11,6 +11,7 @@ spec:
     metadata:
       labels: {app: report}
     spec:
+      serviceAccountName: report
       restartPolicy: Never
       hostAliases:
         - {ip: 127.1.0.1, hostnames: [api]}
@@ -27,4 +28,8 @@ spec:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
       volumes:
-        - {name: mesh, secret: {secretName: report-token, defaultMode: 0440}}
+        - {name: mesh, emptyDir: {}}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: report}

@@ -11,6 +11,7 @@ spec:
     metadata:
       labels: {app: web}
     spec:
+      serviceAccountName: web
       hostAliases:
         - {ip: 127.1.0.1, hostnames: [api, api.service.consul]}
         - {ip: 127.1.0.2, hostnames: [billing, billing.service.consul]}
@@ -27,4 +28,8 @@ spec:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
       volumes:
-        - {name: mesh, secret: {secretName: web-token, defaultMode: 0440}}
+        - {name: mesh, emptyDir: {}}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: web}

@@ -67,17 +67,15 @@ Config = JwtConfig | KubernetesConfig
 
 def config_of(method: AuthMethod) -> Config:
     """Return the settings of an auth method. Raises `InvalidRequest` for invalid ones."""
-    read = {"jwt": _jwt, "kubernetes": _kubernetes}.get(method.type)
-    if read is None:
-        raise InvalidRequest(
-            f"Invalid Auth Method: Type must be jwt or kubernetes, not {quoted(method.type)}"
-        )
+    if method.type not in ("jwt", "kubernetes"):
+        raise _invalid(f"Type must be jwt or kubernetes, not {quoted(method.type)}")
     # Clients in Go also send the empty fields of other types.
     given: dict[str, Any] = {key: item for key, item in json.loads(method.config).items() if item}
     for name, value in given.items():
         if isinstance(value, list | dict) and len(value) > ITEMS_MAX:
             raise _invalid(f"{quoted(name)} has more than {ITEMS_MAX} items")
-    return read(Fields(given, "Config"))
+    fields = Fields(given, "Config")
+    return _jwt(fields) if method.type == "jwt" else _kubernetes(fields)
 
 
 def _jwt(fields: Fields) -> JwtConfig:

@@ -40,6 +40,7 @@ class IssuerClient:
         self._session = session
         self._ca = ca
         self._tls: ssl.SSLContext | None = None
+        self._loading = asyncio.Lock()
         self._waiting = 0
 
     def error(self) -> IssuerDown:
@@ -75,12 +76,11 @@ class IssuerClient:
 
     async def tls(self) -> ssl.SSLContext:
         """Return the TLS settings. Raises `ValueError` for invalid CAs."""
-        if self._tls is None:
+        async with self._loading:
             try:
-                tls = await asyncio.to_thread(client_context, ca_text=self._ca)
+                self._tls = self._tls or await asyncio.to_thread(client_context, ca_text=self._ca)
             except ssl.SSLError:
                 raise ValueError("the CA certificate is not in PEM format") from None
-            self._tls = self._tls or tls
         return self._tls
 
     async def request(self, method: str, url: str, kind: type[_T], **options: Any) -> _T:

@@ -160,6 +160,12 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
             "Agents of an older version are in use: h7, h9.",
         ),
         (
+            _with(access=Access(mode="enforce", login_tokens=(39_999, 8_000))),
+            "login-tokens",
+            Severity.WARNING,
+            "The logins of one subject have 8,000 of 10,000 tokens.",
+        ),
+        (
             _with(
                 settings=SettingsFile(
                     path="f", settings=ServerSettings(data_dir="/data", bind="10.0.0.1")
