@@ -139,6 +139,7 @@ class Runner:
         async with self._beside(self._nemesis.watch(), self._follow_leader(), self._probes.run()):
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._load.run(over), name="load")
+                await self._plan.workload.warm_up()
                 tasks.create_task(self._nemesis.run(self._plan.time_limit_s, over), name="nemesis")
                 await self._until_over()
                 over.set()

@@ -102,6 +102,9 @@ class Workload(ABC):
         Called once, before any fault. The runner limits its time.
         """
 
+    async def warm_up(self) -> None:  # noqa: B027 - most operations are short
+        """Wait, for a limited time, until the load has reached the state that faults must meet."""
+
     @abstractmethod
     def next(self, context: Context) -> Invocation:
         """Return the next operation of a worker."""

@@ -40,6 +40,7 @@ while (now_s := time.monotonic()) < end_s:
 _RUN_S: Final = (15, 40)
 _WAIT: Final = "15s"
 _RETRY_S: Final = 1.0
+_WARM_UP_S: Final = 30.0
 
 
 class LockPrograms(Workload):
@@ -50,6 +51,14 @@ class LockPrograms(Workload):
     processes = True
     rules = 'session_prefix "" { policy = "write" }'
     timeout_s = 120.0
+
+    def __init__(self) -> None:
+        self._has_run = asyncio.Event()
+
+    async def warm_up(self) -> None:
+        """Wait for the first program: the commands take seconds to start."""
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._has_run.wait(), _WARM_UP_S)
 
     def next(self, context: Context) -> Invocation:
         """Return the next run of a worker; the value is its length in seconds."""
@@ -73,13 +82,16 @@ class LockPrograms(Workload):
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
         )
+        assert process.stdout is not None
         try:
+            if first := await process.stdout.readline():
+                self._has_run.set()
             output, errors = await process.communicate()
         finally:
             with suppress(ProcessLookupError):
                 process.kill()
         error = errors.decode(errors="replace").strip()[-300:] or None
-        if times := output.split():
+        if times := (first + output).split():
             run = Run(limit, float(times[0]), float(times[-1]), lost=process.returncode != 0)
             return Completion(Type.OK, msgspec.to_builtins(run), node, error=error)
         await asyncio.sleep(_RETRY_S)
