@@ -6,6 +6,7 @@ its secret. So the leader remembers it for a few minutes.
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Final
 
 from raftreg.clock import Clock
@@ -15,6 +16,15 @@ from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
 
 KEPT_S: Final = 300.0
 SECRETS_MAX: Final = 10_000
+
+
+@cache
+def _requests(prefix: bytes) -> tuple[LeaderRequest[str, bool], LeaderRequest[bytes, str]]:
+    """Return the requests that store and that find a secret. A prefix must have only one kind."""
+    return (
+        LeaderRequest(prefix + b"\xa6keepit", str, bool),
+        LeaderRequest(prefix + b"\xa6tellit", bytes, str),
+    )
 
 
 class RecentSecrets:
@@ -31,8 +41,7 @@ class RecentSecrets:
         self, leader: LeaderChannel, clock: Clock, prefix: bytes = b"", kept_s: float = KEPT_S
     ) -> None:
         self._kept_s = kept_s
-        self._keeping = LeaderRequest(prefix + b"\xa6keepit", str, bool)
-        self._telling = LeaderRequest(prefix + b"\xa6tellit", bytes, str)
+        self._keeping, self._telling = _requests(prefix)
         self._leader = leader
         self._clock = clock
         #: Secret and end of its time, by the hash of the secret, the oldest first.

@@ -24,6 +24,10 @@ WAITING_MAX: Final = 256
 _T = TypeVar("_T")
 
 
+class Missing(ValueError):
+    """An issuer has answered with status 404."""
+
+
 class IssuerClient:
     """Sends requests to one issuer, and limits the logins that wait for it.
 
@@ -89,7 +93,8 @@ class IssuerClient:
         sent = self._session().request(method, url, ssl=tls, allow_redirects=False, **options)
         async with sent as response:
             if response.status not in (200, 201):
-                raise ValueError(f"status {response.status} for {method} {response.url.path}")
+                error = Missing if response.status == 404 else ValueError
+                raise error(f"status {response.status} for {method} {response.url.path}")
             body = bytearray()
             async for chunk in response.content.iter_any():
                 body += chunk

@@ -92,7 +92,7 @@ def key_id(text: str, config: JwtConfig) -> str:
     """Return the `kid` of a JWT; "" for none. Raises `BadJwt` unless its algorithm is allowed."""
     jwt = _pyjwt()
     try:
-        header = jwt.get_unverified_header(text)
+        header = jwt.get_unverified_header(f"{text.partition('.')[0]}..")  # decodes no other part
     except (jwt.PyJWTError, RecursionError):
         raise BadJwt("is malformed: its header is invalid") from None
     if (algorithm := header.get("alg")) not in config.algorithms:

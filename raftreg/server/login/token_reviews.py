@@ -11,7 +11,7 @@ import msgspec
 from raftreg.errors import InvalidRequest
 from raftreg.server.login.binding import Identity
 from raftreg.server.login.configs import KubernetesConfig
-from raftreg.server.login.issuer_client import IssuerClient
+from raftreg.server.login.issuer_client import IssuerClient, Missing
 from raftreg.server.login.jwts import BadJwt
 
 REVIEWS_MAX: Final = 16
@@ -77,7 +77,10 @@ class TokenReviews:
         if not status.authenticated or not (named := _ACCOUNT.fullmatch(status.user.username)):
             return status.error or "it is not that of a service account"
         url = f"{self._url}/api/v1/namespaces/{named[1]}/serviceaccounts/{named[2]}"
-        account = await request("GET", url, _Account, headers=headers)
+        try:
+            account = await request("GET", url, _Account, headers=headers)
+        except Missing:  # the API server caches reviews for some seconds
+            return "its service account was deleted"
         name = account.metadata.annotations.get(_NAME_ANNOTATION, named[2])
         claims = {"namespace": named[1], "name": name, "uid": status.user.uid}
         return Identity(status.user.username, {"serviceaccount": claims})

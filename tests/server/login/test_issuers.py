@@ -109,7 +109,9 @@ async def kubernetes(platform, acl):
 
 async def test_only_a_confirmed_service_account_logs_in(kubernetes, acl):
     assert (await log_in(acl))[1]["ServiceIdentities"] == [{"ServiceName": "web"}]
+    deleted = {"username": "system:serviceaccount:shop:gone"}
     for status, page in (
+        (403, {"status": {"authenticated": True, "user": deleted}}),
         (403, {"status": {"user": ACCOUNT}}),
         (403, {"status": {"authenticated": True, "user": {"username": "admin"}}}),
         (500, {}),
