@@ -94,6 +94,7 @@ async def nomad(server, host, follow):
     setup, *_, call = (s.command for s in moved(section(GUIDE, "Set up and run a job"), URLS))
     await server.run(setup)
     await server.run("sudo raftreg kv put app/web/greeting again")
+    await host.until("nomad job deployments -latest web", "successful")
     await host.run("nomad job restart -yes -on-error fail -reschedule web")
     await host.until(call, "again")
     await host.run("nomad job stop -detach web")
@@ -118,4 +119,4 @@ async def kubernetes(server, _host, follow):
     await server.run("kubectl annotate sa api consul.hashicorp.com/service-name=billing")
     assert "billing" in await server.run(login)
     await server.run("kubectl delete sa api")
-    await server.until(f"! {login}", "the JWT is refused by Kubernetes")
+    assert "the JWT is refused by Kubernetes" in await server.run(f"! {login}")

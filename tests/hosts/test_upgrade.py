@@ -42,6 +42,15 @@ async def test_nobody_notices_an_upgrade_a_restart_or_a_downgrade(cluster, load,
     for name in ("server-2", "host-1"):
         await restart(cluster[name], "A downgrade", LATEST.version)
     await cluster.run("host-3", f"sudo raftreg join {INVITATION}")
+
+    await cluster.install(cluster["server-2"])
+    await restart(cluster["server-2"], "A restart", build())
+    needs_newest_level = "sudo raftreg history values on"
+    assert "feature level" in (await hosts[0].attempt(needs_newest_level)).output
+    await hosts[0].run("sudo sed -i /FEATURE_LEVEL/d /etc/raftreg/server.env")
+    await restart(hosts[0], "A restart", build())
+    await hosts[0].until(needs_newest_level)
+    await load.works()
     assert await load.lost_writes() == []
     assert await load.lost_locks() == []
     assert load.faults(*LOOKUPS) == []
