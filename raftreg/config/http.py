@@ -50,6 +50,7 @@ class HttpLimits(msgspec.Struct, frozen=True, kw_only=True):
         fast_path: Answer the most frequent requests in front of the HTTP framework
             (docs/adr/0011-the-short-way.md). The framework gives the same responses, more slowly,
             and refuses no requests under overload (docs/adr/0029-admission-by-time.md).
+            Terraform's provider for Consul needs the fast path.
         short_way: Former name of `fast_path`. `false` in either of them turns the fast path off.
         allowed_hosts: Further names under which clients reach this process:
             `registry.corp.example`, or `*.corp.example` for all names below a domain. These need no

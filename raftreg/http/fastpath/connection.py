@@ -32,6 +32,7 @@ from raftreg.http.fastpath.head import (
     escape_target,
     may_become_request,
     read_line,
+    with_one_content_type,
 )
 from raftreg.http.fastpath.responses import refusal
 from raftreg.http.fastpath.router import BODY_BYTES_MAX, FastRoute, FastRouter, HeaderCache
@@ -491,7 +492,7 @@ class Connection(asyncio.Protocol):
             self._hand_over()
             return False
         self._body_left_bytes, self._is_refused = fields.length_bytes, False
-        self._aiohttp_protocol().data_received(self._take(size))
+        self._aiohttp_protocol().data_received(with_one_content_type(self._take(size)))
         return True
 
     def _upgrade(self, head: bytes) -> bool:

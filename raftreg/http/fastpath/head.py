@@ -34,6 +34,7 @@ _PART_OF_LINE = re.compile(rb"[A-Z]{1,7}(?: (?:/[!-~]*(?: [A-Z0-9./]*\r?)?)?)?")
 _PART_OF_FIELD = re.compile(rb"(?:[!#$%&'*+\-.^_`|~0-9A-Za-z]+(?::[\t -~]*)?)?\r?")
 #: The value of a request id, as clients of raftreg send it. It differs in each request.
 REQUEST_ID = re.compile(rb"\r\nX-Raftreg-Request-Id: ([!-~]+)\r\n")
+_CONTENT_TYPE = re.compile(rb"\r\n(?i:content-type):[^\r]*")
 _FIELD = re.compile(rb"([!#$%&'*+\-.^_`|~0-9A-Za-z]+):[\t ]*([\t -~]*)")
 
 #: Fields that change the meaning of a request, or where it ends.
@@ -121,6 +122,15 @@ def escape_target(data: bytes) -> bytes:
     if line.isascii():
         return data  # the body may be large: it is not copied
     return _BEYOND_ASCII.sub(lambda found: b"%%%02X" % found[0][0], line) + data[len(line) :]
+
+
+def with_one_content_type(head: bytes) -> bytes:
+    """Keep only the first Content-Type in a head that `read_fields` has accepted, as Go does.
+
+    Terraform's provider for Consul sends the field twice, which aiohttp refuses.
+    """
+    first = _CONTENT_TYPE.search(head)
+    return head[: first.end()] + _CONTENT_TYPE.sub(b"", head[first.end() :]) if first else head
 
 
 def may_become_request(data: bytes) -> bool:

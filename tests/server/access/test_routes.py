@@ -305,3 +305,11 @@ async def test_an_object_can_be_created_with_an_id_of_another_registry(acl: Acl,
     assert (await acl.ask(f"PUT {kind}/{UNKNOWN}?cas=1", {"Name": "other"}))[0] == 400
     assert (await acl.ask(f"PUT {kind}/mine?cas=0", {"Name": "mine"}))[0] == 400
     assert (await acl.get(f"GET {kind}/{UNKNOWN}"))["Name"] == "moved"
+
+
+async def test_terraform_may_send_its_content_type_twice(acl: Acl) -> None:
+    headers = [("X-Consul-Token", acl.token), *[("Content-Type", "application/json")] * 2]
+    for name in "ab":
+        body = {"Name": name}
+        row = await acl.api.json("PUT", "/v1/acl/policy", json=body, headers=headers)
+        assert row["Name"] == name
