@@ -114,8 +114,8 @@ async def kubernetes(server, _host, follow):
     await server.run("cp apiserver.crt ca.crt")
     await follow("Kubernetes")
 
-    login = "raftreg login --method k8s --bearer-token-file jwt -- raftreg acl token read"
-    await server.run("kubectl create token api > jwt")
+    login = "raftreg login --method k8s --bearer-token-file api.jwt -- raftreg acl token read"
+    await server.run("kubectl create token api > api.jwt")
     await server.run("kubectl annotate sa api consul.hashicorp.com/service-name=billing")
     assert "billing" in await server.run(login)
     await server.run("kubectl delete sa api")

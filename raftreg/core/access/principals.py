@@ -158,7 +158,7 @@ class Principals:
     def _made(self, table: AclTable, token: AclToken, rows: _Rows) -> Principal:
         return Principal(
             accessor=token.accessor,
-            description=token.description,
+            description=token.label,
             rights=self._rights_of(table, token),
             expires_ms=token.expires_ms,
             changed_index=max(

@@ -139,6 +139,12 @@ class AclToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     create_index: int = 0
     modify_index: int = 0
 
+    @property
+    def label(self) -> str:
+        """Name in the history and in denials. The description of a login names no workload."""
+        method = self.origin.method
+        return f"login {method}: {self.origin.holder}" if method else self.description
+
 
 class AclPolicy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A named text of rules.

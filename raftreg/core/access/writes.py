@@ -131,7 +131,7 @@ def put_token(state: State, token: AclToken, changes: Changes) -> None:
     """Create or replace a token without any check."""
     old = state.acl.tokens.get(token.accessor)
     state.acl.put_token(indexed(token, old, state.index))
-    _publish(Note("token", action_of(old, token), token.accessor, token.description), changes)
+    _publish(Note("token", action_of(old, token), token.accessor, token.label), changes)
 
 
 def delete_tokens(state: State, command: AclTokenDelete, changes: Changes) -> bool | Refused:
@@ -144,7 +144,7 @@ def delete_tokens(state: State, command: AclTokenDelete, changes: Changes) -> bo
         token = state.acl.tokens[accessor]
         state.logins.remove_token(token)
         state.acl.remove_token(accessor)
-        _publish(Note("token", "deleted", accessor, token.description), changes)
+        _publish(Note("token", "deleted", accessor, token.label), changes)
     return bool(found)
 
 

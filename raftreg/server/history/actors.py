@@ -67,7 +67,7 @@ def reported_actors(sync: NodeSyncRequest, tokens: Mapping[str, AclToken]) -> Ro
         rows.setdefault(cause, []).append(key)
 
     def actor(of: RowCause) -> Actor:
-        token = _text(tokens[of.accessor].description) if of.accessor in tokens else ""
+        token = _text(tokens[of.accessor].label) if of.accessor in tokens else ""
         return Actor(_text(of.accessor), token, cause=_text(of.cause), node=_text(sync.node.name))
 
     return tuple((actor(cause), tuple(keys)) for cause, keys in rows.items())

@@ -153,10 +153,9 @@ class Logins(AclEndpoints):
         token = self._token(decision, description, secret)
         if request_id is not None:
             await self._secrets.keep(secret)
-        name = f"login {token.origin.method}: {token.origin.holder}"
         outcome = await self._context.writes.propose(
             Login(token=token, revision=decision.method.revision),
-            replace(actor_of(request), token=name),
+            replace(actor_of(request), token=token.label),
             request_id,
         )
         row = self.table.tokens.get(str(outcome.result))

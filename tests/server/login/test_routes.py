@@ -40,6 +40,8 @@ async def test_a_token_lasts_from_login_to_logout(acl):
     assert token["ServiceIdentities"] == [{"ServiceName": "web"}]
     job = Acl(acl.api, token["SecretID"])
     assert await job.get("GET token/self?stale") == token
+    assert (await job.ask("GET /v1/kv/a"))[0] == 403
+    assert (await acl.get("GET denials"))[0]["Description"] == "login ci: web"
     (listed,) = await acl.get("GET tokens?authmethod=ci")
     assert (await acl.get(f"PUT token/{token['AccessorID']}", listed))["SecretID"] == "<hidden>"
     for other in (acl, Acl(acl.api)):
