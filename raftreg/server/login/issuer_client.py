@@ -85,7 +85,7 @@ class IssuerClient:
                 self._tls = self._tls or await asyncio.to_thread(client_context, ca_text=self._ca)
             except ssl.SSLError:
                 raise ValueError("the CA certificate is not in PEM format") from None
-        return self._tls
+            return self._tls
 
     async def request(self, method: str, url: str, kind: type[_T], **options: Any) -> _T:
         """Return the JSON of a response, within `exchange`. A redirect is an error."""
