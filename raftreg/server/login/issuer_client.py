@@ -82,7 +82,8 @@ class IssuerClient:
         """Return the TLS settings. Raises `ValueError` for invalid CAs."""
         async with self._loading:
             try:
-                self._tls = self._tls or await asyncio.to_thread(client_context, ca_text=self._ca)
+                if self._tls is None:
+                    self._tls = await asyncio.to_thread(client_context, ca_text=self._ca)
             except ssl.SSLError:
                 raise ValueError("the CA certificate is not in PEM format") from None
             return self._tls
