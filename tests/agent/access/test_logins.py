@@ -22,12 +22,12 @@ async def test_a_registration_keeps_its_token_in_use(monkeypatch):
     async with (
         registry(acl=acl) as found,
         running(agent_of(found, acl=AccessSettings(tokens=AclTokens(agent=ROOT)))) as host,
-        RegistryClient(host.agent.http_address, token=ROOT) as client,
+        RegistryClient(host.http_address, token=ROOT) as client,
     ):
         await client.request("PUT", "/v1/acl/auth-method", json=issuer().method())
         await client.request("PUT", "/v1/acl/binding-rule", json=RULE)
         held, unused = [await client.acl.login("ci", issuer().sign()) for _ in range(2)]
-        await eventually(lambda: held["AccessorID"] in host.agent.view.acl.tokens)
+        await eventually(lambda: held["AccessorID"] in host.view.acl.tokens)
         body, headers = {"Name": "web"}, {"X-Consul-Token": held["SecretID"]}
         await client.request("PUT", "/v1/agent/service/register", json=body, headers=headers)
 
