@@ -81,12 +81,18 @@ class KeySet:
             self._keys = []
         kid = jwts.key_id(jwt, config)
         claims = jwts.signed_claims(jwt, kid, self._keys, config)
-        if claims is None and not any(not config.url or key.id == kid != "" for key in self._keys):
+        if claims is None and self._may_lack(kid):
             await self._ask_for(kid)
             claims = jwts.signed_claims(jwt, kid, self._keys, config)
         if claims is None:
             raise jwts.BadJwt("has no valid signature by a key of this auth method")
         return jwts.identity_of(claims, config, self._clock.wall())
+
+    def _may_lack(self, kid: str) -> bool:
+        """Return whether a fetch could bring the key of a JWT with this `kid`."""
+        if not self._config.url:
+            return not self._keys
+        return not kid or all(key.id != kid for key in self._keys)
 
     async def _ask_for(self, kid: str) -> None:
         """Wait for the next fetch, unless a recent one has failed or has lacked this key."""
