@@ -32,6 +32,7 @@ ONLY_SERVERS = {
         "enforce",
         "default_policy",
         "initial_management_token_file",
+        "login_idle_s",
     },
 }
 #: Either a shared key or certificates: a sample can't hold both.
