@@ -32,6 +32,7 @@ from raftreg.client.transport.user_session import SendOnce
 
 RESPONSE_BYTES_MAX = 64 << 20
 CONNECT_TIMEOUT_S = 1.0
+_PATIENT_CONNECT_S = 10.0
 _CHUNK_BYTES = 64 << 10
 _UDP_PAYLOAD_BYTES = 4096
 _NO_LINGER = struct.pack("ii", 1, 0)  # on, for 0 s
@@ -58,7 +59,7 @@ class HttpClient:
 
     Args:
         endpoints: Endpoints by name. Read at every request, so it may grow during a run.
-        connect_timeout_s: Time limit for a connection, in seconds.
+        connect_timeout_s: Least time limit for a connection, in seconds.
         response_bytes_max: Size limit of a body; a longer one raises `NoResponse`.
     """
 
@@ -108,10 +109,12 @@ class HttpClient:
     ) -> Response:
         """Send one request, and never repeat it; see `Client.request`."""
         trace = SimpleNamespace(connected=False)
+        # A patient request must not fail because this process has waited for a processor.
+        connect_s = min(timeout_s / 5, _PATIENT_CONNECT_S)
         try:
             async with asyncio.timeout(timeout_s):
                 response = await self._send(
-                    node, method, _target(path, params), headers, body, trace
+                    node, method, _target(path, params), headers, body, trace, connect_s=connect_s
                 )
                 try:
                     return await self._read(node, response)
@@ -168,6 +171,8 @@ class HttpClient:
         headers: Mapping[str, str] | None,
         body: bytes,
         trace: SimpleNamespace,
+        *,
+        connect_s: float = 0.0,
     ) -> aiohttp.ClientResponse:
         """Send a request once, without redirects and retries. `target` is used as it is."""
         endpoint = self._endpoints[node]
@@ -181,6 +186,7 @@ class HttpClient:
             data=body if body or method in {"PUT", "POST"} else None,
             allow_redirects=False,
             middlewares=(SendOnce(),),
+            timeout=aiohttp.ClientTimeout(sock_connect=max(connect_s, self._connect_timeout_s)),
             trace_request_ctx=trace,
         )
 
@@ -207,7 +213,6 @@ class HttpClient:
                     limit=0, force_close=True, socket_factory=_abrupt_socket
                 ),
                 cookie_jar=aiohttp.DummyCookieJar(),
-                timeout=aiohttp.ClientTimeout(total=None, sock_connect=self._connect_timeout_s),
                 headers={"Accept-Encoding": "identity"},
                 trace_configs=[trace],
             )

@@ -74,12 +74,17 @@ class Probes:
                 await asyncio.sleep(_RETRY_S)
 
     async def _ask(self, host: str, method: str, path: str, **options: Any) -> Response | None:
-        """Send a request; return None unless its status is 200 or 404."""
+        """Send a request; note the error and return None unless its status is 200 or 404."""
         try:
             response = await self._client.request(host, method, path, **options)
-        except (NotSent, NoResponse):
-            return None
-        return response if response.status in {200, 404} else None
+        except (NotSent, NoResponse) as error:
+            reason = str(error)
+        else:
+            if response.status in {200, 404}:
+                return response
+            reason = f"{response.status} {response.body.decode(errors='replace')}"
+        self._recorder.note("probe-failed", {"host": host, "path": path, "error": reason[:200]})
+        return None
 
     def _note(self, probe: Probe) -> None:
         self._recorder.note(PROBE, msgspec.to_builtins(probe))
