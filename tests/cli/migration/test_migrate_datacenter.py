@@ -53,20 +53,25 @@ async def services(hosts: list[Host]) -> AsyncIterator[None]:
         yield
 
 
-async def with_policies(host: Host) -> bool:
-    """Create the tokens of programs in Consul; return False while it has no leader."""
-    own = 'service "web" { policy = "write" } key_prefix "config/" { policy = "write" }'
-    rules = {"web": f"{own} {READ}", "discovery": READ}
+async def serves_tokens(host: Host) -> bool:
+    """Return whether Consul's agent has left its "legacy mode". Each does so at its own time."""
     try:
-        for name, text in rules.items():
-            await host.request("PUT", "/v1/acl/policy", {"Name": name, "Rules": text})
+        await host.request("GET", "/v1/acl/tokens")
     except RaftregError:
         return False
+    return True
+
+
+async def create_tokens(host: Host) -> None:
+    """Create the tokens of programs in Consul."""
+    own = 'service "web" { policy = "write" } key_prefix "config/" { policy = "write" }'
+    rules = {"web": f"{own} {READ}", "discovery": READ}
+    for name, text in rules.items():
+        await host.request("PUT", "/v1/acl/policy", {"Name": name, "Rules": text})
     token = {"SecretID": PROGRAM, "Description": "web", "Policies": [{"Name": "web"}]}
     await host.request("PUT", "/v1/acl/token", token)
     anonymous = {"Description": "Anonymous Token", "Policies": [{"Name": "discovery"}]}
     await host.request("PUT", "/v1/acl/token/00000000-0000-0000-0000-000000000002", anonymous)
-    return True
 
 
 async def has_no_bridge(datacenter: Datacenter) -> bool:
@@ -76,7 +81,9 @@ async def has_no_bridge(datacenter: Datacenter) -> bool:
 
 async def fill_consul(hosts: list[Host]) -> None:
     """Wait for a leader of Consul, and register everything that programs look up."""
-    await until("Consul has a leader", partial(with_policies, hosts[0]))
+    for host in hosts:
+        await until(f"Consul serves tokens on {host.name}", partial(serves_tokens, host))
+    await create_tokens(hosts[0])
     await register_external(hosts[0])
     await hosts[0].request("PUT", f"/v1/kv/{KEY}", 1)
     for host in hosts:
