@@ -40,9 +40,8 @@ class Episodes:
 
     def _server(self) -> ServerProcess:
         """Choose the leader, or a server that feeds a view."""
-        feeds = self._scene.hosts[-1].app.view.address
-        feeding = [server for server in self._servers if f"{server.machine.address}:" in feeds]
-        return self._rng.choice([self._world.leader(), *feeding, *feeding])
+        leader, feeding = self._world.leader(), self._scene.source_of(self._scene.hosts[-1])
+        return self._rng.choice([leader, feeding, feeding] if feeding else [leader])
 
     def _follower(self) -> ServerProcess:
         return self._rng.choice([server for server in self._servers if not server.leads])

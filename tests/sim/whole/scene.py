@@ -8,7 +8,7 @@ from random import Random
 
 from jepsen_like.client import NoResponse, NotSent, Response
 from tests.sim.whole.client import SimClient
-from tests.sim.whole.process import Process
+from tests.sim.whole.process import Process, ServerProcess
 from tests.sim.whole.world import WholeWorld
 
 NO_RESPONSE = Response(0, {}, b"")
@@ -45,6 +45,13 @@ class Scene:
     def working(self) -> list[Process]:
         """Return the hosts that must serve clients."""
         return [host for host in self.hosts if host.name not in self.impaired]
+
+    def source_of(self, host: Process) -> ServerProcess | None:
+        """Return the server that feeds the view of a host; None unless it is an agent with one."""
+        if host.name not in self.world.agents or not host.running:
+            return None
+        feeds, servers = host.app.view.address, self.world.servers.values()
+        return next((it for it in servers if f"{it.machine.address}:" in feeds), None)
 
     async def call(
         self,

@@ -10,6 +10,7 @@ from itertools import chain, count, product
 
 from jepsen_like.client import Response
 from raftreg.core.state import State
+from raftreg.http.reads.source_age import CURRENT_S
 from tests.sim.scheduler import Violation
 from tests.sim.states import Rare
 from tests.sim.whole.process import Process
@@ -100,7 +101,7 @@ class Watchers:
         scene, sent_at, what = self._scene, self._scene.now, f"{path} at {host.name}"
         response = await scene.call("GET", path, at=host, timeout_s=25)
         if response.status in {200, 404}:
-            return response.index, self._judge(what, response, sent_at)
+            return response.index, self._judge(host, what, response, sent_at)
         if sent_at >= scene.steady_since and host.name not in scene.impaired:
             raise Violation(f"{what} fails: {response.status} {response.body}")
         return None
@@ -119,13 +120,16 @@ class Watchers:
             index = scene.rng.choice((0, index))
             await asyncio.sleep(1)
 
-    def _judge(self, what: str, response: Response, sent_at: float) -> int:
+    def _judge(self, host: Process, what: str, response: Response, sent_at: float) -> int:
         """Check that a response is as new as it claims; return its number."""
         scene, found = self._scene, _NUMBER.search(response.body)
-        if found is None:
-            raise Violation(f"{what} says that nothing exists")
-        number, age_s = int(found[1]), int(response.headers["x-consul-lastcontact"]) / 1000
+        number = int(found[1]) if found else 0
+        age_s = int(response.headers["x-consul-lastcontact"]) / 1000
         outdated_at = self._outdated_at.get(number, math.inf)
+        # A killed agent may start with a view that it saved before the first write.
+        is_saved = host.name in scene.world.agents and host.started_at > outdated_at
+        if not found and not (is_saved and "stale" in what and scene.now - age_s < outdated_at):
+            raise Violation(f"{what} says that nothing exists")
         if "stale" in what:
             allowed_s = age_s * 1.05 + _AGE_SLACK_S
         elif outdated_at < sent_at and ("index=" not in what or "consistent" in what):
@@ -155,7 +159,7 @@ class Watchers:
         """Check that each change of a result raises its index, and ends the wait at once."""
         scene, index, body = self._scene, 0, b""
         while True:
-            sent_at = scene.now
+            sent_at, source = scene.now, scene.source_of(host)
             response = await scene.call("GET", f"{path}index={index}&wait=3s", at=host)
             if response.status not in {200, 404}:
                 index = 0
@@ -166,6 +170,8 @@ class Watchers:
                 changed_at = scene.world.witness.history.applied_at[response.index]
                 moved_at = scene.judged_since + MOVES_S_MAX if "stale" in path else 0.0
                 late_s = scene.now - max(sent_at, changed_at, moved_at)
-                if late_s > _WAKES_S + scene.slack_s:
+                # An agent stays at a server with a slow disk while that is current.
+                lag_s = CURRENT_S if source and source.name in scene.impaired else 0.0
+                if late_s > _WAKES_S + lag_s + scene.slack_s:
                     raise Violation(f"a change does not wake the watch {path} at {host.name}")
             index, body = response.index, response.body
