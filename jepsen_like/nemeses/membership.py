@@ -15,7 +15,7 @@ from jepsen_like.nemeses.base import Evidence, Fault
 from jepsen_like.nemeses.disk import SMALL_SNAPSHOTS
 
 _CHANGE_S_MAX: Final = 15.0
-_LOOKS_MAX: Final = 2000
+_SNAPSHOT_S_MAX: Final = 25.0  #: includes the start of the server, on a busy machine
 _LOOK_S: Final = 0.002
 _CUT_S_MAX: Final = 0.1
 _VOTERS_MIN: Final = 3
@@ -182,6 +182,8 @@ class SnapshotRestart(Fault):
             await asyncio.sleep(rng.choice((0.0, rng.uniform(0.0, _CUT_S_MAX))))
             await host.kill()
             self._kills.append({"host": host.name, "writing": seen, "left": _snapshots(host)})
+            if seen is None:  # the load has ended
+                break
         return {"kills": list(self._kills)}
 
     async def heal(self, environment: Environment) -> Evidence:
@@ -200,7 +202,9 @@ class SnapshotRestart(Fault):
 
     async def _await_snapshot(self, host: Host) -> str | None:
         """Return the name of a snapshot that is being written; None if none was seen in time."""
-        for _ in range(_LOOKS_MAX):
+        now = asyncio.get_running_loop().time
+        ends_s = now() + _SNAPSHOT_S_MAX
+        while now() < ends_s:
             for path in _listed(host):
                 if path.startswith("snapshot-") and path.endswith(".tmp"):
                     return path
