@@ -136,7 +136,7 @@ fleet: $(VENV)/.dev ## no healthy host of 1,000 simulated agents dies in failure
 jepsen: $(VENV)/.dev ## real clusters under real faults: each workload, each nemesis; minutes
 	@$(BIN)/python -m jepsen_like matrix --short $(if $(SEED),--seed $(SEED)) $(ARGS)
 
-jepsen-release: $(VENV)/.dev ## all partitions with all workloads, other faults with three; 3 hours
+jepsen-release: $(VENV)/.dev ## all partitions with all workloads, other faults with three; hours
 	@$(BIN)/python -m jepsen_like matrix --release --time-limit 15 --rate 100 --seed $(or $(SEED),1) $(ARGS)
 
 jepsen-soak: $(VENV)/.dev ## one hour of mixed faults, with memory, descriptors and disk watched
