@@ -26,6 +26,7 @@ ANOMALIES_MAX: Final = 100
 #: Log lines that show an error which raftreg does not handle, or a process that does not end.
 _UNEXPECTED: Final = re.compile(
     rb"Traceback \(most recent call last\)|a fault of raftreg itself|Fatal Python error"
+    rb"|replica_stopped(?!.*DiskFailure)"
     rb"|request_failed|transport_fault|undecodable_command|" + re.escape(NO_END.encode())
 )
 _EXCERPT_CHARS: Final = 400

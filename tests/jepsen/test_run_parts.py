@@ -302,6 +302,18 @@ def test_a_traceback_in_a_servers_log_is_an_anomaly(tmp_path: Path) -> None:
     assert [one.message.partition(": ")[0] for one in verdict.anomalies] == ["logs/n1.log:2"]
 
 
+@pytest.mark.parametrize(
+    ("kind", "valid"),
+    [("InvariantViolation", Valid.FALSE), ("IndexError", Valid.FALSE), ("DiskFailure", Valid.TRUE)],
+)
+def test_only_its_disk_may_stop_a_server(tmp_path: Path, kind: str, valid: Valid) -> None:
+    """The healing of a fault may restart it before anybody sees that it has ended."""
+    folder = recorded(tmp_path, READY)
+    injected(folder, KILLED)
+    (folder.logs / "n1.log").write_text(f'event=replica_stopped error="a text" kind={kind}\n')
+    assert decide(folder, RUN, fine).valid is valid
+
+
 def test_a_checker_that_fails_decides_nothing(tmp_path: Path) -> None:
     """A fault of a checker never makes a run valid."""
 
