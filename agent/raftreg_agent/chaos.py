@@ -75,6 +75,11 @@ class HostChaos:
         self._changed = asyncio.Event()
         self._waiting = 0
 
+    @property
+    def has_orders(self) -> bool:
+        """True while an order is in force."""
+        return bool(self._at())
+
     def report(self) -> dict[str, Any] | None:
         """Return the `HostReport` for the next renewal; None if this host agrees to nothing."""
         if not self._allowed:

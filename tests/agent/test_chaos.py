@@ -11,7 +11,7 @@ import pytest
 from raftreg.clock import ManualClock
 from raftreg.config import ChaosHostSettings
 from raftreg.core.config.entries.chaos import Fault, FaultKind
-from raftreg.mesh.chaos.orders import Order
+from raftreg.mesh.chaos.orders import ORDER_S_MAX, WAIT_S, Order
 from raftreg.model import Status
 from raftreg_agent.api.chaos import is_local
 from raftreg_agent.chaos import ABLE_S
@@ -62,6 +62,19 @@ async def test_maintenance_lasts_as_long_as_it_is_ordered(eventually: Any) -> No
         await eventually(lambda: _checks(found) == ["_chaos:w1"])
         _order_nothing(found)
         await eventually(lambda: _checks(found) == [])
+
+
+@pytest.mark.parametrize("renew_s", [1.0, 8.0])
+async def test_a_fault_has_no_gaps(eventually: Any, renew_s: float) -> None:
+    """A sidecar counts from its request, so an order must outlast that wait and the next one."""
+    settings = {"chaos": AGREED, "renew_s": renew_s, "lease_ttl_s": 3 * renew_s}
+    async with registry() as found, running(agent_of(found, **settings)) as app:
+        await eventually(lambda: found.status("n1") is Status.PASSING)
+        _order(found, FaultKind.DELAY)
+        assert await app.local.chaos.wait("w1", ("delay",), [], 2 * renew_s)
+        for _ in range(int(3 * ORDER_S_MAX)):
+            (order,) = await app.local.chaos.wait("w1", ("delay",), ["7"], 1.0)
+            assert order.for_ms / 1000 > 2 * WAIT_S
 
 
 async def test_maintenance_ends_without_the_leader(eventually: Any) -> None:

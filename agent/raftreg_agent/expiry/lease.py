@@ -28,6 +28,7 @@ from raftreg.clock import Clock, new_id
 from raftreg.core.expiry.clones import Clones
 from raftreg.core.expiry.lease import RESTART_DIGEST
 from raftreg.errors import RaftregError
+from raftreg.mesh.chaos.orders import RENEW_S_MAX
 from raftreg.mesh.clock_offset import OFF_S, offset_text
 from raftreg_agent.chaos import HostChaos
 from raftreg_agent.expiry.outage import Outage
@@ -189,7 +190,10 @@ class LeaseKeeper:
             except RaftregError as error:
                 self._failed(error)
             spent_s = self._clock.monotonic() - started_s
-            await asyncio.sleep(self._pace.pause_s(spent_s, failed=self.failing))
+            pause_s = self._pace.pause_s(spent_s, failed=self.failing)
+            if self.chaos is not None and self.chaos.has_orders:
+                pause_s = min(pause_s, RENEW_S_MAX)
+            await asyncio.sleep(pause_s)
 
     async def _may_register(self) -> bool:
         """Return whether this host may register; see `NodeClaim.ask`."""

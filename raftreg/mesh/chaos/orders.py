@@ -18,6 +18,8 @@ ORDER_S_MAX: Final = 10.0
 ORDERS_PATH: Final = "/v1/agent/chaos/orders"
 #: Longest wait of a request for orders: short enough to renew a fault before its order is void.
 WAIT_S: Final = 2.0
+#: Longest pause between the renewals of a host with orders. An order must outlast it and two waits.
+RENEW_S_MAX: Final = 2.0
 RETRY_S: Final = 1.0
 #: Interval of requests to an agent whose host has not agreed.
 REFUSED_S: Final = 10.0
