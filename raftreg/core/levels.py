@@ -16,7 +16,7 @@ To change the effect of a command:
 * Write a new table into snapshots only if it has rows (`raftreg.core.snapshots.encoding`).
 
 `NEWEST` rises with the first such change after a release, and only once per release. Level 1 is
-that of release 0.2, and level 2 that of 0.3; a released level gets no further rule.
+that of release 0.2, level 2 of 0.3, and level 3 of 0.4; a released level gets no further rule.
 """
 
 from __future__ import annotations
@@ -26,13 +26,14 @@ from typing import Final
 #: Level of a log that has raised no level yet: release 0.1.
 FIRST: Final = 0
 #: Highest level that this version knows. New clusters start with it.
-NEWEST: Final = 3
+NEWEST: Final = 4
 #: What a cluster lacks below each level, for a sentence to operators.
 FEATURES: Final = {
     1: "access control",
     2: "invitations, limits of rows, request ids by token",
     3: "grants, access for people, login, undo, datacenters, lock delays for semaphores and "
     "restores",
+    4: "stricter checks of tokens and CAs",
 }
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.
 SAME_ENTRY: Final = 1
