@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Mapping
-from hashlib import blake2b
 from random import Random
 from typing import Any, Protocol
 
@@ -32,6 +31,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import CatalogVerb, CheckOp, Command, Deregister, ServiceOp, Txn
 from raftreg.core.view.delta import CatalogDelta
+from raftreg.digests import blake2b
 from raftreg.errors import RaftregError, StoreFull
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
@@ -95,7 +95,7 @@ def owner_of(key: str, members: Iterable[str]) -> str:
 
 
 def _weight(member: str, key: str) -> bytes:
-    return blake2b(f"{member}\0{key}".encode(), digest_size=8).digest()
+    return blake2b(f"{member}\0{key}".encode(), 8)
 
 
 class _OwnedCheck:

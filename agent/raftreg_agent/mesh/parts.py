@@ -38,7 +38,7 @@ def part_of(value: T) -> Part[T]:
 
 def digest_of(data: bytes) -> str:
     """Return a short hash."""
-    return hashlib.blake2b(data, digest_size=12).hexdigest()
+    return hashlib.sha256(data).hexdigest()[:24]
 
 
 class PartCache:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from raftreg.config.addresses import is_loopback_ip
 from raftreg.core.catalog.table import Catalog
+from raftreg.digests import blake2b
 from raftreg.mesh.proxy_config import Endpoint, Health
 from raftreg.mesh.types import REMOTE_KEY
 from raftreg.model import Node, ServiceInstance
@@ -22,7 +23,6 @@ from raftreg.schema.catalog.proxies import CONNECT_PROXY
 from raftreg.schema.fields import WEIGHT_MAX
 from raftreg.slices import Steps
 from raftreg_agent.mesh.endpoints import Endpoints, Instances, checks_of
-from raftreg_agent.mesh.parts import digest_of
 
 #: Healthy endpoints of a target; there may be as many failing ones.
 ENDPOINTS_MAX: Final = 256
@@ -37,9 +37,10 @@ def remote_endpoints(
 ) -> Steps[tuple[Endpoint, ...]]:
     """Return the endpoints of a target for the proxies of a host, sorted by key."""
     yield from catalog.prefetch(wanted.service)
-    ranked: list[tuple[str, int, ServiceInstance]] = []
+    ranked: list[tuple[bytes, int, ServiceInstance]] = []
     for at, row in enumerate(list(catalog.connected(wanted.service))):
-        heapq.heappush(ranked, (digest_of(ascii((host.name, row.node, row.id)).encode()), at, row))
+        rank = blake2b(ascii((host.name, row.node, row.id)).encode(), 12)
+        heapq.heappush(ranked, (rank, at, row))
         yield
     endpoints = Endpoints(wanted)
     healthy: dict[str, Endpoint] = {}

@@ -9,13 +9,13 @@ Hashes are the same on every host and in every process, unlike Python's own.
 from __future__ import annotations
 
 import enum
-import hashlib
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 import msgspec
 
 from raftreg.core.config.entries.settings import MeshConfigError
+from raftreg.digests import blake2b
 from raftreg.mesh.balance.base import Unmeasured
 from raftreg.mesh.types import Call, Instance, Randomness
 
@@ -86,7 +86,7 @@ def _cookie(header: str, name: str) -> str:
 def hash64(text: str) -> int:
     """Return a 64-bit hash that is the same on all hosts."""
     encoded = text.encode("utf-8", "surrogatepass")
-    return int.from_bytes(hashlib.blake2b(encoded, digest_size=8).digest())
+    return int.from_bytes(blake2b(encoded, 8))
 
 
 def hash_call(call: Call, policies: Sequence[HashPolicy]) -> int | None:

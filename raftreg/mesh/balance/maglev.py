@@ -9,7 +9,6 @@ only when the sum of its weight, relative to the heaviest, has reached the next 
 
 from __future__ import annotations
 
-import hashlib
 from array import array
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import count, cycle
@@ -19,6 +18,7 @@ from typing import Annotated, Final
 from msgspec import Meta as Limits
 
 from raftreg.core.config.entries.settings import MeshConfigError, Settings
+from raftreg.digests import blake2b
 from raftreg.mesh.balance.hashing import HashPolicy, check_policies
 from raftreg.mesh.types import Instance
 
@@ -80,7 +80,7 @@ def offset_and_skip(key: str, slots: int) -> tuple[int, int]:
     Slot number j of its order is (offset + j * skip) mod slots. Since the number of slots is prime,
     each slot comes once.
     """
-    digest = hashlib.blake2b(key.encode("utf-8", "surrogatepass"), digest_size=16).digest()
+    digest = blake2b(key.encode("utf-8", "surrogatepass"), 16)
     offset = int.from_bytes(digest[:8]) % slots
     return offset, int.from_bytes(digest[8:]) % (slots - 1) + 1
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterator, Sequence
-from hashlib import blake2b
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 from zlib import crc32
@@ -20,6 +19,7 @@ from raftreg.core.changes import fold
 from raftreg.core.history.records import Place, Record, Stored
 from raftreg.core.kv.key_ranges import KeyRange
 from raftreg.decoding import MsgpackDecoder
+from raftreg.digests import blake2b
 from raftreg.durable import sync_data
 
 PAGE_BYTES: Final = 16_384
@@ -109,7 +109,7 @@ def of_nodes(names: Sequence[str]) -> Where:
 
 def mark_of(*names: str) -> int:
     """Return the mark of the failures of a check (node, id), or of removals from a service."""
-    return int.from_bytes(blake2b(_encode(names), digest_size=7).digest())
+    return int.from_bytes(blake2b(_encode(names), 7))
 
 
 def _search_columns(record: Record) -> tuple[str, int, int]:
@@ -283,13 +283,14 @@ class Table:
     def _load(self, ids: list[int], with_rows: bool) -> Iterator[Stored]:
         """Read records as one msgpack array of pairs, and verify the checksums of their rows."""
         row = "CASE WHEN ? AND substr(former, 1, 1) != x'00' THEN former ELSE x'c0' END"
+        # Before SQLite 3.37, the result of `group_concat` ends at its first zero byte.
         (data,) = self.run(
-            f"SELECT CAST(group_concat(x'92' || body || {row}, '') AS BLOB) "
+            f"SELECT group_concat(hex(x'92' || body || {row}), '') "
             "FROM json_each(?) CROSS JOIN records ON records.rowid = value",
             (with_rows, str(ids)),
         )
         try:
-            pairs = _decode(b"\xdd" + len(ids).to_bytes(4) + (data or b""))
+            pairs = _decode(b"\xdd" + len(ids).to_bytes(4) + bytes.fromhex(data or ""))
         except msgspec.DecodeError as error:
             raise Damaged(self._path, "a record can't be decoded") from error
         for record, former in pairs:
