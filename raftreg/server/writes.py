@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import math
+from uuid import UUID
 
 from aiohttp import web
 from msgspec.structs import replace
@@ -137,10 +139,14 @@ class Writes:
             NoLeader, NotProposed, Overloaded, StoreFull, TooLarge: Nothing was proposed.
             UnknownOutcome: The command was proposed and may still take effect.
         """
-        text = request.headers.get(REQUEST_ID_HEADER)
-        access = authorization_of(request)
-        request_id = None if text is None else await self.request_id(text, access, attempt)
+        request_id = await self.id_of(request, attempt)
         return await self.propose(command, actor_of(request), request_id, urgent=urgent, rows=rows)
+
+    async def id_of(self, request: web.Request, attempt: int = 0) -> RequestId | None:
+        """Return the `request_id` of a request; None if it has none."""
+        if (text := request.headers.get(REQUEST_ID_HEADER)) is None:
+            return None
+        return await self.request_id(text, authorization_of(request), attempt)
 
     async def request_id(self, text: str, access: Authorization, attempt: int = 0) -> RequestId:
         """Return the id for `propose`, from the header of a request; see `run`.
@@ -262,6 +268,19 @@ def stored_request_id(request: web.Request) -> str:
         return ""
     parse_request_id(given)
     return f"{id_owner(authorization_of(request))}/{given}"
+
+
+def repeatable_id(request: web.Request, *names: str) -> str:
+    """Return a UUID that is the same in each repetition of a request; "" without a request id.
+
+    A handler gives it to the new row with these names if the command's result does not name the
+    row. It can be guessed, so it must not be a secret. Raises as `stored_request_id`.
+    """
+    if not (request_id := stored_request_id(request)):
+        return ""
+    without_low = request_id.rpartition("/")[0]
+    digest = hashlib.sha256(ascii((without_low, names)).encode()).digest()
+    return str(UUID(bytes=digest[:16], version=4))
 
 
 def parse_request_id(text: str) -> RequestId:

@@ -48,7 +48,7 @@ from raftreg.server.chaos.leader import stopped, write_experiment
 from raftreg.server.chaos.plan import START, Start
 from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.history.actors import actor_of
-from raftreg.server.writes import stored_request_id, write_head
+from raftreg.server.writes import repeatable_id, stored_request_id, write_head
 
 PREFIX: Final = "/v1/mesh/chaos"
 #: A command is tried again if the leader changes the experiment at the same moment.
@@ -246,7 +246,7 @@ class ChaosExperiments(Endpoints):
             until_ms=now_ms + int(for_s * 1000) if for_s > 0 else 0,
             hours=body.get("Hours", ""),
             time_zone=body.get("TimeZone", "") or "UTC",
-            seed=body.get("Seed", "") or old.seed or self._context.new_id(),
+            seed=body.get("Seed") or old.seed or repeatable_id(request) or self._context.new_id(),
         )
         time_zone(new.time_zone)
         if new.hours:

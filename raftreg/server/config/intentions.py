@@ -45,7 +45,7 @@ from raftreg.server.access.permissions import (
 )
 from raftreg.server.config.json import IntentionJson, intention_json
 from raftreg.server.handlers import Endpoints, ReadRequest, read_body
-from raftreg.server.writes import write_head
+from raftreg.server.writes import repeatable_id, write_head
 from raftreg.slices import finish, listed
 
 NAMES_MAX = 256  #: in one `match`
@@ -236,7 +236,9 @@ class Intentions(Endpoints):
     async def create(self, request: web.Request) -> Reply:
         """Create an intention with a new id."""
         body = await self._body(request)
-        command = self._command(body, *_names_in(body), id=self._context.new_id())
+        names = _names_in(body)
+        new_id = repeatable_id(request, *names) or self._context.new_id()
+        command = self._command(body, *names, id=new_id)
         outcome = await self._write(request, command)
         return Reply(dumps(IdJson(ID=command.id)), head=write_head(outcome))
 

@@ -23,7 +23,7 @@ from raftreg.http.request_options import options_of, query_of
 from raftreg.schema.json import dumps
 from raftreg.server.events.filters import check_filters, concerns, list_index
 from raftreg.server.handlers import Endpoints, ReadRequest, read_body
-from raftreg.server.writes import write_head
+from raftreg.server.writes import repeatable_id, write_head
 from raftreg.slices import Steps, finish
 
 EVENT_VERSION = 1
@@ -99,7 +99,7 @@ class Events(Endpoints):
         if not name:
             raise InvalidRequest("Missing name")
         event = Event(
-            id=self._context.new_id(),
+            id=repeatable_id(request, name) or self._context.new_id(),
             name=name,
             payload=await read_body(request, EVENT_PAYLOAD_BYTES_MAX, "User event payload"),
             node_filter=params.get("node", ""),

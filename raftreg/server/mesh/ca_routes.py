@@ -207,6 +207,7 @@ class ConnectAuthority(Endpoints):
             leaf_ttl_s=leaf_ttl_s,
             root_ttl_s=root_ttl_s,
             passive=passive,
+            request_id=await self._context.writes.id_of(request),
         )
         return Reply(b"", kind=TEXT)
 

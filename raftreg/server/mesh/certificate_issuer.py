@@ -12,7 +12,7 @@ from raftreg.clock import Clock
 from raftreg.core.history.origin import Actor
 from raftreg.core.mesh.connect_ca import Authority, AuthoritySet, PassiveValue, Root
 from raftreg.errors import Conflict, NotProposed, RaftregError
-from raftreg.raft.api import ReplicaAPI
+from raftreg.raft.api import ReplicaAPI, RequestId
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.mesh.certificates import Leaf, is_generated, new_root, sign_leaf
 from raftreg.server.writes import Writes
@@ -176,6 +176,7 @@ class CertificateIssuer:
         leaf_ttl_s: float,
         root_ttl_s: float,
         passive: dict[str, PassiveValue] | None = None,
+        request_id: RequestId | None = None,
     ) -> None:
         """Change the settings, and the active root if there is a new one.
 
@@ -185,6 +186,7 @@ class CertificateIssuer:
             leaf_ttl_s: Lifetime of leaf certificates in seconds; 0 keeps the present one.
             root_ttl_s: Lifetime of root certificates in seconds; 0 keeps the present one.
             passive: Settings that are stored without effect; None keeps the present ones.
+            request_id: Keeps a repeated request from replacing the root again.
 
         Raises:
             Conflict: The active root was changed at the same time.
@@ -203,8 +205,9 @@ class CertificateIssuer:
                 passive=passive,
             ),
             actor,
+            request_id,
         )
         if outcome.result is not True:
             raise Conflict("the active root was changed by another request: check it and try again")
-        if next_root is not None:
+        if next_root and any(root.id == next_root.id for root in self.state.roots):
             _log.info("root_rotated", root=next_root.id, previous=active.id)
