@@ -19,7 +19,7 @@ from jepsen_like.environment.api import Need
 from jepsen_like.environment.capabilities import capabilities, loopback_only
 from jepsen_like.execute import Order
 from jepsen_like.folder import Folder, NoRun
-from jepsen_like.matrix import Matrix, choose
+from jepsen_like.matrix import Matrix, choose, omissions
 from jepsen_like.nemeses import FAULTS
 from jepsen_like.nemeses.combination import MIXED, NONE, Unable, UnknownName, missing
 from jepsen_like.sections import NoSection
@@ -254,10 +254,11 @@ def matrix(
     if resume and out is None:
         raise click.UsageError("--resume needs --out: the folder to continue")
     date = datetime.now(UTC).strftime("%Y%m%dT%H%M%S")
+    lacks = _lacks(not no_root)
     try:
-        cells = choose(_lacks(not no_root), only, full=full, release=release)
         plan = Matrix(
-            cells=cells,
+            cells=choose(lacks, only, full=full, release=release),
+            omitted=omissions(choose({}, only, full=full, release=release), lacks),
             out=(out or _RESULTS / f"matrix-{date}").absolute(),
             seed=SystemRandom().randrange(_SEED_MAX) if seed is None else seed,
             full=full or release,

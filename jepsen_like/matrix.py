@@ -33,7 +33,7 @@ from jepsen_like.execute import EXIT_ANOMALY, EXIT_SIGNAL, EXIT_VALID, Order
 from jepsen_like.folder import Folder, NoRun
 from jepsen_like.matrix_table import Outcome, fill_in
 from jepsen_like.nemeses import FAULTS, datacenters, lasting
-from jepsen_like.nemeses.combination import MIXED, NONE, UnknownName, missing, unknown
+from jepsen_like.nemeses.combination import MIXED, NONE, Unable, UnknownName, missing, unknown
 from jepsen_like.workloads import WORKLOADS
 
 SHORT_S: Final = 10.0
@@ -92,16 +92,18 @@ def choose(
 
     Raises:
         UnknownName: A name in `only` does not exist.
+        Unable: This machine can't execute any run of a name in `only`.
     """
-    nemeses = [NONE, *(n for n, kind in FAULTS.items() if n != NONE and not missing(kind, lacks))]
-    nemeses.append(MIXED)
+    nemeses = [NONE, *(name for name in FAULTS if name != NONE), MIXED]
     everything = [
         Cell(workload, nemesis)
         for workload, nemesis in itertools.product(WORKLOADS, nemeses)
         if WORKLOADS[workload].mesh or nemesis not in FAULTS or not FAULTS[nemesis].mesh
         if WORKLOADS[workload].east or nemesis not in FAULTS or not FAULTS[nemesis].east
     ]
-    wanted = [_cells_of(name, everything) for name in only]
+    wanted = [_cells_of(name, everything, lacks) for name in only]
+    nemeses = [name for name in nemeses if not _why_not(name, lacks)]
+    everything = [cell for cell in everything if cell.nemesis in nemeses]
     cells = everything if full else covering(list(WORKLOADS), nemeses)
     if release:
         cells = for_release(everything)
@@ -114,8 +116,26 @@ def choose(
     return chosen or sorted(named)
 
 
-def _cells_of(name: str, everything: Sequence[Cell]) -> set[Cell]:
-    """Return the cells that a name selects: a workload, a nemesis, or both together."""
+def omissions(wanted: Sequence[Cell], lacks: Mapping[Need, str]) -> str:
+    """Describe the runs that this machine can't execute, with the reasons; "" if there are none."""
+    omitted = [cell.nemesis for cell in wanted if _why_not(cell.nemesis, lacks)]
+    if not omitted:
+        return ""
+    partitions = sum(name.startswith("partition-") for name in omitted)
+    needs = Counter(need for name in omitted for need in FAULTS[name].needs if need in lacks)
+    reasons = (f"\n  {need.value} faults ({n}): {lacks[need]}" for need, n in needs.items())
+    return (
+        f"INCOMPLETE: {len(omitted)} of {len(wanted)} runs are omitted, "
+        f"{partitions} of them with partitions.{''.join(reasons)}"
+    )
+
+
+def _why_not(nemesis: str, lacks: Mapping[Need, str]) -> str | None:
+    return missing(FAULTS[nemesis], lacks) if nemesis in FAULTS else None
+
+
+def _cells_of(name: str, everything: Sequence[Cell], lacks: Mapping[Need, str]) -> set[Cell]:
+    """Return the possible cells that a name selects: a workload, a nemesis, or both together."""
     found = {
         cell
         for cell in everything
@@ -124,7 +144,10 @@ def _cells_of(name: str, everything: Sequence[Cell]) -> set[Cell]:
     if not found:
         known = {name for cell in everything for name in (cell.workload, cell.nemesis)}
         raise UnknownName(unknown("workload, nemesis or cell of both", name, known))
-    return found
+    possible = {cell for cell in found if not _why_not(cell.nemesis, lacks)}
+    if not possible:
+        raise Unable(f"{name} is not possible here: {_why_not(min(found).nemesis, lacks)}")
+    return possible
 
 
 def covering(workloads: Sequence[str], nemeses: Sequence[str]) -> list[Cell]:
@@ -182,6 +205,7 @@ class Matrix(msgspec.Struct, frozen=True, kw_only=True):
         resume: Keep the results in `out`; run the cells that have none, or were interrupted.
         time_limit, nodes, rate: Settings of each run; None: the default.
         document: Document that gets the table; see `fill_in`.
+        omitted: Text of `omissions`; printed before the runs and after the summary.
     """
 
     cells: list[Cell]
@@ -194,6 +218,7 @@ class Matrix(msgspec.Struct, frozen=True, kw_only=True):
     nodes: int | None = None
     rate: float | None = None
     document: Path | None = None
+    omitted: str = ""
 
     def order(self, cell: Cell) -> Order:
         """Return the order for the run of a cell."""
@@ -220,6 +245,7 @@ class Matrix(msgspec.Struct, frozen=True, kw_only=True):
         if not self.resume and self.out.exists() and any(self.out.iterdir()):
             raise NoRun(f"{self.out} is not empty; --resume goes on in it")
         self.out.mkdir(parents=True, exist_ok=True)
+        self._warn(console)
         outcomes: list[Outcome] = []
         with _Interruptible() as interrupt, _table(console, len(self.cells)) as show:
             for cell in self.cells:
@@ -233,6 +259,10 @@ class Matrix(msgspec.Struct, frozen=True, kw_only=True):
         if self.document is not None:
             fill_in(self.document, outcomes, self.seed)
         return self._conclude(outcomes, interrupt.number, console)
+
+    def _warn(self, console: Console) -> None:
+        if self.omitted:
+            console.print(Text(self.omitted, style="bold yellow"), soft_wrap=True)
 
     def _kept(self, cell: Cell) -> Outcome | None:
         """Return the result of an earlier execution; without one, delete the cell's folder.
@@ -287,6 +317,7 @@ class Matrix(msgspec.Struct, frozen=True, kw_only=True):
             highlight=False,
             soft_wrap=True,
         )
+        self._warn(console)
         if number:
             return EXIT_SIGNAL + number
         return EXIT_ANOMALY if bad else EXIT_VALID

@@ -20,6 +20,7 @@ from __future__ import annotations
 import contextlib
 import os
 import select
+import shlex
 import shutil
 import signal
 import socket
@@ -127,7 +128,9 @@ def why_not() -> str | None:
     if os.name != "posix" or sys.platform != "linux":
         return f"network namespaces exist on Linux only, this is {sys.platform}"
     if os.geteuid() != 0:
-        return "network namespaces need root; run it with sudo"
+        # The PATH of sudo lacks the virtual environment.
+        again = shlex.join(("sudo", sys.executable, "-m", "jepsen_like", *sys.argv[1:]))
+        return f"network namespaces need root: run `{again}`"
     for tool, package in (("unshare", "util-linux"), ("nsenter", "util-linux"), ("ip", "iproute2")):
         if shutil.which(tool) is None:
             return f"the program {tool} is missing; install {package}"

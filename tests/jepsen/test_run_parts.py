@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import itertools
+import shlex
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random
@@ -10,11 +12,12 @@ from typing import Any
 
 import msgspec
 import pytest
+from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
 from rich.console import Console
 
-from jepsen_like import history
+from jepsen_like import cli, history
 from jepsen_like.checkers.verdict import Valid, Verdict
 from jepsen_like.decide import decide
 from jepsen_like.environment.api import Environment, Need
@@ -412,6 +415,34 @@ def test_a_matrix_can_be_narrowed() -> None:
     assert choose({}, ("bankxloss",), full=False) == [Cell("bank", "loss")]
     with pytest.raises(UnknownName, match="bank"):
         choose({}, ("banc",), full=False)
+
+
+def test_a_matrix_without_root_counts_what_it_omits(tmp_path: Path, monkeypatch) -> None:
+    folder = recorded(tmp_path, READY)
+    injected(folder, KILLED)
+    valid = Outcome("register", "kill-one", "run", decide(folder, RUN, fine), "")
+    monkeypatch.setattr(Matrix, "_run", lambda *_: valid)
+    monkeypatch.setattr(Matrix, "_write", lambda *_: None)
+    monkeypatch.setattr("os.geteuid", lambda: 1000)
+    monkeypatch.setattr("sys.platform", "linux")
+    monkeypatch.setattr("sys.argv", ["__main__.py", "matrix", "--short"])
+    monkeypatch.setattr(cli, "capabilities", cli.capabilities.__wrapped__)
+    sudo = f"`sudo {shlex.quote(sys.executable)} -m jepsen_like matrix --short`"
+
+    def matrix(*options):
+        return CliRunner().invoke(cli.matrix, ["--out", str(tmp_path / "matrix"), *options])
+
+    before, runs, after = matrix().output.split("INCOMPLETE: ")
+    wanted = len(choose({}, (), full=False))
+    omitted = wanted - runs.count("kill-one  valid")
+    partitions = sum(name.startswith("partition-") for name in FAULTS)
+    assert before == ""
+    assert after.startswith(f"{omitted} of {wanted} runs are omitted, {partitions} of them with")
+    assert sudo in after
+    for name in ("partition-leader", "bankxpartition-leader"):
+        refused = matrix("--only", name)
+        assert (refused.exit_code, sudo in refused.output) == (2, True)
+    assert "INCOMPLETE" not in matrix("--only", "kill-one").output
 
 
 def test_the_seed_of_a_cell_depends_on_nothing_but_its_name(tmp_path: Path) -> None:
