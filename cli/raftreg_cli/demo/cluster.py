@@ -175,8 +175,7 @@ class Cluster:
 
     def server_at(self, address: str) -> Host | None:
         """Return the server with a Raft address ("host:port"); None when there is none."""
-        host = address.rpartition(":")[0]
-        return next((server for server in self.plan.servers if server.address == host), None)
+        return next((server for server in self.plan.servers if server.raft == address), None)
 
 
 @contextlib.asynccontextmanager

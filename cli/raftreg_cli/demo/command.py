@@ -60,7 +60,8 @@ def demo(
     """Run three servers, three agents and sample services on 127.0.x.y, and show their state.
 
     The services call each other through sidecars. The demo shows the address of its web page, and
-    commands to try. Ctrl-C stops all processes and removes their data.
+    commands to try. Ctrl-C stops all processes and removes their data. Where loopback has only
+    127.0.0.1, as on macOS, all hosts share it, and their ports are 10 apart.
     """
     if datacenters and not mesh:
         raise click.UsageError("--datacenters and --no-mesh exclude each other")

@@ -7,7 +7,6 @@ import signal
 from collections.abc import Collection
 from typing import Final
 
-from raftreg.config import join_host_port
 from raftreg_cli.demo.calls import START_S_MAX, Caller
 from raftreg_cli.demo.cluster import Cluster, DemoFailure
 from raftreg_cli.demo.mesh import wait_chained
@@ -101,7 +100,7 @@ class DatacenterScenario:
     async def _served_by(self, datacenter: str, hosts: Collection[Host]) -> None:
         """Wait until enough further calls in a row have ended on these hosts."""
         caller, wanted = self._caller, self._caller.count + _ENOUGH
-        addresses = {join_host_port(host.address, STOCK.port) for host in hosts}
+        addresses = {host.address_of(STOCK) for host in hosts}
 
         async def served() -> bool:
             last = list(caller.last)[-_ENOUGH:]

@@ -94,15 +94,15 @@ def _of_mesh(cluster: Cluster) -> list[tuple[str, str]]:
         (f"raftreg {experiments.START_TEXT}", f"{WEB.name} dies every few seconds; no call fails"),
         (f"raftreg {rollouts.START_TEXT}", ""),
         (
-            f"{put} 3 http://{stocked.address}:{API_V2.port}/errors",
+            f"{put} 3 http://{stocked.address_of(API_V2)}/errors",
             "v2 fails; its rollout is undone (then: 0)",
         ),
         (
-            f"{put} 800 http://{stocked.address}:{STOCK.port}/slow",
+            f"{put} 800 http://{stocked.address_of(STOCK)}/slow",
             "calls avoid this slow instance (then: 0)",
         ),
         (
-            f"{put} 800 http://{last.address}:{STOCK.port}/slow",
+            f"{put} 800 http://{last.address_of(STOCK)}/slow",
             "both are slow: breakers open (then: 0)",
         ),
     ]

@@ -19,7 +19,7 @@ from raftreg.errors import RaftregError
 from raftreg_cli.demo import hints
 from raftreg_cli.demo.calls import Caller
 from raftreg_cli.demo.cluster import Cluster
-from raftreg_cli.demo.plan import EAST, Host
+from raftreg_cli.demo.plan import EAST, STOCK, Host
 from raftreg_cli.demo.probe import Probe, View
 from raftreg_cli.demo.screen import Screen
 from raftreg_cli.output import Columns, columns, plain_lines, rich_table
@@ -142,7 +142,7 @@ def _role(host: Host, view: View | None) -> str:
 
 
 def _leads(host: Host, view: View | None) -> bool:
-    return view is not None and view.leader.rpartition(":")[0] == host.address
+    return view is not None and view.leader == host.raft
 
 
 def _leader(cluster: Cluster, view: View | None) -> str:
@@ -164,11 +164,11 @@ def _calls(caller: Caller, east: tuple[Host, ...]) -> Columns:
     took_s = sorted(call.took_s for call in caller.last) or [0.0]
     versions = ", ".join(f"{version}: {n}" for version, n in sorted(caller.versions().items()))
     wrong = next((call.error for call in reversed(caller.last) if call.error), "-")
-    ends = [call.path[-1][2].rpartition(":")[0] for call in caller.last if call.path]
+    ends = [call.path[-1][2] for call in caller.last if call.path]
     row = (
         caller.count,
         caller.errors,
-        *(f"{ends.count(host.address) / max(len(ends), 1):.0%}" for host in east),
+        *(f"{ends.count(host.address_of(STOCK)) / max(len(ends), 1):.0%}" for host in east),
         f"{took_s[len(took_s) // 2] * 1000:.0f} ms",
         f"{took_s[len(took_s) * 99 // 100] * 1000:.0f} ms",
         versions or "-",

@@ -9,7 +9,6 @@ from typing import TypeVar
 import aiohttp
 import msgspec
 
-from raftreg.config import join_host_port
 from raftreg.schema.catalog.proxies import SIDECAR_SUFFIX
 from raftreg_cli.demo.calls import CALLER, START_S_MAX, Called, Caller
 from raftreg_cli.demo.cluster import Cluster, DemoFailure
@@ -177,7 +176,7 @@ def _names(call: Called) -> list[str]:
 
 async def put_behaviour(host: Host, sample: Sample, what: str, value: str) -> None:
     """Change the behaviour of a sample service."""
-    url = f"http://{join_host_port(host.address, sample.port)}/{what}"
+    url = f"http://{host.address_of(sample)}/{what}"
     async with aiohttp.ClientSession() as session, session.put(url, data=value) as response:
         if response.status != 200:
             raise DemoFailure(f"PUT {url}: {response.status}")

@@ -103,7 +103,7 @@ class Scenario:
     def _targets(self, service: str) -> set[tuple[str, int]]:
         """Return the expected addresses of a service's instances."""
         return {
-            (host.address, sample.port)
+            (host.address, host.placed(sample).port)
             for host in self._plan.agents
             for sample in host.samples
             if sample.name == service

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import itertools
 import socket
 import sys
 from collections.abc import Iterable
@@ -18,9 +19,13 @@ from raftreg_cli.demo import sample_service
 HTTP_PORT_DEFAULT = 8500
 #: Values for the third byte of 127.0.x.y, in the order in which they are tried.
 BLOCKS = tuple(range(10, 251, 10))
+#: In this block all hosts share 127.0.0.1, the only loopback address of macOS.
+SHARED_BLOCK = 0
+_PORTS_PER_HOST = 10
 SERVERS = 3
 AGENTS = 3
 _FIRST_AGENT_BYTE = 11
+_EAST_BYTE = 21
 #: Public names of the first and of the second datacenter.
 WEST, EAST = "west", "east"
 
@@ -74,6 +79,7 @@ class Host(msgspec.Struct, frozen=True):
         http_port, dns_port, raft_port: Ports; `raft_port` is 0 for an agent.
         samples: Sample services on this host.
         sidecars: The sample services have sidecars.
+        port_offset: Added to the ports of the samples, if hosts share an address.
     """
 
     name: str
@@ -83,11 +89,25 @@ class Host(msgspec.Struct, frozen=True):
     raft_port: int = 0
     samples: tuple[Sample, ...] = ()
     sidecars: bool = True
+    port_offset: int = 0
 
     @property
     def http(self) -> str:
         """Address of the HTTP API, as host:port."""
         return join_host_port(self.address, self.http_port)
+
+    @property
+    def raft(self) -> str:
+        """Raft address of a server, as host:port."""
+        return join_host_port(self.address, self.raft_port)
+
+    def placed(self, sample: Sample) -> Sample:
+        """Return a sample service with the ports that it has on this host."""
+        return msgspec.structs.replace(sample, port=sample.port + self.port_offset)
+
+    def address_of(self, sample: Sample) -> str:
+        """Return the address of a sample service on this host, as host:port."""
+        return join_host_port(self.address, self.placed(sample).port)
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -107,23 +127,25 @@ class Plan(msgspec.Struct, frozen=True):
 def plan(
     directory: Path, block: int, base_port: int, *, mesh: bool = True, datacenters: bool = False
 ) -> Plan:
-    """Return the layout on 127.0.`block`.y, with DNS 100 ports above HTTP and Raft 200 below."""
-    ports = (base_port, base_port + 100)
-    servers = tuple(
-        Host(f"server-{i + 1}", f"127.0.{block}.{i + 1}", *ports, base_port - 200)
-        for i in range(SERVERS)
-    )
+    """Return the layout on 127.0.`block`.y, with DNS 100 ports above HTTP and Raft 200 below.
+
+    In `SHARED_BLOCK` the hosts differ by their ports instead.
+    """
+    is_shared = block == SHARED_BLOCK
+    offsets = itertools.count(0, _PORTS_PER_HOST if is_shared else 0)
+
+    def host(name: str, byte: int, samples: tuple[Sample, ...], *, server: bool) -> Host:
+        address, offset = f"127.0.{block}.{1 if is_shared else byte}", next(offsets)
+        port = base_port + offset
+        raft_port = port - 200 if server else 0
+        return Host(name, address, port, port + 100, raft_port, samples, mesh, offset)
+
+    servers = tuple(host(f"server-{i + 1}", i + 1, (), server=True) for i in range(SERVERS))
     agents = tuple(
-        Host(
-            f"agent-{i + 1}",
-            f"127.0.{block}.{_FIRST_AGENT_BYTE + i}",
-            *ports,
-            samples=PLACED[i],
-            sidecars=mesh,
-        )
+        host(f"agent-{i + 1}", _FIRST_AGENT_BYTE + i, PLACED[i], server=False)
         for i in range(AGENTS)
     )
-    east = Host(f"{EAST}-1", f"127.0.{block}.21", *ports, base_port - 200, samples=(STOCK,))
+    east = host(f"{EAST}-1", _EAST_BYTE, (STOCK,), server=True)
     return Plan(servers, agents, directory, (east,) if datacenters else ())
 
 
@@ -137,12 +159,16 @@ def free_plan(
 ) -> Plan:
     """Return the first layout of which all addresses and ports are free.
 
+    If loopback lacks the addresses of a block, `SHARED_BLOCK` takes its place.
+
     Raises:
         ConfigurationError: There is none; the text names a port that is in use.
     """
     problem = ""
     for block in blocks:
         candidate = plan(directory, block, base_port, mesh=mesh, datacenters=datacenters)
+        if any(_is_missing(host.address) for host in (*candidate.hosts, *candidate.east)):
+            candidate = plan(directory, SHARED_BLOCK, base_port, mesh=mesh, datacenters=datacenters)
         found = busy(candidate)
         if found is None:
             return candidate
@@ -151,6 +177,15 @@ def free_plan(
         f"no free addresses for the demo: {problem}. Something may listen on all addresses of "
         "this host; stop it, or choose other ports with --base-port"
     )
+
+
+def _is_missing(address: str) -> bool:
+    with socket.socket() as probe:
+        try:
+            probe.bind((address, 0))
+        except OSError as error:
+            return error.errno == errno.EADDRNOTAVAIL
+    return False
 
 
 def busy(candidate: Plan) -> str | None:
@@ -166,10 +201,11 @@ def busy(candidate: Plan) -> str | None:
 
 def ports(host: Host) -> list[int]:
     """Return all TCP ports that the demo uses on a host."""
-    found = [host.http_port, host.dns_port, *(sample.port for sample in host.samples)]
+    samples = [host.placed(sample) for sample in host.samples]
+    found = [host.http_port, host.dns_port, *(sample.port for sample in samples)]
     if host.raft_port:
         found.append(host.raft_port)
-    for sample in host.samples if host.sidecars else ():
+    for sample in samples if host.sidecars else ():
         found += [sample.upstream_port, sample.admin_port, sample.public_port]
     return found
 
@@ -194,11 +230,7 @@ def _taken(address: str, port: int, kind: socket.SocketKind) -> str | None:
 def server_command(layout: Plan, host: Host) -> list[str]:
     """Return the command line of a server."""
     peers = layout.east if host in layout.east else layout.servers
-    joins = [
-        part
-        for server in peers
-        for part in ("--join", join_host_port(server.address, server.raft_port))
-    ]
+    joins = [part for server in peers for part in ("--join", server.raft)]
     return [
         *_raftreg("server", layout, host),
         *("--raft-port", str(host.raft_port)),
@@ -253,6 +285,7 @@ def sample_command(host: Host, sample: Sample) -> list[str]:
 
 def _program(host: Host, sample: Sample) -> list[str]:
     """Return the command line of a sample service without `raftreg run`."""
+    sample = host.placed(sample)
     command = [
         # The file, not the module: experiments never kill programs that run as a part of raftreg.
         *(sys.executable, "-I", sample_service.__file__),
@@ -266,6 +299,7 @@ def _program(host: Host, sample: Sample) -> list[str]:
 
 def sidecar_command(host: Host, sample: Sample) -> list[str]:
     """Return the command line of a sample service's sidecar."""
+    sample = host.placed(sample)
     command = [
         *(sys.executable, "-m", "raftreg_cli.main", "proxy"),
         *("--service", sample.name, "--service-id", instance_id(host, sample)),
@@ -296,13 +330,13 @@ def definitions_dir(layout: Plan, host: Host) -> Path:
 
 def service_definition(host: Host, sample: Sample) -> dict[str, Any]:
     """Return the content of a definition file for a sample service."""
-    health = f"http://{join_host_port(host.address, sample.port)}/health"
+    health = f"http://{host.address_of(sample)}/health"
     return {
         "service": {
             "id": instance_id(host, sample),
             "name": sample.name,
             "tags": [sample.version, "demo"],
-            "port": sample.port,
+            "port": host.placed(sample).port,
             "meta": {"version": sample.version, "started-by": "raftreg demo"},
             "check": {"http": health, "interval": "1s", "timeout": "1s"},
         }

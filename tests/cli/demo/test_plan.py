@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 import subprocess
 import sys
@@ -43,6 +44,21 @@ def test_every_host_has_its_own_address(tmp_path: Path) -> None:
     ]
     assert len(wanted) == len(set(wanted))
     assert {host.raft_port for host in layout.servers} == {8300}
+
+
+def test_hosts_share_127_0_0_1_if_their_addresses_are_missing(tmp_path, monkeypatch) -> None:
+    """tests/old_host runs the demo on such a loopback."""
+
+    def bind(_socket, address):
+        if address[0] != "127.0.0.1":
+            raise OSError(errno.EADDRNOTAVAIL, "Can't assign requested address")
+
+    monkeypatch.setattr(socket.socket, "bind", bind)
+    layout = plans.free_plan(tmp_path, 8500, datacenters=True)
+    hosts = (*layout.hosts, *layout.east)
+    ports = [port for host in hosts for port in plans.ports(host)]
+    assert {host.address for host in hosts} == {"127.0.0.1"}
+    assert len(ports) == len(set(ports))
 
 
 def test_the_agent_reads_the_definitions(tmp_path: Path) -> None:

@@ -40,7 +40,7 @@ def _lines(*, mesh: bool, more: bool, datacenters: bool = False) -> list[str]:
             services.setdefault(sample.name, []).append(entry)
     caller = Caller(layout.agents[0], SystemClock())
     caller.last.append(Called("a long error " * 20, (), 10.0))
-    view = View(f"{layout.servers[1].address}:8300", {}, {}, services)
+    view = View(layout.servers[1].raft, {}, {}, services)
     file = io.StringIO()
     parts = page(Cluster(layout), view, caller if mesh else None, more=more)
     Console(file=file, width=500, force_terminal=False).print(Group(*parts))
