@@ -21,6 +21,7 @@ from raftreg.client.http import Tunnel
 from raftreg.client.liveness.port_check import reports_closed_port
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings
+from raftreg.config.node_name import is_whole_host_name
 from raftreg.config.processes import ProcessSettings
 from raftreg.config.tls import TlsSettings
 from raftreg.core.catalog.table import Catalog
@@ -119,6 +120,8 @@ class LocalAgent:
         self._rng = rng
         data_dir = Path(settings.data_dir) if settings.data_dir else None
         self._store = Store(data_dir)
+        if settings.replace_consul and is_whole_host_name(settings.node):
+            self._store.keep_whole_name()
         self._stored = self._store.open()
         self.tokens = ProcessTokens(settings.acl, data_dir, settings.node)
         self.tokens.load()

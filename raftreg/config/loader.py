@@ -23,6 +23,7 @@ from raftreg.config import consul
 from raftreg.config.addresses import is_loopback, split_host_port
 from raftreg.config.host_address import with_host_address
 from raftreg.config.listeners import with_listeners
+from raftreg.config.node_name import default_name
 from raftreg.config.processes import AgentSettings, ProcessSettings, ServerSettings
 from raftreg.config.sources import Sources, Values
 from raftreg.config.tls import check_listeners
@@ -62,6 +63,9 @@ def load(
         return _built(kind, values)
     if source.consuls & {"auto_encrypt.tls", "ports.https"} and not values.get("tls.cert_file"):
         _drop_https(values, warn)
+    if "node" not in values and "data_dir" in values:
+        replaces = bool(values.get("replace_consul"))
+        values["node"] = default_name(values["data_dir"], replaces_consul=replaces)
     settings = _built(kind, with_listeners(values, warn))
     _check(settings)
     settings = with_host_address(settings, has_bind="bind" in values, warn=warn)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -27,6 +26,7 @@ from raftreg.config.fields import Count, Flag, Label, NodeId, NodeMeta, Optional
 from raftreg.config.history import HistorySettings
 from raftreg.config.http import HttpLimits
 from raftreg.config.interfaces import is_local_only
+from raftreg.config.node_name import short_host_name
 from raftreg.config.tls import TlsSettings
 from raftreg.quota import QUOTA_BYTES_DEFAULT
 
@@ -99,7 +99,8 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     `http_listen`, `https_listen` and `dns_listen`, unless these are given.
 
     Attributes:
-        node: It must be unique in the cluster.
+        node: It must be unique in the cluster. The default ends before the first dot, unless the
+            first start of the agent had `replace_consul`.
         node_id: Id of this host in the registry, a UUID. If empty, a random id is made and kept in
             `data_dir`.
         data_dir: Servers and agents do not start without it.
@@ -213,7 +214,7 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     chaos: ChaosHostSettings = ChaosHostSettings()
 
     def __post_init__(self) -> None:
-        msgspec.structs.force_setattr(self, "node", self.node or _host_name())
+        msgspec.structs.force_setattr(self, "node", self.node or short_host_name())
         msgspec.structs.force_setattr(self, "node_id", self.node_id.lower())
         dns = msgspec.structs.replace(
             self.dns,
@@ -502,7 +503,3 @@ def _as_agent(settings: ProcessSettings, data_dir: str, raft_port: int) -> Agent
         "raft_port": raft_port,
     }
     return AgentSettings(**{**_shared(settings), **own})
-
-
-def _host_name() -> str:
-    return socket.gethostname().split(".")[0] or "localhost"

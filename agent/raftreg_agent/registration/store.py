@@ -7,6 +7,7 @@
     data_dir/results.log          time of the last result of each check; appended without a sync,
                                   since it does not count after a reboot
     data_dir/restarting           empty; its time is that of the last planned restart
+    data_dir/whole-host-name      empty; see `raftreg.config.node_name`
 
 Only the agent's user can read these files, since they hold secrets.
 Changes that arrive while a group is being written form the next group (group commit). A line that
@@ -32,6 +33,7 @@ import msgspec
 import structlog
 
 from raftreg.clock import new_id
+from raftreg.config.node_name import WHOLE_NAME
 from raftreg.durable import (
     FILE_MODE,
     make_directory_durably,
@@ -203,6 +205,22 @@ class Store:
                 raise
             self.error = error
             self._changes += 1
+
+    def keep_whole_name(self) -> None:
+        """Record that the node has the whole host name. Call it before `open`.
+
+        Raises:
+            ConfigurationError: The directory can't be used.
+        """
+        if self.directory is None:
+            return
+        try:
+            with self._may_fail():
+                make_directory_durably(self.directory)
+                if not (self.directory / WHOLE_NAME).exists():
+                    write_durably(self.directory / WHOLE_NAME, b"")
+        except OSError as error:
+            raise self._unusable(error) from error
 
     def node_id(self, rng: Random | None = None) -> str:
         """Return the UUID of this host. Create it if the file is missing or damaged.

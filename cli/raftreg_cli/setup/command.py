@@ -41,7 +41,7 @@ directory_option = click.option(
 def _host_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add the options of `init` and `join`, which get `directory`, `chosen` and `dry_run`."""
 
-    @click.option("--node", help="Name of this host.  [default: the host name]")
+    @click.option("--node", help="Name of this host.  [default: the host name up to its first dot]")
     @click.option(
         "--bind",
         metavar="ADDR",
