@@ -17,6 +17,7 @@ declare -A PACKAGE_OF=(
   [haproxy]=haproxy
   [ip]=iproute2
   [ss]=iproute2
+  [nft]=nftables
   [nginx]=nginx-light
   [node]=nodejs
   [npm]=npm

@@ -106,7 +106,8 @@ async def listen_tcp(
     if not listener.sockets:  # the loop skips an IP family that the kernel does not have
         listener.close()
         raise OSError(errno.EAFNOSUPPORT, "no socket")
-    KEPT.store(endpoint, listener.sockets[0])
+    if start_serving:
+        KEPT.store(endpoint, listener.sockets[0])
     return listener
 
 
@@ -119,4 +120,5 @@ async def listening_sockets(host: str, port: int, backlog: int) -> list[socket.s
             sock.setblocking(False)
             sock.listen(backlog)
         on_failure.pop_all()
+    KEPT.store((socket.SOCK_STREAM, host, port), sockets[0])
     return sockets

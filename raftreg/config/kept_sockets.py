@@ -28,6 +28,7 @@ class KeptSockets:
     def __init__(self) -> None:
         self._wanted: set[str] = set()
         self._inherited: dict[str, int] = {}
+        self._taken: set[str] = set()
         self._notify: Notify = lambda _message, _descriptors: None
 
     @property
@@ -59,15 +60,18 @@ class KeptSockets:
         descriptor = self._inherited.pop(_name(endpoint), None)
         if descriptor is None:
             return None
+        self._taken.add(_name(endpoint))
         sock = socket.socket(fileno=descriptor)
         sock.setblocking(False)
         return sock
 
     def store(self, endpoint: Endpoint, sock: socket.socket) -> None:
-        """Give a new socket to systemd, if it is a wanted one."""
-        if (name := _name(endpoint)) in self._wanted:
-            # If it polled, systemd would drop a socket that does not listen yet.
-            self._notify(f"FDSTORE=1\nFDPOLL=0\nFDNAME={name}", [sock.fileno()])
+        """Give a socket to systemd, if it is wanted and did not come from there.
+
+        A TCP socket must listen already, or systemd drops it. `FDPOLL=0` would need version 246.
+        """
+        if (name := _name(endpoint)) in self._wanted - self._taken:
+            self._notify(f"FDSTORE=1\nFDNAME={name}", [sock.fileno()])
 
     def _remove(self, name: str) -> None:
         """Let systemd close a socket, and wait for that: a new address may need the port."""

@@ -28,7 +28,7 @@ KNOWN = {
         "ProtectKernelTunables ProtectKernelModules ProtectKernelLogs ProtectControlGroups "
         "ProtectClock ProtectHostname ProtectProc RestrictAddressFamilies "
         "SystemCallArchitectures SystemCallFilter SystemCallErrorNumber "
-        "RestartKillSignal FileDescriptorStoreMax Environment"
+        "RestartKillSignal ExecStop FileDescriptorStoreMax Environment"
     ),
     "Install": "WantedBy",
 }
@@ -51,7 +51,7 @@ def systemd_root(root: Path) -> Path:
     """A directory that looks like the root of a host with raftreg installed."""
     find("systemd-analyze")  # its package also has the units that ours refer to
     shutil.copytree(HOST_UNITS, root / "usr/lib/systemd/system", symlinks=True)
-    for program in ("usr/local/bin/raftreg", "bin/kill"):
+    for program in ("usr/local/bin/raftreg", "bin/kill", "bin/sh"):
         (root / program).parent.mkdir(parents=True, exist_ok=True)
         (root / program).write_text("#!/bin/sh\n")
         (root / program).chmod(0o755)

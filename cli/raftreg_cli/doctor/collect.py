@@ -37,6 +37,7 @@ from raftreg_cli.doctor.published import misplaced
 from raftreg_cli.doctor.remote import Dns, Report
 from raftreg_cli.doctor.wide_rules import wide_rules
 from raftreg_cli.listener import check_listener
+from raftreg_cli.setup import systemd
 from raftreg_cli.status.command import servers
 from raftreg_cli.status.host import HostProblem, HostReport, host_report
 from raftreg_cli.status.observation import Member
@@ -81,6 +82,7 @@ async def collect(call: Call, settings: SettingsFile | None, tls: ClientTls) -> 
         access=_NO_SERVER if is_cut_off else await access_of(call.client),
         wide_rules=_NO_SERVER if is_cut_off else await wide_rules(call.client),
         misplaced=() if away or is_closed else await misplaced(call.client),
+        old_units=() if away else await asyncio.to_thread(_old_units),
         passed_as_tcp=() if is_cut_off else await passed_as_tcp(call),
         datacenters=datacenters,
         remote_services=targets,
@@ -93,6 +95,11 @@ async def collect(call: Call, settings: SettingsFile | None, tls: ClientTls) -> 
         certificates=host.certificates(settings) if settings else _NO_SETTINGS,
         names=away or await _names(report.dns),
     )
+
+
+def _old_units() -> tuple[str, ...]:
+    names = systemd.units_without_restart_signal()
+    return tuple(str(systemd.shipped(f"systemd/{name}")) for name in names)
 
 
 def _problems(found: HostReport | None, report: Report) -> tuple[HostProblem, ...] | Unknown:

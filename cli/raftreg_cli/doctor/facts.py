@@ -199,6 +199,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
         data_files: Files in the data directory.
         wide_rules: Ignored limits of stored intentions and policies.
         misplaced: Instances that don't listen at their published address.
+        old_units: Shipped files for the running units that send SIGTERM at a restart.
         passed_as_tcp: Findings of the servers about gRPC behind `raftreg proxy`.
         datacenters: The other datacenters.
         remote_services: Sample of the services there that calls from here may go to.
@@ -211,6 +212,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     access: Access | Unknown
     wide_rules: tuple[str, ...] | Unknown = ()
     misplaced: tuple[str, ...] = ()
+    old_units: tuple[str, ...] = ()
     passed_as_tcp: tuple[Mapping[str, str], ...] = ()
     datacenters: tuple[DatacenterJson, ...] | Unknown = ()
     remote_services: tuple[RemoteService | Unknown, ...] = ()

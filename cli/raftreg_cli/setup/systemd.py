@@ -6,6 +6,7 @@ import os
 import pwd
 import re
 import shlex
+import signal
 import subprocess
 import sys
 from collections.abc import Iterable
@@ -140,6 +141,22 @@ def remove(role: Role) -> None:
     for each in filter(is_ours, (path, _low_ports_path(role))):
         each.unlink()
     _run("systemctl", "daemon-reload")
+
+
+def units_without_restart_signal() -> tuple[str, ...]:
+    """Return the running units whose process gets SIGTERM at a restart, by what systemd has loaded.
+
+    There are none if systemd is absent or does not answer.
+    """
+    found = []
+    for role in Role:
+        if unit_path(role).exists():
+            show = ("systemctl", "show", "--property=ActiveState,ExecStop,RestartKillSignal")
+            loaded = _run(*show, unit_name(role), check=False)
+            sends = "USR2" in loaded or f"RestartKillSignal={signal.SIGUSR2:d}" in loaded
+            if "ActiveState=active" in loaded and not sends:
+                found.append(unit_name(role))
+    return tuple(found)
 
 
 def log_advice(role: Role) -> str:

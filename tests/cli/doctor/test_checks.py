@@ -106,7 +106,7 @@ def _found(facts: Facts) -> dict[str, Result]:
 
 def test_a_well_configured_host_passes_every_check() -> None:
     results = diagnose(_WELL, ALL)
-    only_warn = {"passed-as-tcp", "published-address"}
+    only_warn = {"passed-as-tcp", "published-address", "restarts"}
     of_one_datacenter = {each.name for each in ALL if not each.name.startswith("datacenters-")}
     assert {each.check.name for each in results} == of_one_datacenter - only_warn
     assert not [each for each in results if each.findings or each.skipped]
@@ -375,6 +375,7 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
             Severity.PROBLEM,
             "This agent has no token, and access control is on.",
         ),
+        (_with(old_units=("/a/b.service",)), "restarts", Severity.WARNING, "restart b` sends"),
         (_asked(files_max=1_024), "open-files", Severity.WARNING, "may open 1024 files"),
         (_asked(files_open=60_000), "open-files", Severity.PROBLEM, "60000 open"),
         (

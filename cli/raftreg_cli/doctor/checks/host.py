@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 import stat
 from collections.abc import Callable, Iterable, Iterator
+from pathlib import PurePath
 from typing import Final
 
 from raftreg.config import AgentSettings
@@ -309,6 +310,21 @@ def _misplaced(facts: Facts) -> Iterator[Finding]:
     raise Skip
 
 
+def _restarts(facts: Facts) -> Iterator[Finding]:
+    """Report units whose restart is a stop. Never passes: other supervisors are not examined."""
+    settings = facts.settings.settings if isinstance(facts.settings, SettingsFile) else None
+    if settings is None or settings.leave_on_terminate is not False:
+        for unit in facts.old_units:
+            yield Finding(
+                what=f"`systemctl restart {PurePath(unit).stem}` sends SIGTERM, like a stop.",
+                why="At each restart this host can lose its instances and locks.",
+                fix=f"sudo cp {shlex.quote(unit)} /etc/systemd/system/ && "
+                "sudo systemctl daemon-reload",
+                severity=Severity.WARNING,
+            )
+    raise Skip
+
+
 CHECKS: Final = (
     Check("published-address", "Instances listen where they are published.", _misplaced),
     Check("settings", "The settings are valid.", _settings),
@@ -324,5 +340,6 @@ CHECKS: Final = (
         _certificates,
     ),
     Check("open-files", "The process may open enough files.", _open_files),
+    Check("restarts", "A restart keeps instances and locks.", _restarts),
     Check("names", "Programs of this host can resolve the names of services.", _names),
 )
