@@ -14,7 +14,7 @@ from raftreg.core.changes import Changes, Topic
 from raftreg.core.commands import KVOp, KVVerb
 from raftreg.core.kv import writes as kv
 from raftreg.core.snapshots import encoding as snapshot
-from raftreg.core.snapshots.layout import Table
+from raftreg.core.snapshots.tables import Table
 from raftreg.core.state import State
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.core.view.packed_catalog import PackedCatalog

@@ -4,80 +4,19 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar, get_args
+from typing import Any, Final, TypeVar
 
 import msgspec
 
-from raftreg.core.access.commands import (
-    AclBootstrap,
-    AclConfigure,
-    AclPolicyDelete,
-    AclPolicySet,
-    AclRoleDelete,
-    AclRoleSet,
-    AclTokenDelete,
-    AclTokenSet,
-)
-from raftreg.core.access.invitations import (
-    GrantSet,
-    HostAdmit,
-    HostForget,
-    Invitation,
-    InvitationCreate,
-    InvitationRevoke,
-    PersonAdmit,
-)
+from raftreg.core.access.invitations import HostAdmit, Invitation
 from raftreg.core.access.records import AclToken
-from raftreg.core.commands import KeysCopy, KVOp, RequestClaim, RestoreChunk, SharedKeysSet
-from raftreg.core.datacenters.records import (
-    DatacenterAdd,
-    DatacenterGrant,
-    DatacenterRefresh,
-    DatacenterRemove,
-)
-from raftreg.core.history.rules import HistoryConfigure, HistoryErase
-from raftreg.core.levels import (
-    DATACENTERS,
-    FIRST,
-    GRANTS,
-    HISTORY,
-    INVITATIONS,
-    LOGIN,
-    READABLE_TREES,
-)
-from raftreg.core.login.records import LoginCommand
+from raftreg.core.commands import KVOp, RestoreChunk
+from raftreg.core.levels import DATACENTERS, GRANTS, READABLE_TREES
 from raftreg.core.mesh.connect_ca import AuthoritySet
 
 _T = TypeVar("_T")
 _NESTED = (tuple, msgspec.Struct)
 
-#: New commands, each with the first level at which every server can decode it.
-COMMANDS: Final[Mapping[type[msgspec.Struct], int]] = {
-    AclBootstrap: 1,
-    AclConfigure: 1,
-    AclPolicyDelete: 1,
-    AclPolicySet: 1,
-    AclRoleDelete: 1,
-    AclRoleSet: 1,
-    AclTokenDelete: 1,
-    AclTokenSet: 1,
-    DatacenterAdd: DATACENTERS,
-    DatacenterGrant: DATACENTERS,
-    DatacenterRefresh: DATACENTERS,
-    DatacenterRemove: DATACENTERS,
-    GrantSet: GRANTS,
-    HistoryConfigure: HISTORY,
-    HistoryErase: HISTORY,
-    HostAdmit: INVITATIONS,
-    HostForget: GRANTS,
-    InvitationCreate: INVITATIONS,
-    InvitationRevoke: INVITATIONS,
-    KeysCopy: 1,
-    PersonAdmit: GRANTS,
-    RequestClaim: 1,
-    SharedKeysSet: 1,
-    **dict.fromkeys(get_args(LoginCommand), LOGIN),
-}
 #: New fields of commands and of replicated rows, by type and name, each with its level.
 FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
     AclToken: {"origin": GRANTS},
@@ -89,15 +28,6 @@ FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
 }
 #: From this level on, `at_level` changes nothing.
 ALL_FIELDS: Final = max(level for fields in FIELDS.values() for level in fields.values())
-
-
-def level_of(command: msgspec.Struct) -> int:
-    """Return the lowest feature level at which a command may be proposed."""
-    if isinstance(command, InvitationCreate) and command.invitation.user:
-        return GRANTS  # without that field it would admit a host
-    if isinstance(command, InvitationCreate) and command.invitation.datacenter:
-        return DATACENTERS
-    return COMMANDS.get(type(command), FIRST)
 
 
 def at_level(value: _T, level: int) -> _T:

@@ -9,11 +9,11 @@ To change the effect of a command:
 
 * Add a constant here with the level of the next release, and test it at the changed code: `if
   state.level >= levels.MY_CHANGE: …`. Below that level the released behaviour stays.
-* Add a new command to `raftreg.core.compatibility.COMMANDS`. Below its level it is refused before
-  it is proposed. A new meaning of an existing command is a new command, or a rule as above.
+* Declare a new command, with its level, in `declarations.py` of its subject. Below that level it is
+  refused before it is proposed. A new meaning of a command is a new command, or a rule as above.
 * Add a new field of a command or of a replicated row to `compatibility.FIELDS`. Below its level
   every server uses the field's default.
-* Write a new table into snapshots only if it has rows (`raftreg.core.snapshots.encoding`).
+* Declare a new table in `raftreg.core.snapshots.tables`. Below its level it must have no rows.
 
 `NEWEST` rises with the first such change after a release, and only once per release. Level 1 is
 that of release 0.2, level 2 of 0.3, and level 3 of 0.4; a released level gets no further rule.

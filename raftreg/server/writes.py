@@ -12,11 +12,10 @@ from msgspec.structs import replace
 
 from raftreg.clock import Clock
 from raftreg.core import commands, levels
+from raftreg.core.apply import DECLARATIONS
 from raftreg.core.commands import Command
-from raftreg.core.compatibility import level_of
 from raftreg.core.history.origin import Actor, Origin, RowActors, signed
-from raftreg.core.limits import rules as limits
-from raftreg.core.limits.effort import ENTRY_MAX, effort
+from raftreg.core.limits.effort import ENTRY_MAX
 from raftreg.core.results import Outcome, Refused
 from raftreg.errors import InvalidRequest, RaftregError, Rejected, UnknownOutcome
 from raftreg.http.access.permissions import Authorization, authorization_of
@@ -185,18 +184,18 @@ class Writes:
         Raises:
             Rejected: Some server of the cluster is too old for this command; nothing was proposed.
         """
-        state = self._machine.state
-        needed, level = level_of(command), state.level
+        state, declared = self._machine.state, DECLARATIONS[type(command)]
+        needed, level = declared.level_of(command), state.level
         if needed > level:
             raise Rejected(
                 f"this request needs feature level {needed}, but the cluster is at {level}: "
                 "upgrade all servers, and remove feature_level_max from their settings"
             )
-        refused = limits.refusal(state, command)
+        refused = declared.refusal(state, command)
         if refused is not None:
             raise RefusedByRules(refused)
         data = signed(commands.encode(command), Origin(int(self._wall() * 1000), actor, rows))
-        load = effort(state, command) / ENTRY_MAX
+        load = declared.effort(state, command) / ENTRY_MAX
         entries = max(load, len(data) / BATCH_BYTES_MAX, 1 / BATCH_PROPOSALS_MAX)
         self._in_flight.add(entries, urgent=urgent)
         reserved_bytes = 0

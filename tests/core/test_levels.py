@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from typing import get_args
+
 import msgspec
 import pytest
 
 from raftreg.core import compatibility, levels
-from raftreg.core.commands import KVOp, KVVerb, Register, Txn, decode, encode, unknown_kind
+from raftreg.core.apply import DECLARATIONS
+from raftreg.core.commands import Command, KVOp, KVVerb, Register, Txn, decode, encode, unknown_kind
 from raftreg.core.results import Refused
 from raftreg.core.snapshots.decoding import SnapshotError, restore
 from raftreg.core.snapshots.encoding import snapshot
-from raftreg.core.snapshots.layout import Table
+from raftreg.core.snapshots.tables import Table
 from raftreg.core.state import State
 from raftreg.model import Check, Node
 from raftreg.server.machine import NewerCommand, RegistryMachine
@@ -19,6 +22,10 @@ _REGISTER = Register(
     node=Node(name="n", address="127.0.0.1"),
     checks=(Check(node="n", check_id="c", name="c", notes="new"), Check(node="n", check_id="d")),
 )
+
+
+def test_each_command_is_declared() -> None:
+    assert set(DECLARATIONS) == set(get_args(Command))
 
 
 def test_newer_fields_have_their_defaults_below_their_level(

@@ -12,7 +12,7 @@ from raftreg.core.access.commands import AclTokenSet
 from raftreg.core.access.records import AclToken
 from raftreg.core.apply import apply
 from raftreg.core.snapshots import encoding as snapshot
-from raftreg.core.snapshots.layout import Table
+from raftreg.core.snapshots.tables import Table
 from raftreg.core.state import State
 from raftreg.core.view import delta
 from raftreg.model import Check, Node, ServiceInstance, Status

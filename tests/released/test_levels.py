@@ -9,11 +9,15 @@ from tests.released.versions import LATEST
 from tests.support.wheel import ROOT
 
 PRINT_RULES = f"""
-from raftreg.core import levels
-from raftreg.core.compatibility import COMMANDS, FIELDS
+from raftreg.core import apply, compatibility, levels
+from raftreg.core.compatibility import FIELDS
 
+if hasattr(apply, "DECLARATIONS"):
+    commands = [(kind, each.level) for kind, each in apply.DECLARATIONS.items()]
+else:  # version 0.4
+    commands = [(kind, compatibility.COMMANDS.get(kind, 0)) for kind in apply._HANDLERS]
 rules = [each for each in vars(levels).items() if type(each[1]) is int and each[0] != "NEWEST"]
-rules += [(kind.__name__, level) for kind, level in COMMANDS.items()]
+rules += [(kind.__name__, level) for kind, level in commands]
 rules += [(kind.__name__, *field) for kind, fields in FIELDS.items() for field in fields.items()]
 print(*(rule for rule in rules if rule[-1] <= {LATEST.level}), sep="\\n")
 """
@@ -27,5 +31,5 @@ def rules_in(tree):
 
 def test_a_new_rule_has_a_new_level():
     released = rules_in(LATEST.sources())
-    assert "('LIMITS', 2)" in released
+    assert {"('LIMITS', 2)", "('KVOp', 0)", "('Login', 3)"} <= released
     assert rules_in(ROOT) == released

@@ -136,7 +136,11 @@ class Catalog(CatalogRows):
                 changed.extend((*spelled, index) for spelled in self._topics_with_rows(topic))
             else:
                 changed.append((*topic, index))
-        return changed, dict(self._removed)
+        return changed, self.last_removals()
+
+    def last_removals(self) -> dict[str, int]:
+        """Return the index at which a name of each kind was last removed."""
+        return dict(self._removed)
 
     def adopt_last_changes(
         self, changed: Iterable[tuple[str, str, int]], gone: dict[str, int]

@@ -11,13 +11,7 @@ from typing import Final
 
 from raftreg.core.commands import (
     CheckOp,
-    Command,
-    ConfigBatch,
-    ConfigDelete,
-    ConfigSet,
     Deregister,
-    IntentionDelete,
-    IntentionSet,
     KVOp,
     KVVerb,
     NodeOp,
@@ -28,54 +22,70 @@ from raftreg.core.commands import (
     SetLiveness,
     Txn,
 )
-from raftreg.core.login.records import AuthMethodDelete
 from raftreg.core.state import State
 from raftreg.model import Check, Node
 
 #: Effort of all commands in one log entry, unless there is only one.
 ENTRY_MAX: Final = 2_000
-#: For commands whose work only `apply` finds out: chains to compile, keys under a prefix.
 _UNKNOWN: Final = ENTRY_MAX // 4
-_OF_UNKNOWN_EFFORT: Final = frozenset(
-    {ConfigSet, ConfigDelete, ConfigBatch, IntentionSet, IntentionDelete, AuthMethodDelete}
-)
 _TREE_VERBS: Final = (KVVerb.DELETE_TREE, KVVerb.GET_TREE)
 #: Locks that are released in the time of one row.
 _LOCKS_OF_ROW: Final = 4
 
 
-def effort(state: State, command: Command | NodeOp | ServiceOp | CheckOp) -> int:
-    """Return the estimated work of a command, or of an operation of a transaction; at least 1."""
-    if isinstance(command, KVOp):
-        return _UNKNOWN if command.verb in _TREE_VERBS else 1
-    if isinstance(command, Txn):
-        return 1 + sum(effort(state, operation) for operation in command.operations)
-    if isinstance(command, SessionDestroy):
-        return 1 + len(state.kv.held.get(command.id, ())) // _LOCKS_OF_ROW
-    return _UNKNOWN if type(command) in _OF_UNKNOWN_EFFORT else 1 + _of_catalog(state, command)
+def unknown(state: State, command: object) -> int:
+    """Return the effort of a command whose work only `apply` finds out, such as new chains."""
+    del state, command
+    return _UNKNOWN
 
 
-def _of_catalog(state: State, command: object) -> int:
-    """Return the effort of a change of the catalog; 0 for other commands."""
-    match command:
-        case NodeSync(node=node):
-            ids = [*(row.id or row.name for row in command.services), *command.remove_services]
-            rows = _of_rows(state, node.name, ids, command.checks, command.remove_checks)
-            return rows + (_of_host(state, node.name) if command.full else _of_node(state, node))
-        case Register(node=node, service=service):
-            ids = [] if service is None else [service.id or service.name]
-            return _of_node(state, node) + _of_rows(state, node.name, ids, command.checks)
-        case ServiceOp(service=service):
-            return _of_rows(state, service.node, [service.id or service.name])
-        case CheckOp(check=check):
-            return _of_rows(state, check.node, [], [check])
-        case Deregister() if command.service_id or command.check_id:
-            ids = [command.service_id] if command.service_id else []
-            return _of_rows(state, command.node, ids, (), [command.check_id])
-        case Deregister(node=name) | SetLiveness(node=name) | NodeOp(node=Node(name=name)):
-            return _of_host(state, name)
-        case _:
-            return 0
+def of_operation(state: State, op: KVOp | NodeOp | ServiceOp | CheckOp) -> int:
+    """Return the effort of a KV command, or of an operation of a transaction."""
+    if isinstance(op, KVOp):
+        return _UNKNOWN if op.verb in _TREE_VERBS else 1
+    if isinstance(op, ServiceOp):
+        return 1 + _of_rows(state, op.service.node, [op.service.id or op.service.name])
+    if isinstance(op, CheckOp):
+        return 1 + _of_rows(state, op.check.node, [], [op.check])
+    return 1 + _of_host(state, op.node.name)
+
+
+def of_txn(state: State, command: Txn) -> int:
+    """Return the effort of all operations of a transaction."""
+    return 1 + sum(of_operation(state, op) for op in command.operations)
+
+
+def of_session_end(state: State, command: SessionDestroy) -> int:
+    """Return the effort of releasing the locks of a session."""
+    return 1 + len(state.kv.held.get(command.id, ())) // _LOCKS_OF_ROW
+
+
+def of_sync(state: State, command: NodeSync) -> int:
+    """Return the effort of a sync. A full one may delete all rows of its node."""
+    node = command.node
+    ids = [*(row.id or row.name for row in command.services), *command.remove_services]
+    rows = _of_rows(state, node.name, ids, command.checks, command.remove_checks)
+    return 1 + rows + (_of_host(state, node.name) if command.full else _of_node(state, node))
+
+
+def of_register(state: State, command: Register) -> int:
+    """Return the effort of a registration."""
+    node, service = command.node, command.service
+    ids = [] if service is None else [service.id or service.name]
+    return 1 + _of_node(state, node) + _of_rows(state, node.name, ids, command.checks)
+
+
+def of_deregister(state: State, command: Deregister) -> int:
+    """Return the effort of removing an instance, a check or a whole node."""
+    if not (command.service_id or command.check_id):
+        return 1 + _of_host(state, command.node)
+    ids = [command.service_id] if command.service_id else []
+    return 1 + _of_rows(state, command.node, ids, (), [command.check_id])
+
+
+def of_liveness(state: State, command: SetLiveness) -> int:
+    """Return the effort of a change of a lease, which concerns all rows of its node."""
+    return 1 + _of_host(state, command.node)
 
 
 def _of_rows(

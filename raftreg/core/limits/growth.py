@@ -8,7 +8,7 @@ the mesh, events, coordinates, the steps of rollouts and experiments, and restor
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -23,8 +23,6 @@ from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.commands import (
     CatalogVerb,
     CheckOp,
-    Command,
-    ConfigBatch,
     ConfigDelete,
     ConfigSet,
     IntentionSet,
@@ -37,7 +35,6 @@ from raftreg.core.commands import (
     Register,
     ServiceOp,
     SessionCreate,
-    Txn,
 )
 from raftreg.core.config import intentions
 from raftreg.core.config.entries.chaos import EXPERIMENT
@@ -76,38 +73,22 @@ class Growth(NamedTuple):
 
 
 #: The key of a row, and its growth.
-_Change = tuple[tuple[str, ...], Growth]
+RowGrowth = tuple[tuple[str, ...], Growth]
 
 
-def growth(state: State, command: Command) -> Growth:
-    """Return the growth by a command if it takes effect.
+def purpose_of(op: KVOp | NodeOp | ServiceOp | CheckOp) -> Purpose:
+    """Return the purpose of a KV command, or of an operation of a transaction.
 
-    Rows that it deletes without naming them, such as those of a prefix, are not subtracted.
+    An operation that stores no key does not lower the purpose of its transaction.
     """
-    find = _CHANGES.get(type(command))
-    changes = dict(find(state, command) if find else ()).values()  # the last one of a row counts
-    return Growth(sum(each.rows for each in changes), sum(each.outputs for each in changes))
+    if not isinstance(op, KVOp) or op.verb not in _STORES:
+        return Purpose.DISCOVERY
+    # A semaphore has its holders in PREFIX/.lock, which no session locks.
+    locks = op.verb in (KVVerb.LOCK, KVVerb.UNLOCK) or op.key.endswith("/.lock")
+    return Purpose.LOCK if locks and len(op.value) <= _LOCK_VALUE_BYTES else Purpose.DATA
 
 
-def purpose(command: Command | NodeOp | ServiceOp | CheckOp) -> Purpose:
-    """Return the lowest purpose among the rows that a command stores."""
-    match command:
-        case Txn():
-            return min(map(purpose, command.operations), default=Purpose.DATA)
-        case KVOp() if command.verb in _STORES:
-            # A semaphore has its holders in PREFIX/.lock, which no session locks.
-            locks = command.verb in (KVVerb.LOCK, KVVerb.UNLOCK) or command.key.endswith("/.lock")
-            is_small = len(command.value) <= _LOCK_VALUE_BYTES
-            return Purpose.LOCK if locks and is_small else Purpose.DATA
-        case KVOp():  # it stores nothing, so it does not lower the purpose of its transaction
-            return Purpose.DISCOVERY
-        case NodeOp() | ServiceOp() | CheckOp() | Register() | NodeSync() | SessionCreate():
-            return Purpose.DISCOVERY
-        case _:
-            return Purpose.DATA
-
-
-def _key(state: State, key: str, value: bytes | None) -> _Change:
+def _key(state: State, key: str, value: bytes | None) -> RowGrowth:
     """Return the change by a new value of a key; None deletes it."""
     old, fixed = state.kv.rows.get(key), ENTRY_BYTES + len(key)
     before = 0 if old is None else fixed + len(old.value)
@@ -120,18 +101,18 @@ def _difference(new: Any, old: Any) -> Growth:
     return Growth(size_of(after) - size_of(before))
 
 
-def _node(state: State, row: Node, *, deletes: bool = False) -> _Change:
+def _node(state: State, row: Node, *, deletes: bool = False) -> RowGrowth:
     old = state.catalog.nodes.get(row.name)
     return ("node", row.name), _difference(None if deletes else row, old)
 
 
-def _service(state: State, node: str, row: ServiceInstance, *, deletes: bool = False) -> _Change:
+def _service(state: State, node: str, row: ServiceInstance, *, deletes: bool = False) -> RowGrowth:
     row = service_on_node(node, row)
     old = state.catalog.service(node, row.id)
     return ("service", node, row.id), _difference(None if deletes else row, old)
 
 
-def _check(state: State, node: str, row: Check, *, deletes: bool = False) -> _Change:
+def _check(state: State, node: str, row: Check, *, deletes: bool = False) -> RowGrowth:
     row = check_on_node(node, row)
     key, old = ("check", node, row.check_id), state.catalog.check(node, row.check_id)
     if old is None and not deletes and is_maintenance(row.check_id):
@@ -144,9 +125,9 @@ def _check(state: State, node: str, row: Check, *, deletes: bool = False) -> _Ch
     return key, Growth(_difference(*same).rows, outputs)
 
 
-def _operations(
+def of_operations(
     state: State, operations: Iterable[KVOp | NodeOp | ServiceOp | CheckOp]
-) -> Iterator[_Change]:
+) -> Iterator[RowGrowth]:
     """Yield the changes by the operations of a transaction."""
     for op in operations:
         deletes = op.verb in _DELETES or op.verb in (CatalogVerb.DELETE, CatalogVerb.DELETE_CAS)
@@ -161,7 +142,8 @@ def _operations(
                 yield _check(state, op.check.node, op.check, deletes=deletes)
 
 
-def _register(state: State, command: Register) -> Iterator[_Change]:
+def of_register(state: State, command: Register) -> Iterator[RowGrowth]:
+    """Yield the changes by a registration."""
     node = command.node.name
     if not (command.skip_node_update and node in state.catalog.nodes):
         yield _node(state, command.node)
@@ -170,7 +152,8 @@ def _register(state: State, command: Register) -> Iterator[_Change]:
     yield from (_check(state, node, row) for row in command.checks)
 
 
-def _node_sync(state: State, command: NodeSync) -> Iterator[_Change]:
+def of_sync(state: State, command: NodeSync) -> Iterator[RowGrowth]:
+    """Yield the changes by a sync, with the rows that it removes."""
     node = command.node.name
     for row_id in removed_checks(state.catalog, command, command.checks):
         yield ("check", node, row_id), _difference(None, state.catalog.check(node, row_id))
@@ -181,9 +164,9 @@ def _node_sync(state: State, command: NodeSync) -> Iterator[_Change]:
     yield from (_check(state, node, row) for row in command.checks)
 
 
-def _entries(state: State, operations: Iterable[ConfigSet | ConfigDelete]) -> list[_Change]:
+def of_entries(state: State, operations: Iterable[ConfigSet | ConfigDelete]) -> list[RowGrowth]:
     """Return the changes by writes of configuration entries; none for those that always go on."""
-    changes: list[_Change] = []
+    changes: list[RowGrowth] = []
     for op in operations:
         new = op.entry if isinstance(op, ConfigSet) else None
         key = (op.entry.kind, op.entry.name) if isinstance(op, ConfigSet) else (op.kind, op.name)
@@ -194,7 +177,7 @@ def _entries(state: State, operations: Iterable[ConfigSet | ConfigDelete]) -> li
     return changes
 
 
-def _intention(state: State, command: IntentionSet) -> Iterator[_Change]:
+def of_intention(state: State, command: IntentionSet) -> Iterator[RowGrowth]:
     """Yield the change by an intention. A new action of an existing one is no growth."""
     old = intentions.exact(state.config, command.source, command.destination)
     if old is None:
@@ -206,22 +189,18 @@ def _intention(state: State, command: IntentionSet) -> Iterator[_Change]:
     yield (), Growth(after - before)
 
 
-def _keys_copy(state: State, command: KeysCopy) -> Iterator[_Change]:
+def of_copies(state: State, command: KeysCopy) -> Iterator[RowGrowth]:
+    """Yield the changes by copies of Consul's keys."""
     yield from (_key(state, row.key, row.value) for row in command.copies.written)
     yield from (_key(state, key, None) for key in command.copies.deleted)
 
 
-_CHANGES: Final[dict[type, Callable[[State, Any], Iterable[_Change]]]] = {
-    KVOp: lambda state, op: _operations(state, (op,)),
-    Txn: lambda state, txn: _operations(state, txn.operations),
-    Register: _register,
-    NodeSync: _node_sync,
-    SessionCreate: lambda _, command: [((), Growth(size_of(command.session)))],
-    ConfigSet: lambda state, command: _entries(state, (command,)),
-    ConfigBatch: lambda state, batch: _entries(state, batch.operations),
-    IntentionSet: _intention,
-    QuerySet: lambda state, command: [
-        ((), _difference(command.query, state.queries.rows.get(command.query.id)))
-    ],
-    KeysCopy: _keys_copy,
-}
+def of_session(state: State, command: SessionCreate) -> Iterator[RowGrowth]:
+    """Yield the change by a new session."""
+    del state
+    yield (), Growth(size_of(command.session))
+
+
+def of_query(state: State, command: QuerySet) -> Iterator[RowGrowth]:
+    """Yield the change by a prepared query."""
+    yield (), _difference(command.query, state.queries.rows.get(command.query.id))

@@ -10,11 +10,9 @@ The counts bound the work of one command: a node is removed with all its rows, s
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Sequence, Set
-from typing import Any, Final, Protocol
+from collections.abc import Iterable, Sequence, Set
+from typing import Final, Protocol
 
-from raftreg.core.access.commands import AclPolicySet, AclRoleSet, AclTokenSet
-from raftreg.core.access.rule_limits import rules_refusal
 from raftreg.core.catalog.registration import (
     check_on_node,
     removed_checks,
@@ -25,7 +23,6 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.commands import (
     CatalogVerb,
     CheckOp,
-    Command,
     ConfigBatch,
     ConfigSet,
     IntentionSet,
@@ -41,8 +38,6 @@ from raftreg.core.commands import (
 from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.core.config.intention_writes import SOURCES_MAX
 from raftreg.core.limits.row_limits import is_small, object_bytes, over_limit, row_refusal
-from raftreg.core.login.records import Login
-from raftreg.core.login.writes import login_refusal
 from raftreg.core.results import Refused
 from raftreg.core.state import State
 from raftreg.model import (
@@ -90,12 +85,6 @@ class StoredRows(Protocol):
     def row_counts(self, node: str, /) -> tuple[int, int]:
         """Return the number of instances on a node, and that of all checks on it."""
         ...
-
-
-def refusal(state: State, command: Command) -> Refused | None:
-    """Refuse a command that would exceed a limit; None if it would not."""
-    rule = _RULES.get(type(command))
-    return None if rule is None else rule(state, command)
 
 
 def rows_refusal(
@@ -190,7 +179,7 @@ def _growth_refusal(name: str, count: int, added: int, most: int) -> Refused | N
     return over_limit(name, count + added, most) if added > 0 and count + added > most else None
 
 
-def _register(state: State, command: Register | NodeSync) -> Refused | None:
+def register_refusal(state: State, command: Register | NodeSync) -> Refused | None:
     """Check the rows of a registration or a sync."""
     catalog, name = state.catalog, command.node.name
     if isinstance(command, NodeSync):
@@ -236,7 +225,7 @@ def _is_usual(
     )
 
 
-def _txn(state: State, command: Txn) -> Refused | None:
+def txn_refusal(state: State, command: Txn) -> Refused | None:
     """Check the writes of a transaction together. Its deletions make no room for them."""
     keys = [op for op in command.operations if isinstance(op, KVOp)]
     refused = _locks_refusal(state, keys)
@@ -276,7 +265,8 @@ def _rows_reached(catalog: Catalog, op: NodeOp | ServiceOp | CheckOp) -> int:
     return 1 + sum(catalog.row_counts(replaced.name))
 
 
-def _kv(state: State, op: KVOp) -> Refused | None:
+def kv_refusal(state: State, op: KVOp) -> Refused | None:
+    """Refuse a lock above the limit of its node."""
     return _locks_refusal(state, (op,)) if op.verb is KVVerb.LOCK else None
 
 
@@ -294,7 +284,8 @@ def _locks_refusal(state: State, operations: Iterable[KVOp]) -> Refused | None:
     return None
 
 
-def _session_create(state: State, command: SessionCreate) -> Refused | None:
+def session_refusal(state: State, command: SessionCreate) -> Refused | None:
+    """Refuse a session that is too large, or one too many."""
     of_node = len(state.sessions.of_node.get(command.session.node, ()))
     return (
         row_refusal(command.session, None)
@@ -303,7 +294,7 @@ def _session_create(state: State, command: SessionCreate) -> Refused | None:
     )
 
 
-def _config_set(state: State, command: ConfigSet) -> Refused | None:
+def entry_refusal(state: State, command: ConfigSet) -> Refused | None:
     """Refuse an entry with too many intentions."""
     entry = command.entry
     sources = entry.body.get("Sources")
@@ -313,12 +304,13 @@ def _config_set(state: State, command: ConfigSet) -> Refused | None:
     return _growth_refusal("intentions of a service", count, len(sources) - count, SOURCES_MAX)
 
 
-def _config_batch(state: State, command: ConfigBatch) -> Refused | None:
+def batch_refusal(state: State, command: ConfigBatch) -> Refused | None:
+    """Refuse a batch if any of its entries has too many intentions."""
     writes = (op for op in command.operations if isinstance(op, ConfigSet))
-    return next(filter(None, (_config_set(state, op) for op in writes)), None)
+    return next(filter(None, (entry_refusal(state, op) for op in writes)), None)
 
 
-def _intention_set(state: State, command: IntentionSet) -> Refused | None:
+def intention_refusal(state: State, command: IntentionSet) -> Refused | None:
     """Refuse an intention that makes the entry of its destination too large."""
     name = command.destination
     replaced = state.config.sources.named(command.source).get(name, ())
@@ -327,23 +319,3 @@ def _intention_set(state: State, command: IntentionSet) -> Refused | None:
     return _growth_refusal(
         "bytes in the intentions of a service", stored, added, INTENTIONS_BYTES_MAX
     )
-
-
-def _rules(state: State, command: AclTokenSet | AclRoleSet | AclPolicySet) -> Refused | None:
-    return rules_refusal(state.acl, command)
-
-
-_RULES: Final[dict[type[Any], Callable[[State, Any], Refused | None]]] = {
-    KVOp: _kv,
-    Txn: _txn,
-    Register: _register,
-    NodeSync: _register,
-    SessionCreate: _session_create,
-    ConfigSet: _config_set,
-    ConfigBatch: _config_batch,
-    IntentionSet: _intention_set,
-    AclTokenSet: _rules,
-    AclRoleSet: _rules,
-    AclPolicySet: _rules,
-    Login: login_refusal,
-}

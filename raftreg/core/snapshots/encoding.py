@@ -12,10 +12,10 @@ from typing import Any
 
 import msgspec
 
-from raftreg.core.history.rules import HistoryRules
-from raftreg.core.levels import FIRST, LIMITS
+from raftreg.core.levels import LIMITS
 from raftreg.core.limits.sizes import encoded_bytes, without_tags
-from raftreg.core.snapshots.layout import CHUNK_BYTES, FORMAT, FRAME, MAGIC, Header, KVRow, Table
+from raftreg.core.snapshots.layout import CHUNK_BYTES, FRAME, MAGIC, KVRow
+from raftreg.core.snapshots.tables import Table
 from raftreg.core.state import State
 from raftreg.model import Check, KVEntry
 
@@ -30,56 +30,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 def snapshot(state: State) -> Iterator[bytes]:
     """Copy all tables now, and return an iterator that encodes them in chunks of about 64 KiB."""
-    catalog, staging = state.catalog, state.staging
-    changed, gone = catalog.last_changes()
-    header = Header(
-        format=FORMAT,
-        index=state.index,
-        time_ms=state.time_ms,
-        index_floor=state.index_floor,
-        kv_floor=state.kv.floor,
-        sessions_changed=state.sessions_changed,
-        sessions_ended=state.sessions_ended,
-        config_deleted=state.config_deleted,
-        names_gone=gone,
-        staging=None if staging is None else (staging.restore_id, staging.time_ms),
-        queries_changed=state.queries.changed,
-        queries_deleted=state.queries.deleted,
-        coordinates_changed=state.coordinates.changed,
-        coordinates_dropped=state.coordinates.dropped,
-    )
-    delays = state.lock_delays.items()
-    tables: list[tuple[Table, list[Any]]] = [
-        (Table.HEADER, [header]),
-        (Table.LEVEL, [state.level] if state.level > FIRST else []),
-        (Table.KV, list(state.kv.rows.values())),
-        (Table.TOMBSTONES, list(state.kv.tombstones.items())),
-        (Table.KV_DEADLINES, state.kv.ttl_rows()),
-        (Table.NODES, list(catalog.nodes.values())),
-        (Table.SERVICES, catalog.all_services()),
-        (Table.CHECKS, catalog.all_checks()),
-        (Table.SESSIONS, list(state.sessions.values())),
-        (Table.CONFIG, list(state.config.values())),
-        (Table.CONFIG_HISTORY, state.config_history.rows()),
-        (Table.QUERIES, list(state.queries.rows.values())),
-        (Table.COORDINATES, state.coordinates.all_rows()),
-        # Neither delays that have passed nor their order belong to the state.
-        (Table.LOCK_DELAYS, sorted(d for d in delays if d[1] > state.time_ms)),
-        (Table.LAST_CHANGES, changed),
-        (Table.EVENTS, state.events.all()),
-        (Table.CONNECT, [state.connect] if state.connect.cluster_id else []),
-        (Table.ACL_SETTINGS, [state.acl.settings] if state.acl.settings.modify_index else []),
-        (Table.ACL_POLICIES, state.acl.written_policies()),
-        (Table.ACL_ROLES, list(state.acl.roles.values())),
-        (Table.ACL_TOKENS, state.acl.written_tokens()),
-        (Table.AUTH_METHODS, list(state.logins.methods.values())),
-        (Table.BINDING_RULES, list(state.logins.rules.values())),
-        (Table.LOGIN_USES, state.logins.use_rows()),
-        (Table.INVITATIONS, list(state.invitations.values())),
-        (Table.HISTORY, [] if state.history == HistoryRules() else [state.history]),
-        (Table.DATACENTERS, list(state.datacenters.values())),
-        (Table.STAGED, [] if staging is None else list(staging.parts)),
-    ]
+    tables = [(table, list(table.rows(state))) for table in Table if table.rows is not None]
     return _encode_tables(tables, state.level)
 
 

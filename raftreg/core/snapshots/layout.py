@@ -8,11 +8,11 @@ have no meaning. A frame is:
 All numbers are big-endian. The header frame comes first. The last frame is the trailer, with the
 number of rows of each table, which reveals a truncated snapshot. Rows are written in table order,
 and a restore keeps it: equal states produce equal bytes on every server, without sorting.
+`tables.py` declares the tables.
 """
 
 from __future__ import annotations
 
-import enum
 import struct
 
 import msgspec
@@ -24,44 +24,6 @@ CHUNK_BYTES = 64 * 1024
 #: A frame has at least one row. The largest rows have the size of a command or a restored part.
 FRAME_BYTES_MAX = 16 * 1024 * 1024
 FRAME = struct.Struct(">BII")
-
-
-class Table(enum.IntEnum):
-    """Numbers of the tables in frames. A number is never reused."""
-
-    HEADER = 1
-    KV = 2
-    TOMBSTONES = 3
-    NODES = 4
-    SERVICES = 5
-    CHECKS = 6
-    SESSIONS = 7
-    CONFIG = 8
-    LOCK_DELAYS = 9
-    LAST_CHANGES = 10
-    STAGED = 11
-    TRAILER = 12
-    QUERIES = 13
-    COORDINATES = 14
-    EVENTS = 15
-    CONNECT = 16
-    KV_DEADLINES = 20
-    CONFIG_HISTORY = 21
-    #: The feature level, if above the first. Versions without feature levels refuse the snapshot.
-    LEVEL = 22
-    ACL_SETTINGS = 23
-    ACL_POLICIES = 24
-    ACL_ROLES = 25
-    ACL_TOKENS = 26
-    #: Has a row if the checks are stored without the tags of their instances. Versions that would
-    #: not add them again refuse the snapshot.
-    TAGS_OMITTED = 27
-    INVITATIONS = 28
-    HISTORY = 29
-    DATACENTERS = 30
-    AUTH_METHODS = 31
-    BINDING_RULES = 32
-    LOGIN_USES = 33
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):

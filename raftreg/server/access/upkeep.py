@@ -25,8 +25,8 @@ from raftreg.core.access.records import (
 )
 from raftreg.core.access.table import AclTable
 from raftreg.core.access.writes import DELETED_TOGETHER_MAX
+from raftreg.core.apply import DECLARATIONS
 from raftreg.core.commands import Command, QuerySet
-from raftreg.core.compatibility import level_of
 from raftreg.core.identity import identity_of
 from raftreg.errors import ConfigurationError
 from raftreg.server.access.bodies import is_uuid
@@ -72,7 +72,9 @@ class AccessUpkeep:
     @property
     def waits_for_level(self) -> bool:
         """True while access control has to wait until all servers know its commands."""
-        return self._settings.enabled and self._machine.state.level < level_of(_TURN_OFF)
+        return (
+            self._settings.enabled and self._machine.state.level < DECLARATIONS[AclConfigure].level
+        )
 
     def next_command(self) -> Command | None:
         """Return the next command to propose; None if nothing is to be done."""

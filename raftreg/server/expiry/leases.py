@@ -30,6 +30,7 @@ from raftreg import slices
 from raftreg.clock import Clock
 from raftreg.core.access.host_writes import absence_s_max
 from raftreg.core.access.invitations import HostForget
+from raftreg.core.apply import DECLARATIONS
 from raftreg.core.catalog.digest import node_digest
 from raftreg.core.catalog.registration import SERF_FAILED_OUTPUT
 from raftreg.core.changes import ALL, Topic
@@ -43,7 +44,6 @@ from raftreg.core.expiry.lease import (
     restart_lease_s,
     restart_output,
 )
-from raftreg.core.limits.effort import effort
 from raftreg.core.state import State
 from raftreg.durations import timestamp
 from raftreg.errors import NoLeader, RaftregError, UnknownOutcome
@@ -568,7 +568,7 @@ class Leases:
 
     async def _propose(self, command: Command, term: int) -> None:
         """Propose a command, but only as the leader of this term."""
-        work = effort(self._machine.state, command)
+        work = DECLARATIONS[type(command)].effort(self._machine.state, command)
         is_back = isinstance(command, SetLiveness) and command.alive
         origin = by_servers(self._clock, "lease renewed" if is_back else "lease expired")
         await propose_in_term(self._replica, command, term, origin, work, EXPIRY_TIMEOUT_S)

@@ -10,8 +10,9 @@ from __future__ import annotations
 import sys
 from typing import Final
 
+from raftreg.core.apply import DECLARATIONS
 from raftreg.core.commands import Command
-from raftreg.core.limits.growth import Purpose, growth, purpose
+from raftreg.core.limits.growth import Purpose
 from raftreg.errors import StoreFull
 from raftreg.quota import QUOTA_BYTES_DEFAULT, StoreUsage
 from raftreg.raft.entries import SMALL_COMMAND_BYTES_MAX
@@ -89,12 +90,13 @@ class Quota:
             and size_bytes + WAITING_BYTES_MAX < quota_bytes
         ):
             return 0
-        rows, outputs = growth(state, command)
+        declared = DECLARATIONS[type(command)]
+        rows, outputs = declared.growth(state, command)
         more_bytes = max(rows + outputs, 0)
         size_bytes += more_bytes
         exceeds = more_bytes > 0 and size_bytes > quota_bytes
         if exceeds and not (
-            size_bytes <= self._limit_bytes(purpose(command))
+            size_bytes <= self._limit_bytes(declared.purpose(command))
             if rows > 0
             else self._admit_outputs(more_bytes, size_bytes)
         ):

@@ -9,10 +9,9 @@ from msgspec.structs import replace
 
 from raftreg.clock import ManualClock
 from raftreg.core import commands
-from raftreg.core.apply import apply
+from raftreg.core.apply import DECLARATIONS, apply
 from raftreg.core.catalog.digest import node_digest
 from raftreg.core.commands import NodeSync
-from raftreg.core.limits.growth import growth
 from raftreg.core.state import State
 from raftreg.model import SERF_HEALTH, Node, ServiceInstance, Status, worst_status
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
@@ -352,6 +351,7 @@ def test_no_refusal_or_batch_limit_makes_an_instance_look_healthy(seed: int) -> 
             local.set_ttl_status(check_id, rng.choice(list(Status)), "x" * rng.randrange(3), 0.0)
         while batch := world.ledger.next_batch(local, rows_max=1):
             before = wrongly_offered()
+            growth = DECLARATIONS[type(batch.command)].growth
             if is_full and max(growth(world.registry, batch.command)) > 0:
                 world.ledger.refuse(batch, "full")
             else:

@@ -23,7 +23,7 @@ from raftreg.core.kv.table import EXPIRED_TOGETHER_MAX
 from raftreg.core.results import TxnResult
 from raftreg.core.snapshots.decoding import SnapshotError, restore
 from raftreg.core.snapshots.encoding import snapshot
-from raftreg.core.snapshots.layout import Table
+from raftreg.core.snapshots.tables import Table
 from raftreg.model import KV_TTL_MS_MAX
 from tests.core.registry_rig import Registry
 from tests.core.snapshots.test_encoding import frame

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from raftreg.core import levels
+from raftreg.core.apply import DECLARATIONS
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.commands import (
     CatalogVerb,
@@ -23,7 +24,6 @@ from raftreg.core.commands import (
     SetLiveness,
     Txn,
 )
-from raftreg.core.limits.effort import effort
 from raftreg.core.results import Refused
 from raftreg.errors import TooLarge
 from raftreg.model import Check, Node, ServiceInstance, Status
@@ -124,7 +124,7 @@ def test_four_times_the_rows_take_four_times_the_work(case: Case) -> None:
     def lines(size: int) -> int:
         registry = Registry(levels.LIMITS)
         command, results = case(registry, size), []
-        assert effort(registry.state, command) >= size
+        assert DECLARATIONS[type(command)].effort(registry.state, command) >= size
         count = lines_run(lambda: results.append(registry.run(command)))
         assert not isinstance(results[0], Refused)
         return count
@@ -158,7 +158,8 @@ def test_lock_delays_that_have_passed_are_removed() -> None:
 def test_usual_writes_on_a_large_host_have_a_small_effort() -> None:
     registry = Registry(levels.LIMITS)
     registry.host("n1", *services(1000))
-    assert effort(registry.state, KVOp(verb=KVVerb.SET, key="a")) == 1
+    assert DECLARATIONS[KVOp].effort(registry.state, KVOp(verb=KVVerb.SET, key="a")) == 1
+    effort = DECLARATIONS[Register].effort
     assert effort(registry.state, Register(node=NODE, service=web(), checks=(web_check(),))) == 3
 
 

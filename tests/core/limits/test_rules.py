@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftreg.core import levels
+from raftreg.core.apply import DECLARATIONS
 from raftreg.core.commands import (
     CatalogVerb,
     CheckOp,
@@ -100,7 +101,7 @@ def test_a_large_row_is_refused_by_every_command_unless_it_is_stored(row: Row, t
     for command in writes_of(row):
         assert text in with_web().refusal(command)
         older = with_web(levels.LIMITS - 1)
-        refused = limits.refusal(older.state, command)
+        refused = DECLARATIONS[type(command)].refusal(older.state, command)
         assert refused is not None
         assert refused.http_status == 413
         assert older.apply(command).deltas

@@ -31,7 +31,8 @@ from raftreg.core.history.rules import HistoryErase
 from raftreg.core.mesh.connect_ca import AuthoritySet, Root, SecretText
 from raftreg.core.snapshots.decoding import SnapshotError, header, restore, summary
 from raftreg.core.snapshots.encoding import snapshot
-from raftreg.core.snapshots.layout import MAGIC, Table
+from raftreg.core.snapshots.layout import MAGIC
+from raftreg.core.snapshots.tables import Table
 from raftreg.model import ConfigEntry, NodeCoordinate, PreparedQuery, QueryService
 from tests.core.datacenters.test_writes import row_of
 from tests.core.login.test_writes import login

@@ -19,7 +19,7 @@ from raftreg.core.commands import CatalogVerb, CheckOp, Deregister, Register, Tx
 from raftreg.core.results import TxnResult
 from raftreg.core.snapshots import decoding, encoding
 from raftreg.core.snapshots.decoding import SnapshotError
-from raftreg.core.snapshots.layout import Table
+from raftreg.core.snapshots.tables import Table
 from raftreg.core.view.delta import COPY_CHARS_MAX, decode_deltas
 from raftreg.model import Check, Node, Status
 from raftreg.remote.view.catalog_view import CatalogView, Frame

@@ -16,7 +16,7 @@ from raftreg.core.kv import writes as kv
 from raftreg.core.sessions import permits
 from raftreg.core.snapshots import encoding as snapshot
 from raftreg.core.snapshots import restore
-from raftreg.core.snapshots.layout import Table
+from raftreg.core.snapshots.tables import Table
 from raftreg.http.reads.source_age import LossDetector
 from raftreg.http.reads.watch import WatchHub
 from raftreg.raft.network.detours import Detours
@@ -107,8 +107,8 @@ def snapshot_without_sessions(patch: Patch) -> None:
     """A snapshot does not contain the sessions."""
     real = snapshot._encode_tables
 
-    def encode(tables: list[tuple[Table, list[Any]]]) -> Any:
-        return real([(table, [] if table is Table.SESSIONS else rows) for table, rows in tables])
+    def encode(tables: list[tuple[Table, list[Any]]], level: int) -> Any:
+        return real([(t, [] if t is Table.SESSIONS else rows) for t, rows in tables], level)
 
     patch.setattr(snapshot, "_encode_tables", encode)
 

@@ -1,0 +1,35 @@
+"""Declarations of the commands for the catalog."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftreg.core.catalog import registration
+from raftreg.core.commands import Deregister, NodeSync, Register, SetLiveness
+from raftreg.core.declaration import Declaration
+from raftreg.core.levels import FIRST
+from raftreg.core.limits import effort, growth
+from raftreg.core.limits import rules as limits
+
+COMMANDS: Final = (
+    Declaration(
+        Register,
+        registration.register,
+        level=FIRST,
+        refusal=limits.register_refusal,
+        effort=effort.of_register,
+        stores=growth.of_register,
+        purpose=lambda _: growth.Purpose.DISCOVERY,
+    ),
+    Declaration(
+        NodeSync,
+        registration.node_sync,
+        level=FIRST,
+        refusal=limits.register_refusal,
+        effort=effort.of_sync,
+        stores=growth.of_sync,
+        purpose=lambda _: growth.Purpose.DISCOVERY,
+    ),
+    Declaration(Deregister, registration.deregister, level=FIRST, effort=effort.of_deregister),
+    Declaration(SetLiveness, registration.set_liveness, level=FIRST, effort=effort.of_liveness),
+)

@@ -1,0 +1,12 @@
+"""Declarations of the commands for network coordinates."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftreg.core.commands import CoordinateUpdate
+from raftreg.core.coordinates import operations
+from raftreg.core.declaration import Declaration
+from raftreg.core.levels import FIRST
+
+COMMANDS: Final = (Declaration(CoordinateUpdate, operations.update, level=FIRST),)

@@ -1,0 +1,53 @@
+"""The declaration of a command. Each subject lists its own in `declarations.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import KW_ONLY, dataclass
+from typing import Generic, TypeVar
+
+from raftreg.core.changes import Changes
+from raftreg.core.limits.growth import Growth, Purpose, RowGrowth
+from raftreg.core.results import Refused, Result
+from raftreg.core.state import State
+
+_C = TypeVar("_C")
+
+
+@dataclass(frozen=True, slots=True)
+class Declaration(Generic[_C]):
+    """All that servers need to propose and apply one type of command.
+
+    Attributes:
+        kind: A member of `raftreg.core.commands.Command`.
+        handler: Changes the state, and returns the result.
+        level: First feature level at which every server can decode the command. Below it the
+            command is refused before it is proposed.
+        content_level: Returns a higher level for a command that older servers would misread.
+        refusal: Refuses a command that would exceed a limit (`raftreg.core.limits.rules`).
+        effort: Estimates the work of the handler; at least 1 (`raftreg.core.limits.effort`).
+        stores: Returns the rows that count for the quota (`raftreg.core.limits.growth`).
+        purpose: Returns the lowest purpose among these rows.
+    """
+
+    kind: type[_C]
+    handler: Callable[[State, _C, Changes], Result]
+    _: KW_ONLY
+    level: int
+    content_level: Callable[[_C], int] = lambda _command: 0
+    refusal: Callable[[State, _C], Refused | None] = lambda _state, _command: None
+    effort: Callable[[State, _C], int] = lambda _state, _command: 1
+    stores: Callable[[State, _C], Iterable[RowGrowth]] = lambda _state, _command: ()
+    purpose: Callable[[_C], Purpose] = lambda _command: Purpose.DATA
+
+    def level_of(self, command: _C) -> int:
+        """Return the lowest feature level at which a command may be proposed."""
+        return max(self.level, self.content_level(command))
+
+    def growth(self, state: State, command: _C) -> Growth:
+        """Return the growth by a command if it takes effect.
+
+        Rows that it deletes without naming them, such as those of a prefix, are not subtracted.
+        """
+        rows = dict(self.stores(state, command)).values()  # the last change of a row counts
+        return Growth(sum(each.rows for each in rows), sum(each.outputs for each in rows))

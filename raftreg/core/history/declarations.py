@@ -1,0 +1,23 @@
+"""Declarations of the commands for the history."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftreg.core.changes import Changes
+from raftreg.core.declaration import Declaration
+from raftreg.core.history import rules as history
+from raftreg.core.history.rules import HistoryConfigure, HistoryErase
+from raftreg.core.levels import HISTORY
+from raftreg.core.state import State
+
+
+def _change(state: State, command: HistoryErase | HistoryConfigure, changes: Changes) -> bool:
+    state.history = history.change(state.history, command, state.index, changes)
+    return True
+
+
+COMMANDS: Final = (
+    Declaration(HistoryErase, _change, level=HISTORY),
+    Declaration(HistoryConfigure, _change, level=HISTORY),
+)

@@ -1,0 +1,23 @@
+"""Declarations of the commands for the mesh's certificate authority."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftreg.core.changes import Changes
+from raftreg.core.declaration import Declaration
+from raftreg.core.levels import FIRST
+from raftreg.core.mesh import connect_ca
+from raftreg.core.mesh.connect_ca import AuthoritySet
+from raftreg.core.results import Refused
+from raftreg.core.state import State
+
+
+def _authority_set(state: State, command: AuthoritySet, changes: Changes) -> bool | Refused:
+    state.connect, result = connect_ca.change(
+        state.connect, command, changes, index=state.index, time_ms=state.time_ms
+    )
+    return result
+
+
+COMMANDS: Final = (Declaration(AuthoritySet, _authority_set, level=FIRST),)

@@ -1,0 +1,12 @@
+"""Declarations of the commands for restores."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftreg.core.commands import RestoreChunk
+from raftreg.core.declaration import Declaration
+from raftreg.core.levels import FIRST
+from raftreg.core.snapshots import restore
+
+COMMANDS: Final = (Declaration(RestoreChunk, restore.stage, level=FIRST),)
