@@ -112,7 +112,9 @@ class _Stream(httpx.SyncByteStream, httpx.AsyncByteStream):
 
 
 async def _next(chunks: AsyncIterator[bytes]) -> bytes | None:
-    return await anext(chunks, None)
+    async for chunk in chunks:
+        return chunk
+    return None
 
 
 async def _from_loop(

@@ -13,6 +13,7 @@ from raftreg.client.options import Read
 from raftreg.errors import RaftregError
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.history import reading
+from raftreg_cli.kv.slash import warn_of_slash
 from raftreg_cli.lazy import CreatingGroup
 from raftreg_cli.output import Output, columns, confirm, printable, yes_option
 
@@ -58,6 +59,7 @@ async def list_(call: Call, /, limit: int, follow: bool, read: Read, **wanted: A
     """
     if wanted["key"] is not None and wanted["prefix"] is not None:
         raise click.UsageError("--key and --prefix exclude each other")
+    warn_of_slash(wanted["key"] or wanted["prefix"] or "")
     if (wanted["key"] or "").endswith("/"):
         wanted["prefix"] = wanted.pop("key")
     if not follow:
@@ -86,6 +88,7 @@ async def of_key(call: Call, key: str, limit: int, read: Read) -> None:
     `raftreg kv get KEY --at 8841` prints the value that the change at index 8841 wrote, and
     `raftreg kv undo 8841` reverts the change. Exit code 1 if records are missing.
     """
+    warn_of_slash(key)
     await _show(call, {"prefix" if key[-1:] in ("", "/") else "key": key}, limit, read)
 
 
@@ -96,6 +99,7 @@ async def of_key(call: Call, key: str, limit: int, read: Read) -> None:
 @with_client
 async def erase(call: Call, key: str, recurse: bool, yes: bool) -> None:
     """Erase the former values of KEY on all servers; its present value and its timeline stay."""
+    warn_of_slash(key)
     if recurse and not key:
         confirm("KEY is empty: erase the former values of ALL keys?", yes=yes)
     await call.client.history.erase(key, recurse=recurse)

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import IO
+from typing import IO, Any
 
 import click
 import msgspec
@@ -14,12 +14,12 @@ import msgspec
 from raftreg.client.api import RegistryClient
 from raftreg.client.cluster import kv_op
 from raftreg.client.records import kv_entry
-from raftreg.decoding import file_text
+from raftreg.decoding import JsonDecoder, file_text
 from raftreg.errors import Conflict, InvalidRequest, TooLarge
 from raftreg.model import KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, KVEntry
 from raftreg_cli.batches import batches
 from raftreg_cli.kv import etcd
-from raftreg_cli.kv.entry import Entry
+from raftreg_cli.kv.entry import BareKey, Entry, entry_of, unknown_fields
 from raftreg_cli.output import Advance, progress
 from raftreg_cli.replacement import rewriting
 
@@ -85,7 +85,7 @@ async def get_all(client: RegistryClient, keys: Sequence[str]) -> list[KVEntry]:
 
 
 def read_entries(source: str, prefix: str) -> list[Entry]:
-    """Read an export file, or the output of `etcdctl get -w json`.
+    """Read an export, the response of `/v1/kv/?recurse`, or the output of `etcdctl get -w json`.
 
     Args:
         source: Path of the file, also after "@" as Consul has it; "-" for stdin.
@@ -102,10 +102,7 @@ def read_entries(source: str, prefix: str) -> list[Entry]:
         found = etcd.from_output(data, source, prefix)
         etcd.report(found.left_out)
         return list(found.entries)
-    try:
-        entries = msgspec.json.decode(data, type=list[Entry])
-    except msgspec.DecodeError as problem:
-        raise InvalidRequest(f"{source} is not an export of keys: {problem}") from None
+    entries = _entries(data, source)
     for entry in entries:
         if len(entry.value) > KV_VALUE_BYTES_MAX:
             raise TooLarge(
@@ -114,6 +111,23 @@ def read_entries(source: str, prefix: str) -> list[Entry]:
         if not entry.key + prefix:
             raise InvalidRequest(f"{source} holds an entry without a key")
     return [msgspec.structs.replace(entry, key=prefix + entry.key) for entry in entries]
+
+
+def _entries(data: bytes, source: str) -> list[Entry]:
+    """Decode a list of rows, and warn of fields that are ignored."""
+    try:
+        rows = JsonDecoder[list[dict[str, Any]]](list[dict[str, Any]]).decode(data)
+    except msgspec.DecodeError as problem:
+        raise InvalidRequest(f"{source} is not an export of keys: {problem}") from None
+    entries = []
+    for number, row in enumerate(rows, 1):
+        try:
+            entries.append(entry_of(row))
+        except (InvalidRequest, msgspec.ValidationError) as problem:
+            raise InvalidRequest(f"{source}, entry {number}: {problem}") from None
+    if unknown := sorted({repr(name) for row in rows for name in unknown_fields(row)}):
+        click.echo(f"Warning: unknown fields are ignored: {', '.join(unknown)[:256]}.", err=True)
+    return entries
 
 
 def _read(source: str) -> bytes:
@@ -129,6 +143,18 @@ def _read(source: str) -> bytes:
         return file_text(data).encode()
     except ValueError as problem:
         raise InvalidRequest(f"{source} is not an export of keys: {problem}") from None
+
+
+async def refuse_emptying(client: RegistryClient, entries: Sequence[Entry]) -> None:
+    """Raise `Conflict` if an entry without a value names a key that has a value."""
+    keys = [entry.key for entry in entries if isinstance(entry, BareKey)]
+    for group in batches(keys, TXN_OPERATIONS_MAX):
+        for present in await get_all(client, group):
+            if present.value:
+                raise Conflict(
+                    f"the entry for {present.key!r} has no value, and would empty the key; nothing "
+                    'was imported. If you mean that, write "value": ""'
+                )
 
 
 async def import_entries(

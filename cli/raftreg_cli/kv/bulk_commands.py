@@ -12,6 +12,7 @@ from raftreg_cli.call import Call, in_datacenter, with_client
 from raftreg_cli.kv import bulk as kv_bulk
 from raftreg_cli.kv import etcd_import
 from raftreg_cli.kv.etcd import Etcd
+from raftreg_cli.kv.slash import prefix_to_read, warn_of_slash
 from raftreg_cli.output import progress
 
 
@@ -25,9 +26,13 @@ from raftreg_cli.output import progress
 async def export(call: Call, prefix: str, target: Path | None) -> None:
     """Write all entries under PREFIX as JSON, in the format of `consul kv export`.
 
-    Keys may change during the export. For a backup use `raftreg snapshot save`.
+    The PREFIX / means all keys. Keys may change during the export. For a backup use
+    `raftreg snapshot save`.
     """
+    prefix = "" if prefix == "/" else await prefix_to_read(call.client, prefix)
     count = await kv_bulk.export(call.client, prefix, target)
+    if not count:
+        click.echo(f"Warning: the export is empty: there are no keys under {prefix!r}.", err=True)
     if target:
         call.show({"exported": count, "file": str(target)}, f"Exported {count} keys to {target}.")
 
@@ -56,9 +61,11 @@ async def import_(
     """Write all entries of SOURCE, a FILE or @FILE made by `kv export` (default: stdin).
 
     Existing keys are overwritten. Entries are written in batches; a batch that is refused changes
-    nothing. SOURCE may also be the output of `etcdctl get --prefix KEY -w json`. A leading slash of
-    etcd's keys is removed. Keys with a lease are not imported.
+    nothing. SOURCE may also be the response of `/v1/kv/?recurse`, or the output of
+    `etcdctl get --prefix KEY -w json`. A leading slash of etcd's keys is removed, and those with a
+    lease are not imported.
     """
+    warn_of_slash(prefix)
     if etcd is not None:
         tls = TlsOptions(
             enabled=False,
@@ -73,6 +80,7 @@ async def import_(
     if follow:
         raise click.UsageError("--follow needs --etcd")
     entries = kv_bulk.read_entries(source, prefix)
+    await kv_bulk.refuse_emptying(call.client, entries)
     with progress("importing keys", len(entries)) as advance:
         await kv_bulk.import_entries(call.client, entries, advance)
     call.show({"imported": len(entries)}, f"Imported {len(entries)} keys.")

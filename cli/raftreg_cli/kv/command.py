@@ -23,6 +23,7 @@ from raftreg.wording import counted
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.history.reading import moment_option, note, read_past, reads_history
+from raftreg_cli.kv.slash import has_keys, prefix_to_read, warn_of_slash
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import Output, columns, confirm, printable, yes_option
 
@@ -75,6 +76,7 @@ async def get(call: Call, key: str, detailed: bool, at: Moment | None, read: Rea
     elif (entry := await read_past(call.client.history.key, key, at, read=read)) is None:
         raise NotFound(f"there was no key {key!r} at that time")
     if entry is None:
+        warn_of_slash(key)
         folder = await _folder(call, key, read)
         command = f"raftreg kv list {shlex.quote(folder)}{call.where}"
         hint = f", but keys under it: `{command}`" if folder else ""
@@ -163,7 +165,8 @@ async def delete(call: Call, key: str, recurse: bool, cas: int | None, yes: bool
     if recurse and not key:
         place = call.client.datacenter or "the registry"
         confirm(f"KEY is empty: delete ALL keys of {place}?", yes=yes)
-    existed = recurse or await call.client.kv.get(key) is not None
+    warn_of_slash(key)
+    existed = await _may_exist(call, key, recurse=recurse)
     index = 0
     if recurse:
         response = await call.client.request("DELETE", key_path(key), params={"recurse": ""})
@@ -172,7 +175,7 @@ async def delete(call: Call, key: str, recurse: bool, cas: int | None, yes: bool
         raise Conflict(f"{key!r} is not at index {cas} any more; nothing was deleted")
     text = f"Deleted {printable(key)}." if existed else f"There was no key {printable(key)!r}."
     if recurse:
-        text = f"Deleted all keys under {printable(key)!r}."
+        text = f"{'Deleted all' if existed else 'There were no'} keys under {printable(key)!r}."
     elif not existed and (folder := await _folder(call, key, DEFAULT_READ)):
         command = f"raftreg kv delete --recurse {shlex.quote(printable(folder))}{call.where}"
         text += f" To delete the keys under it: `{command}`"
@@ -196,6 +199,10 @@ async def list_(
     call: Call, prefix: str, keys: bool, separator: str, at: Moment | None, read: Read
 ) -> None:
     """List the entries under PREFIX."""
+    if at is None:
+        prefix = await prefix_to_read(call.client, prefix, read)
+    else:
+        warn_of_slash(prefix)
     if keys or separator:
         if at is None:
             names = await call.client.kv.keys(prefix, separator=separator, read=read)
@@ -226,6 +233,10 @@ async def watch(call: Call, key: str, recurse: bool) -> None:
 
     With --json, each line is an object with the index and the entries.
     """
+    if recurse:
+        key = await prefix_to_read(call.client, key)
+    else:
+        warn_of_slash(key)
     kv_api = call.client.kv
     watched = kv_api.watch_tree(key) if recurse else kv_api.watch(key)
     async with aclosing(watched) as changes:
@@ -236,6 +247,13 @@ async def watch(call: Call, key: str, recurse: bool) -> None:
             call.show_line(data, _watch_text(key, change.index, entries, recurse=recurse))
 
 
+async def _may_exist(call: Call, key: str, *, recurse: bool) -> bool:
+    """Return False if a deletion would certainly find no key now."""
+    if recurse:
+        return await has_keys(call.client, key) is not False
+    return await call.client.kv.get(key) is not None
+
+
 async def _offer_undo(call: Call, index: int) -> None:
     """Print the command that undoes a deletion, unless the history can't restore its keys."""
     command = f"raftreg kv undo {index}"
@@ -244,10 +262,10 @@ async def _offer_undo(call: Call, index: int) -> None:
     pages = call.client.history.undo_pages(index)
     try:
         async with asyncio.timeout(_UNDO_CHECK_S), aclosing(pages):
-            skips = [former.skip for former in await anext(pages, ())]
+            skips = [former.skip for former in await anext(pages)]
     except TimeoutError:
         note(f"To undo: {command} --dry-run  # shows whether that is possible")
-    except RaftregError:
+    except (RaftregError, StopAsyncIteration):
         pass
     else:
         if not all(skips):
@@ -258,16 +276,14 @@ async def _folder(call: Call, key: str, read: Read) -> str:
     """Return a key with a slash at its end if the caller may list keys under it; or else ""."""
     folder = f"{key.removesuffix('/')}/"
     with suppress(RaftregError):
-        if await call.client.kv.keys(folder, separator="/", read=read):
+        if await has_keys(call.client, folder, read):
             return folder
     return ""
 
 
 def _warn_of_slips(key: str) -> None:
     """Warn of a write that is valid, but probably not meant."""
-    if key.startswith("/"):
-        fact = f"the slash is part of the key: {key!r} is not {key.lstrip('/')!r}"
-        click.echo(f"Warning: {fact}. Keys usually begin without one.", err=True)
+    warn_of_slash(key)
     source = click.get_current_context().get_parameter_source("value")
     if source is ParameterSource.DEFAULT and _stdin_is_redirected():
         click.echo(

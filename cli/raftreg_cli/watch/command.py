@@ -13,6 +13,7 @@ from raftreg import stderr
 from raftreg_cli.call import Call, in_datacenter, with_patient_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.hidden_rows import warn_of_old_copy
+from raftreg_cli.kv.slash import warn_of_slash
 from raftreg_cli.processes import process
 from raftreg_cli.supervise.invoke import Ended, invoke
 from raftreg_cli.watch.plan import Kind, Pending, WatchOptions, blocking_read, check
@@ -73,6 +74,7 @@ async def watch(
     """  # noqa: D301  # click reads the \b
     options = WatchOptions(kind=Kind(kind), **given)
     check(options)
+    warn_of_slash(options.key or options.prefix)
     stderr.write_in_background()
     watcher = _Watcher(call, options, handler, handler_timeout_s)
     running = asyncio.current_task()

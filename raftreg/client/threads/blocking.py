@@ -244,7 +244,9 @@ class BackgroundLoop:
 
 
 async def _next(values: AsyncIterator[Any]) -> Any:
-    return await anext(values, _END)
+    async for value in values:
+        return value
+    return _END
 
 
 async def _close_generator(values: AsyncGenerator[Any, None]) -> None:

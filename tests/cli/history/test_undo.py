@@ -17,7 +17,7 @@ async def deleted(shell, client, count, value=b""):
     entries = [Entry(f"a/{number}", number, value) for number in range(count)]
     await import_entries(client, entries, lambda _: None)
     ran = await shell.run("kv", "delete", "--recurse", "a/")
-    assert ran.out == "Deleted all keys under 'a/'.\n"
+    assert ran.out == f"{'Deleted all' if count else 'There were no'} keys under 'a/'.\n"
     return shlex.split(ran.err.partition(": raftreg ")[2])
 
 

@@ -1,0 +1,42 @@
+"""A slash at the start of a key or prefix. Consul's commands drop it; here a key may have one.
+
+Only reads of present keys drop it, and only if no key has it. A write or deletion never does: it
+would reach keys that were not named.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import click
+
+from raftreg.client.api import RegistryClient
+from raftreg.client.options import DEFAULT_READ, Read
+from raftreg.errors import Forbidden, TooLarge
+
+
+def warn_of_slash(key: str) -> None:
+    """Warn if a key or prefix that is used as it is begins with a slash."""
+    if key.startswith("/"):
+        fact = f"the slash is part of the key: {key!r} is not {key.lstrip('/')!r}"
+        click.echo(f"Warning: {fact}. Keys usually begin without one.", err=True)
+
+
+async def prefix_to_read(client: RegistryClient, prefix: str, read: Read = DEFAULT_READ) -> str:
+    """Return a prefix without its leading slash if only that form has keys; otherwise warn."""
+    bare = prefix.lstrip("/")
+    if (
+        bare != prefix
+        and not await has_keys(client, prefix, read)
+        and await has_keys(client, bare, read)
+    ):
+        return bare
+    warn_of_slash(prefix)
+    return prefix
+
+
+async def has_keys(client: RegistryClient, prefix: str, read: Read = DEFAULT_READ) -> bool | None:
+    """Return whether a key begins with a prefix; None if the caller can't list them."""
+    with suppress(Forbidden, TooLarge):
+        return bool(await client.kv.keys(prefix, separator="/", read=read))
+    return None

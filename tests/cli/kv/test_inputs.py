@@ -1,0 +1,105 @@
+"""Empty results, leading slashes, and import files that people write."""
+
+import json
+
+import pytest
+
+from tests.cli.history.conftest import client, server, shell
+
+__all__ = ["client", "server", "shell"]
+
+
+async def test_each_command_on_an_empty_result(shell, client, tmp_path):
+    (tmp_path / "none.json").write_text("[]")
+    index = (await client.request("DELETE", "/v1/kv/app/", params={"recurse": ""})).index
+    for line, code, text in (
+        ("delete --recurse app/", 0, "There were no keys under 'app/'."),
+        ("delete app", 0, "There was no key"),
+        ("get app", 4, "there is no key"),
+        (f"get app --at {index}", 4, "there was no key"),
+        ("renew app", 4, "there is no key"),
+        ("cas app 7 x", 5, "nothing was changed"),
+        ("list app/ --json", 0, "[]"),
+        ("list app/ --keys --json", 0, "[]"),
+        (f"list app/ --at {index} --json", 0, "[]"),
+        ("history app/", 0, "No change is recorded"),
+        (f"undo {index}", 4, "no key"),
+        ("export", 0, "Warning: the export is empty"),
+        (f"export /app/ --file {tmp_path}/out", 0, "Warning: the export is empty"),
+        (f"import {tmp_path}/none.json", 0, "Imported 0 keys"),
+    ):
+        ran = await shell.run("kv", *line.split())
+        assert (ran.code, text in ran.out + ran.err) == (code, True), (line, ran)
+
+
+async def test_a_read_drops_a_leading_slash_that_no_key_has(shell, client):
+    async def exported(prefix):
+        return [row["key"] for row in json.loads((await shell.run("kv", "export", prefix)).out)]
+
+    await client.kv.put("config/a", "1")
+    for prefix in ("/", "/config/"):
+        assert await exported(prefix) == ["config/a"]
+        assert await shell.row("kv", "list", "--keys", prefix) == ["config/a"]
+    await client.kv.put("/config/b", "1")
+    assert await exported("/config/") == ["/config/b"]
+    assert await exported("/") == ["/config/b", "config/a"]
+
+
+async def test_other_commands_keep_the_slash_and_warn(shell, client, tmp_path):
+    (tmp_path / "b.json").write_text('[{"key": "b", "value": ""}]')
+    await client.kv.put("config/a", "1")
+    for line in (
+        f"kv import --prefix /config/ {tmp_path}/b.json",
+        "kv list /config/",
+        "kv delete --recurse /config/",
+        "kv delete --recurse /",
+        "kv delete /config/a",
+        "kv get /config/a",
+        "kv history /config/",
+        "history --prefix /config/",
+        "history erase --recurse /",
+    ):
+        assert "the slash is part of the key" in (await shell.run(*line.split())).err, line
+    assert await client.kv.keys() == ["config/a"]
+
+
+@pytest.fixture
+async def imports(shell, client, tmp_path):
+    """Imports rows into a store in which the key "a" has the value "old"."""
+
+    async def run(*rows):
+        (tmp_path / "keys.json").write_text(json.dumps(rows))
+        return await shell.run("kv", "import", str(tmp_path / "keys.json"))
+
+    await client.kv.put("a", "old")
+    return run
+
+
+async def test_field_names_in_any_case(imports, client):
+    ran = await imports({"key": "a", "Value": "bmV3", "flag": 1}, {"KEY": "folder/"})
+    assert [entry.value for entry in await client.kv.list("")] == [b"new", b""]
+    assert "ignored: 'flag'" in ran.err
+
+
+async def test_the_response_of_the_api_is_imported(imports, client):
+    await client.kv.put("b", "", flags=2**64 - 1, ttl_s=3600)
+    rows = (await client.request("GET", "/v1/kv/", params={"recurse": ""})).json(list)
+    await client.kv.put("b", "later")
+    assert (await imports(*rows)).err == ""
+    found = [(each.value, each.flags, each.ttl_ms) for each in await client.kv.list("")]
+    assert found == [(b"old", 0, 0), (b"", 2**64 - 1, 3_600_000)]
+
+
+async def test_no_slip_empties_a_value(imports, client):
+    for row, text in (
+        ({"key": "a"}, "would empty"),
+        ({"key": "a", "value": None}, "would empty"),
+        ({"key": "b", "vaule": "bmV3"}, "'vaule'"),
+        ({"key": "a", "value": "bmV3", "Value": ""}, "twice"),
+        ({"key": "a", "value": 0}, "entry 2"),
+        ({"key": "a", "value": "plain text"}, "base64"),
+        ({"key": "a", "value": "", "flags": -1}, "flags"),
+    ):
+        ran = await imports({"key": "first", "value": ""}, row)
+        assert (ran.code > 0, text in ran.err) == (True, True), (row, ran)
+    assert [entry.value for entry in await client.kv.list("")] == [b"old"]
