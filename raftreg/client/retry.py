@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from raftreg.config.addresses import bracketed
+from raftreg.config.url_secrets import shown_url
 from raftreg.errors import ConfigurationError
 
 DEFAULT_PORT = 8500
@@ -63,6 +64,7 @@ def base_url(address: str, *, tls: bool = False, https_port: int = DEFAULT_HTTPS
         if not path or "\0" in path:
             raise ConfigurationError(f"address {address!r}: write unix:///PATH/OF/SOCKET")
         return text
+    address = text = shown_url(text)  # credentials are refused below, by errors that quote it
     if "://" not in text:
         text = f"{'https' if tls else 'http'}://{_bracketed(text)}"
     try:

@@ -6,6 +6,7 @@ import ipaddress
 import os
 import re
 
+from raftreg.config.url_secrets import shown_url
 from raftreg.errors import ConfigurationError
 
 HTTP_PORT_DEFAULT = 8500
@@ -88,10 +89,10 @@ def split_host_port(text: str, default_port: int) -> tuple[str, int]:
     if match is None:
         if is_address(text):
             return text, default_port
-        raise ConfigurationError(f"{text!r} is no address: write HOST or HOST:PORT")
+        raise ConfigurationError(f"{shown_url(text)!r} is no address: write HOST or HOST:PORT")
     port = int(match[2]) if match[2] else default_port
     if not 0 < port <= 65_535:
-        raise ConfigurationError(f"{text!r}: a port is between 1 and 65535")
+        raise ConfigurationError(f"{shown_url(text)!r}: a port is between 1 and 65535")
     return match[1], port
 
 

@@ -196,3 +196,10 @@ def test_only_a_refused_handshake_is_certain_to_have_no_effect(text: str, kind: 
     """Any other error of TLS may come after the server has carried out the request."""
     error = OSError(1, text)
     assert type(failure_of(error, "https://a:8501", client_tls(TlsOptions()))) is kind
+
+
+@pytest.mark.parametrize("address", ["https://me:s3cret@a", "me:s3cret@a:1", "http://me:s3cret/@a"])
+def test_a_refused_address_is_shown_without_its_password(address: str) -> None:
+    with pytest.raises(ConfigurationError, match="@a") as raised:
+        base_url(address)
+    assert "s3cret" not in raised.value.message

@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 
 import structlog
 
+from raftreg.config.url_secrets import HIDDEN
 from raftreg.model import Status
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
-from raftreg.schema.url_secrets import HIDDEN
 
 PERIOD_S: Final = 10.0
 #: Lines in a period, for one check and for all.

@@ -393,6 +393,8 @@ class MeshClient:
 
 def _url(url: str | URL, params: Mapping[str, str] | None) -> URL:
     found = URL(url) if isinstance(url, str) else url
+    if "@" in found.raw_authority:  # credentials are never sent, and errors quote the URL
+        found = found.with_user(None)
     return found.extend_query(params) if params else found
 
 

@@ -11,6 +11,7 @@ import threading
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
+from raftreg.config.url_secrets import shown_url
 from raftreg.dataplane.observe import Exchange
 from raftreg.dataplane.telemetry.trace_context import TraceParent, parse
 from raftreg.errors import ConfigurationError
@@ -126,6 +127,7 @@ def _endpoint(address: str) -> str:
         usable = False
     if not usable:
         raise ConfigurationError(
-            f"traces can't be sent to {address[:200]!r}: give an address like http://127.0.0.1:4318"
+            f"traces can't be sent to {shown_url(address)[:200]!r}: "
+            "give an address like http://127.0.0.1:4318"
         )
     return address if parts.path not in ("", "/") else address.rstrip("/") + TRACES_PATH

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from raftreg.schema.url_secrets import HIDDEN, is_secret, without_credentials
+from raftreg.config.url_secrets import HIDDEN, is_secret, without_credentials
 
 __all__ = ["HIDDEN", "is_secret", "without_credentials", "without_secrets"]
 
@@ -16,8 +16,10 @@ _IN_TEXT = re.compile(
     r"|/v1/acl/(?:info|clone|destroy)/)"
     r"[^\s&;,'\"\\<>]+"
 )
+#: User and password of a URL, which the errors of libraries quote.
+_IN_URL = re.compile(r"(?<=://)[^\s/?#]+@")
 
 
 def without_secrets(text: str) -> str:
-    """Remove tokens of requests from a text."""
-    return _IN_TEXT.sub(rf"\1{HIDDEN}", text)
+    """Remove tokens of requests and passwords of URLs from a text."""
+    return _IN_TEXT.sub(rf"\1{HIDDEN}", _IN_URL.sub(f"{HIDDEN}@", text))

@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from raftreg.config.url_secrets import shown_url
 from raftreg.core.results import quoted
 from raftreg.durations import format_duration
 from raftreg.schema.catalog.checks import kinds_of
 from raftreg.schema.catalog.zones import locality_zone
 from raftreg.schema.fields import Fields
-from raftreg.schema.url_secrets import shown_url
 
 _INEFFECTIVE: Final = ("SocketPath",)
 _TENANCY: Final = ("Namespace", "Partition")

@@ -10,6 +10,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+import structlog
+
 from raftreg.decoding import file_text
 from raftreg.errors import RaftregError
 
@@ -17,6 +19,8 @@ NAME: Final = "acl-bootstrap-reset"
 #: Stands for the index of the last bootstrap, whatever it is.
 LAST: Final = "last"
 _BYTES_MAX: Final = 64
+
+_log = structlog.get_logger(__name__)
 
 
 class BootstrapReset:
@@ -49,5 +53,6 @@ class BootstrapReset:
         except (FileNotFoundError, ValueError):
             return 0
         except OSError as problem:
-            raise RaftregError(f"can't use {self._file}: {problem.strerror}") from None
+            _log.warning("bootstrap_reset_unusable", path=str(self._file), reason=problem.strerror)
+            raise RaftregError(f"can't use the file {NAME}; see the server's log") from None
         return last_index

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any, Final, TypeVar
 
 import aiohttp
 import msgspec
+from yarl import URL
 
 from raftreg.client.failures import IssuerDown
 from raftreg.config.certificates import client_context
 from raftreg.decoding import JsonDecoder
+from raftreg.server.login.proxies import Proxies
 
 #: Below the 5 s after which clients and agents leave a server, so that they learn the cause.
 FETCH_S: Final = 4.0
@@ -21,11 +23,36 @@ RESPONSE_BYTES_MAX: Final = 1024 * 1024
 #: Logins that wait for one issuer. Each holds a connection of its agent.
 WAITING_MAX: Final = 256
 
+#: Anybody can send a login, so it gets these texts, and never that of a library's exception.
+_CAUSES: Final = (
+    (ssl.SSLCertVerificationError, "its certificate can't be verified"),
+    (ssl.SSLError, "no TLS connection"),
+    (aiohttp.ClientConnectorDNSError, "unknown host name"),
+    (aiohttp.ClientConnectorError, "no connection"),
+    ((aiohttp.ClientConnectionError, OSError), "connection lost"),
+)
+
 _T = TypeVar("_T")
 
 
-class Missing(ValueError):
+class Unusable(ValueError):
+    """An issuer can't be used. Everybody may read the text."""
+
+
+class Missing(Unusable):
     """An issuer has answered with status 404."""
+
+
+class Unavailable(IssuerDown):
+    """A login can't be verified now. Everybody may read `cause`, but not `details`."""
+
+    def __init__(self, cause: str, details: str = "") -> None:
+        super().__init__(f"the issuer of this auth method is not available: {cause}; try again")
+        self._details = details or cause
+
+    def in_full(self) -> Unavailable:
+        """Return the error with its details, for the log and for operators."""
+        return Unavailable(self._details)
 
 
 class IssuerClient:
@@ -33,14 +60,18 @@ class IssuerClient:
 
     Args:
         session: Returns the session of all issuers.
+        proxies: The proxy settings.
         ca: CAs of the issuer in PEM format; "": those of the system.
 
     Attributes:
-        failure: Error of the last exchange; "" if it succeeded.
+        failure: Error of the last exchange, for the log and for operators; "" if it succeeded.
     """
 
-    def __init__(self, session: Callable[[], aiohttp.ClientSession], ca: str) -> None:
-        self.failure = ""
+    def __init__(
+        self, session: Callable[[], aiohttp.ClientSession], proxies: Proxies, ca: str
+    ) -> None:
+        self.failure = self._cause = self._route = ""
+        self._proxies = proxies
         self._session = session
         self._ca = ca
         self._tls: ssl.SSLContext | None = None
@@ -49,8 +80,7 @@ class IssuerClient:
 
     def error(self) -> IssuerDown:
         """Return the error of a login that can't be verified now."""
-        cause = self.failure or f"{self._waiting} logins wait for it"
-        return IssuerDown(f"the issuer of this auth method is not available: {cause}; try again")
+        return Unavailable(self._cause or f"{self._waiting} logins wait for it", self.failure)
 
     @contextmanager
     def waiting(self) -> Iterator[None]:
@@ -69,14 +99,12 @@ class IssuerClient:
         try:
             async with asyncio.timeout(FETCH_S):
                 yield
-        except TimeoutError:
-            self.failure = f"no response within {FETCH_S:g} s"
         except (aiohttp.ClientError, OSError, ValueError, msgspec.DecodeError) as error:
-            self.failure = str(getattr(error, "os_error", "") or error)[:256] or "connection lost"
-        else:
-            self.failure = ""
-            return
-        raise self.error()
+            self.failure = self._cause = _cause(error) + self._route
+            if (details := str(getattr(error, "os_error", "") or error)[:256]) not in self._cause:
+                self.failure += f": {details}"
+            raise self.error() from None
+        self.failure = self._cause = ""
 
     async def tls(self) -> ssl.SSLContext:
         """Return the TLS settings. Raises `ValueError` for invalid CAs."""
@@ -85,20 +113,54 @@ class IssuerClient:
                 if self._tls is None:
                     self._tls = await asyncio.to_thread(client_context, ca_text=self._ca)
             except ssl.SSLError:
-                raise ValueError("the CA certificate is not in PEM format") from None
+                raise Unusable("the CA certificate is not in PEM format") from None
             return self._tls
 
-    async def request(self, method: str, url: str, kind: type[_T], **options: Any) -> _T:
+    async def request(
+        self,
+        method: str,
+        url: str,
+        kind: type[_T],
+        *,
+        json: object = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> _T:
         """Return the JSON of a response, within `exchange`. A redirect is an error."""
         tls = await self.tls() if url.lower().startswith("https:") else True
-        sent = self._session().request(method, url, ssl=tls, allow_redirects=False, **options)
+        options = self._routed(URL(url), headers or {})
+        sent = self._session().request(
+            method, url, json=json, ssl=tls, allow_redirects=False, **options
+        )
         async with sent as response:
             if response.status not in (200, 201):
-                error = Missing if response.status == 404 else ValueError
+                error = Missing if response.status == 404 else Unusable
                 raise error(f"status {response.status} for {method} {response.url.path}")
             body = bytearray()
             async for chunk in response.content.iter_any():
                 body += chunk
                 if len(body) > RESPONSE_BYTES_MAX:
-                    raise ValueError(f"its response is larger than {RESPONSE_BYTES_MAX} bytes")
+                    raise Unusable(f"its response is larger than {RESPONSE_BYTES_MAX} bytes")
         return JsonDecoder[_T](kind).decode(body)
+
+    def _routed(self, url: URL, headers: Mapping[str, str]) -> dict[str, Any]:
+        """Return aiohttp's options for the proxy and the headers, and note the route for errors."""
+        self._route = ""
+        if (proxy := self._proxies.of(url)) is None:
+            return {"headers": headers}
+        if proxy.url is None:
+            raise Unusable(f"the server's {proxy.variable} is no URL such as http://proxy:3128")
+        self._route = f" (through the proxy {proxy.url} of {proxy.variable})"
+        if url.scheme == "https":  # the issuer reads the headers inside the tunnel
+            return {"proxy": proxy.url, "headers": headers, "proxy_headers": proxy.headers}
+        return {"proxy": proxy.url, "headers": {**headers, **proxy.headers}}
+
+
+def _cause(error: Exception) -> str:
+    """Describe a failure for callers without a token."""
+    if isinstance(error, Unusable):
+        return str(error)[:256]
+    if isinstance(error, TimeoutError):
+        return f"no response within {FETCH_S:g} s"
+    if isinstance(error, aiohttp.ClientHttpProxyError):
+        return f"status {error.status} for CONNECT"
+    return next((text for kind, text in _CAUSES if isinstance(error, kind)), "invalid data")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from typing import Final
 
 import aiohttp
@@ -14,6 +15,7 @@ from raftreg.core.login.records import AuthMethod
 from raftreg.server.login.configs import JwtConfig, config_of
 from raftreg.server.login.issuer_client import IssuerClient
 from raftreg.server.login.key_sets import KeySet
+from raftreg.server.login.proxies import Proxies
 from raftreg.server.login.token_reviews import TokenReviews
 from raftreg.server.machine import RegistryMachine
 
@@ -31,6 +33,7 @@ class Issuers:
     def __init__(self, machine: RegistryMachine, clock: Clock) -> None:
         self._machine = machine
         self._clock = clock
+        self._proxies = Proxies(os.environ)
         self._verifiers: dict[tuple[str, bytes], Verifier] = {}
         self._session: aiohttp.ClientSession | None = None
 
@@ -66,7 +69,7 @@ class Issuers:
 
     def _new(self, method: AuthMethod) -> Verifier:
         config = config_of(method)
-        client = IssuerClient(self._open_session, config.ca)
+        client = IssuerClient(self._open_session, self._proxies, config.ca)
         if isinstance(config, JwtConfig):
             return KeySet(method.name, config, client, self._clock, self._tasks.create_task)
         return TokenReviews(config, client)
@@ -78,6 +81,5 @@ class Issuers:
                 cookie_jar=aiohttp.DummyCookieJar(),
                 headers={"Accept-Encoding": "identity"},
                 auto_decompress=False,
-                trust_env=True,  # HTTPS_PROXY
             )
         return self._session

@@ -95,6 +95,8 @@ def key_id(text: str, config: JwtConfig) -> str:
         header = jwt.get_unverified_header(f"{text.partition('.')[0]}..")  # decodes no other part
     except (jwt.PyJWTError, RecursionError):
         raise BadJwt("is malformed: its header is invalid") from None
+    if "crit" in header:  # RFC 7515, 4.1.11: no extension is supported. Older PyJWT ignores it.
+        raise BadJwt("is malformed: its header is invalid")
     if (algorithm := header.get("alg")) not in config.algorithms:
         shown = quoted((_text(algorithm) or "")[:16])
         raise BadJwt(f"has the algorithm {shown}, which is not in JWTSupportedAlgs")

@@ -18,7 +18,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.server.login import jwts
 from raftreg.server.login.binding import Identity
 from raftreg.server.login.configs import JwtConfig
-from raftreg.server.login.issuer_client import IssuerClient
+from raftreg.server.login.issuer_client import IssuerClient, Unusable
 
 REFRESH_S: Final = 600.0
 #: Least time between two fetches that logins cause.
@@ -132,7 +132,7 @@ class KeySet:
             else:
                 keys = [jwts.key_of_pem(each) for each in self._config.public_keys]
             if not keys:
-                raise ValueError("it has no usable public key")
+                raise Unusable("it has no usable public key")
         self._keys, self._fetched_s = keys, self._clock.monotonic()
 
     async def _url(self) -> str:
@@ -143,5 +143,5 @@ class KeySet:
         document = f"{url.rstrip('/')}/.well-known/openid-configuration"
         found = (await self._client.request("GET", document, _Discovery)).jwks_uri
         if not found.startswith(("https:", url[:5])):
-            raise ValueError("its jwks_uri does not use HTTPS")
+            raise Unusable("its jwks_uri does not use HTTPS")
         return found

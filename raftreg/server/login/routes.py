@@ -30,6 +30,7 @@ from raftreg.server.access.recent_secrets import RecentSecrets
 from raftreg.server.handlers import Context, read_body
 from raftreg.server.history.actors import actor_of
 from raftreg.server.login.binding import Binding, Identity, bind, rights_of
+from raftreg.server.login.issuer_client import Unavailable
 from raftreg.server.login.issuers import Issuers
 from raftreg.server.login.json import DryRunJson, LoginBody, description_of
 from raftreg.server.login.jwts import JWT_BYTES_MAX, check_form
@@ -104,7 +105,8 @@ class Logins(AclEndpoints):
             return await self._login(request)
         except RaftregError as error:
             if self._refusals.add(request.remote or ""):
-                _log.warning("login_refused", client=address_of(request)[:64], reason=error.message)
+                reason = (error.in_full() if isinstance(error, Unavailable) else error).message
+                _log.warning("login_refused", client=address_of(request)[:64], reason=reason)
             raise
 
     async def _login(self, request: web.Request) -> Reply:
@@ -198,7 +200,10 @@ class Logins(AclEndpoints):
     @while_on
     async def dry_run(self, request: web.Request) -> Reply:
         """Verify a JWT as a login does, and create no token."""
-        _, identity, rules, bindings = await self._decide(await _body(request))
+        try:
+            _, identity, rules, bindings = await self._decide(await _body(request))
+        except Unavailable as error:
+            raise error.in_full() from None
         groups = identity.claims.items()
         shown: DryRunJson = {
             "Subject": identity.subject,

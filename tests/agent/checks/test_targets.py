@@ -8,11 +8,11 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from raftreg.config.url_secrets import shown_url
 from raftreg.model import Check, Status
 from raftreg.schema.catalog.checks import CheckKind, check_definition, with_host
 from raftreg.schema.catalog.external_checks import external_definition
 from raftreg.schema.catalog.registration_warnings import check_warnings
-from raftreg.schema.url_secrets import shown_url
 from raftreg_agent.checks.http import HttpRunner
 from tests.agent.checks.test_runners import check, http_server
 from tests.agent.registry import registry

@@ -30,3 +30,8 @@ def test_tokens_in_paths_of_old_routes_are_hidden(route: str) -> None:
     shown = without_secrets(f"url=/v1/acl/{route}/s3cret from=127.0.0.1")
     assert shown == f"url=/v1/acl/{route}/{HIDDEN} from=127.0.0.1"
     assert "abc" in without_secrets("/v1/acl/token/abc/clone")
+
+
+def test_the_password_of_a_url_in_any_text() -> None:
+    text = "407, url='http://svc:s3@cret@proxy:3128/a@b' of me@host"
+    assert without_secrets(text) == f"407, url='http://{HIDDEN}@proxy:3128/a@b' of me@host"

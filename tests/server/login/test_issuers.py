@@ -2,6 +2,7 @@
 
 import asyncio
 
+import jwt
 import pytest
 from aiohttp import web
 
@@ -88,6 +89,14 @@ async def test_a_bad_response_costs_no_known_key(rule, platform, acl, response):
     platform.pages["/keys"] = web.Response(**response)
     assert (await log_in(acl, signed("next")))[0] == 500
     assert (await log_in(acl))[0] == 200
+
+
+@pytest.mark.parametrize("crit", [["x"], [], None])
+async def test_a_critical_extension_is_refused(rule, acl, monkeypatch, crit):
+    monkeypatch.setattr(jwt.PyJWS, "_validate_headers", lambda *_, **__: None)  # as in 2.10
+    claims = {"aud": "raftreg", "job": "web", "iat": 1, "exp": 2**40}
+    for header, status in (({"x": 1}, 200), ({"x": 1, "crit": crit}, 403)):
+        assert (await log_in(acl, jwt.encode(claims, issuer().key, "RS256", header)))[0] == status
 
 
 async def test_discovery_binds_the_issuer(platform, acl):

@@ -226,11 +226,11 @@ class EnvoySession:
             built = await finish(resources(config, self._secrets(), SOURCE, wall_s, self._log_path))
             await finish(self._order.update(built, self._local.now()))
         except Exception as error:  # noqa: BLE001 - a fault in one configuration must not end the agent
-            text = (
-                error.message if isinstance(error, RaftregError) else f"internal error: {error!r}"
+            known = error.message if isinstance(error, RaftregError) else ""
+            _log.error(
+                "envoy_config_invalid", proxy=self._node.proxy_id, reason=known or repr(error)
             )
-            _log.error("envoy_config_invalid", proxy=self._node.proxy_id, reason=text)
-            self._error = text
+            self._error = known or "internal error: see the log of the agent"
             return
         self._resources, self._error = built, ""
         self._notify()
