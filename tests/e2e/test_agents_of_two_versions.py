@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from raftreg.remote.links import WITHOUT_LINK_S
-from tests.released.versions import LATEST, V0_2
+from tests.released.versions import LATEST, V0_2, V0_3
 from tests.support.waiting import until
 
 
 @pytest.mark.real_starts
-@pytest.mark.parametrize("release", [V0_2, LATEST], ids=str)
+@pytest.mark.parametrize("release", [V0_2, V0_3, LATEST], ids=str)
 async def test_agents_of_both_versions_work_with_servers_of_both(api, new_cluster, release):
     cluster = new_cluster(servers=3, agents=2)
     old, new = cluster.agents

@@ -14,7 +14,7 @@ from raftreg.core import levels
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member, clean_environment, raftreg
 from tests.e2e.test_released_data import contained
-from tests.released.versions import LATEST, V0_2
+from tests.released.versions import LATEST, V0_2, V0_3
 from tests.support.waiting import eventually, until
 
 _TOKEN = "0b6c3a52-7f0e-4d6a-9c55-3e1f8a2d4b70"
@@ -103,7 +103,7 @@ async def _output(command: str, member: Member) -> str:
     return " ".join((await process.communicate())[0].decode().split())
 
 
-@pytest.mark.parametrize("release", [V0_2, LATEST], ids=str)
+@pytest.mark.parametrize("release", [V0_2, V0_3, LATEST], ids=str)
 async def test_a_held_cluster_goes_back_with_all_that_it_wrote(api, new_cluster, release, tmp_path):
     cluster = new_cluster(servers=3, agents=1)
     released = release.sources()

@@ -19,7 +19,7 @@ from raftreg.core.snapshots.encoding import snapshot
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
-from tests.released.versions import LATEST, V0_1, Release
+from tests.released.versions import LATEST, V0_1, V0_3, Release
 from tests.support.waiting import until
 
 
@@ -71,7 +71,7 @@ async def _levels(api: Api, cluster: Cluster) -> set[str]:
     return {stats.get("feature_level", "none") for stats in raft}
 
 
-@pytest.mark.parametrize("release", [V0_1, LATEST], ids=str)
+@pytest.mark.parametrize("release", [V0_1, V0_3, LATEST], ids=str)
 async def test_an_upgrade_keeps_all_states_equal(
     api: Api, new_cluster: NewCluster, release: Release, tmp_path: Path
 ) -> None:

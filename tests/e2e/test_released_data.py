@@ -6,6 +6,7 @@ them. With access control there is a file `token`, a management token made for t
 
 Each `joined-X.Y.tar.gz` holds the same hosts as `init --dir` and `join --dir` have set them up, and
 an `invitation`. In their settings, `@DIR@` stands for the directory of the unpacked archive.
+Since 0.4 they are the datacenter `east`, joined with `west`, whose only server is s9.
 """
 
 from __future__ import annotations
@@ -114,12 +115,17 @@ async def dump(get: Callable[[str], Awaitable[Any]], old: dict[str, Any]) -> dic
     }
     if "mode" in old:
         found["mode"] = (await get("/v1/acl/mode"))["Mode"]
-        found["tokens"] = sorted(await get("/v1/acl/tokens"), key=itemgetter("AccessorID"))
+        # The token of a login ends by age: see tests/released/test_ageing_data.py.
+        lasting = [row for row in await get("/v1/acl/tokens") if not row.get("AuthMethod")]
+        found["tokens"] = sorted(lasting, key=itemgetter("AccessorID"))
         found["roles"] = await get("/v1/acl/roles")
         found["policies"] = [await get("/v1/acl/policy/name/settings")]
         (reader,) = (row for row in found["tokens"] if row.get("Roles"))
         found["reader"] = (await get(f"/v1/acl/token/{reader['AccessorID']}"))["Description"]
         assert (await get("/v1/mesh/rollouts/shop"))["State"] == "paused"
+    if "login" in old:
+        methods = [await get("/v1/acl/auth-method/jobs")]
+        found["login"] = [await get("/v1/acl/binding-rules"), methods]
     return found
 
 
@@ -162,16 +168,20 @@ async def test_data_directories_open_whole(api: Api, new_cluster: NewCluster, re
         assert differing(old, await contents(api, server, released)) == [], server.name
 
 
+def unpack_hosts(archive: Path, home: Path) -> None:
+    with tarfile.open(archive) as files:
+        extract(files, home)
+    for settings in home.glob("*/*.toml"):
+        settings.write_text(settings.read_text().replace("@DIR@", str(home)))
+
+
 @pytest.mark.parametrize("archive", JOINED, ids=lambda file: file.name)
 async def test_a_cluster_from_init_opens_whole_and_admits_a_host(archive: Path, tmp_path: Path):
     """The hosts run in a network of their own, since their files have fixed addresses."""
     find("curl")
     home, lines = tmp_path / "home", itertools.count()
     async with terminal(tmp_path, Path(sys.executable).parent, limit_s=120) as shell:
-        with tarfile.open(archive) as files:
-            extract(files, home)
-        for settings in home.glob("*/*.toml"):
-            settings.write_text(settings.read_text().replace("@DIR@", str(home)))
+        unpack_hosts(archive, home)
 
         async def run(command: str, shown: str = "") -> None:
             await shell.follow(Step(next(lines), command, shown, only_reads=bool(shown)))
@@ -181,8 +191,8 @@ async def test_a_cluster_from_init_opens_whole_and_admits_a_host(archive: Path, 
             assert await shell.ask(f"{curl} -o response '{address}:8500{path}'; echo $?") == "0"
             return msgspec.json.decode((home / "response").read_bytes())
 
-        for name in ("s1", "s2", "s3"):
-            await run(f"raftreg server --config {name}/server.toml &")
+        for settings in sorted(home.glob("*/server.toml")):
+            await run(f"raftreg server --config {settings.relative_to(home)} &")
         await run("raftreg agent --config a1/agent.toml &")
         for name in ("s1", "s2", "s3", "a1"):
             await run(f"RAFTREG_DIR={name} raftreg nodes", "…\na1 … passing…\n…")
@@ -197,7 +207,13 @@ async def test_a_cluster_from_init_opens_whole_and_admits_a_host(archive: Path, 
         await run("raftreg agent --config a2/agent.toml &")
         await run("RAFTREG_DIR=a2 raftreg nodes", "…\na2 … passing…\n…")
 
-        # Neither the old host nor the old invitation has gained keys, or can grant them.
+        if (home / "s9").exists():
+            await run("RAFTREG_DIR=s9 raftreg nodes --datacenter east", "…\na2 … passing…\n…")
+            await run("RAFTREG_DIR=a2 raftreg nodes --datacenter west", "…\ns9 … passing…\n…")
+            await run("RAFTREG_DIR=a1 raftreg kv put app/web/a 1")
+            return
+
+        # Neither a host nor an invitation of 0.3 has gained keys, or can grant them.
         for name, address in (("a1", "127.0.2.1"), ("a2", "127.0.0.1")):
             await run(f"RAFTREG_DIR={name} raftreg kv put app/web/a 1  # exit code 3")
             body = f'{{"User": "u", "Services": ["web"], "Token": "{name * 16}"}}'

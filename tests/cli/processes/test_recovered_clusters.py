@@ -316,7 +316,7 @@ async def test_restore_happens_once(servers: Servers) -> None:
     assert files_of(servers.folder) == before
 
 
-@pytest.mark.parametrize("data_format", [1, 2, 3])
+@pytest.mark.parametrize("data_format", [1, 2, 3, 4])
 async def test_data_and_backups_of_released_versions(tmp_path: Path, data_format: int) -> None:
     """Both ways lead to the same keys."""
     with tarfile.open(Path(__file__).parents[2] / f"released/format-{data_format}.tar.gz") as tar:
