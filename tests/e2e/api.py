@@ -20,6 +20,7 @@ from tests.e2e.cluster import DNS_PORT, Cluster, Member
 from tests.support.waiting import until
 
 _REQUEST_S_MAX = 30.0
+_LATER_S = 0.2
 _DNS_S_MAX = 2.0
 
 
@@ -49,6 +50,13 @@ class Response:
         """Value of `X-Consul-Index`."""
         return int(self.headers["X-Consul-Index"])
 
+    @property
+    def says_later(self) -> bool:
+        """Whether a busy server has refused the request, which had no effect."""
+        return self.headers.get("X-Raftreg-Error") == "not_proposed" and (
+            self.status == 429 or "try again later" in self.text
+        )
+
     def json(self) -> Any:
         """Return the body as JSON; raise an AssertionError unless the status is 200."""
         assert self.status == 200, f"{self.host}: {self.status} {self.text[:500]}"
@@ -75,13 +83,26 @@ class Api:
         data: bytes | None = None,
         headers: Mapping[str, str] | None = None,
         limit_s: float = _REQUEST_S_MAX,
+        refusals: bool = False,
     ) -> Response:
         """Send an HTTP request. `body` is sent as JSON, `data` unchanged.
+
+        While a busy server says "try again later", the request is repeated for up to `limit_s`.
+        With `refusals`, that response is returned at once.
 
         Raises:
             OSError: The connection failed or broke, or there was no response in time.
         """
         payload = json.dumps(body).encode() if body is not None else data
+        now = asyncio.get_running_loop().time
+        ends_s = now() + limit_s
+        while True:
+            response = await self._send(method, member, path, payload, headers, limit_s)
+            if refusals or not response.says_later or now() > ends_s:
+                return response
+            await asyncio.sleep(_LATER_S)
+
+    async def _send(self, method, member, path, payload, headers, limit_s) -> Response:
         try:
             async with self._session.request(
                 method,

@@ -25,15 +25,10 @@ ENFORCED = f'[acl]\nenabled = true\nenforce = true\n[acl.tokens]\ninitial_manage
 
 
 async def _put(api: Api, member: Member, key: str, number: int = 0, token: str = "") -> int:
-    """Write a value of the largest size, and return the status.
-
-    A write is repeated if its turn did not come in time, which depends on the machine's load.
-    """
+    """Write a value of the largest size, and return the status."""
     value, headers = b"%8d" % number + bytes(VALUE_BYTES - 8), {"X-Consul-Token": token}
-    while True:
-        answer = await api.request("PUT", member, f"/v1/kv/{key}", data=value, headers=headers)
-        if answer.status != 429 and "large writes wait for a snapshot" not in answer.text:
-            return answer.status
+    path = f"/v1/kv/{key}"
+    return (await api.request("PUT", member, path, data=value, headers=headers, limit_s=200)).status
 
 
 async def _run(member: Member, *arguments: str) -> subprocess.CompletedProcess[str]:

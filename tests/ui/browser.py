@@ -9,8 +9,8 @@ import re
 import subprocess
 import urllib.request
 from base64 import b64decode
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +34,20 @@ _FLAGS = (
 _ELEMENT = "element-6066-11e4-a52e-4f735466cecf"
 #: Keys that are no characters: https://www.w3.org/TR/webdriver2/#keyboard-actions
 TAB, ENTER = "\ue004", "\ue007"
+#: Delays the responses of `fetch`: most by a few milliseconds, some by up to 0.3 s. The n-th
+#: request for a path gets the same delay in each run with a seed, whatever the order of requests.
+_DELAYS = """((seed, send, counts) => {
+  window.fetch = async (url, options) => {
+    const path = new URL(url, location).pathname;
+    counts[path] = (counts[path] ?? 0) + 1;
+    const mix = (hash, char) => Math.imul(hash ^ char.charCodeAt(0), 16777619);
+    const share = ([...`${counts[path]} ${path} ${seed}`].reduce(mix, 1) >>> 0) / 2 ** 32;
+    const response = await send(url, options);
+    await new Promise((resolve) => setTimeout(resolve, 300 * share ** 4));
+    options?.signal?.throwIfAborted();
+    return response;
+  };
+})(%s, fetch, {})"""
 
 
 @contextmanager
@@ -102,6 +116,14 @@ class Browser:
     async def cdp(self, command: str, **params: Any) -> Any:
         """Send a command of Chromium's own protocol."""
         return await self.send("goog/cdp/execute", cmd=command, params=params)
+
+    @asynccontextmanager
+    async def slow_responses(self, seed: str) -> AsyncIterator[None]:
+        """Delay the responses of all pages that are loaded meanwhile."""
+        source = _DELAYS % json.dumps(seed)
+        script = await self.cdp("Page.addScriptToEvaluateOnNewDocument", source=source)
+        yield
+        await self.cdp("Page.removeScriptToEvaluateOnNewDocument", **script)
 
     async def open(self, url: str) -> None:
         """Load a page anew, as a user who has told a name."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import AsyncIterator, Iterator
 
 import aiohttp
@@ -33,12 +34,16 @@ def browser_session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 @pytest.fixture
-async def browser(browser_session: str) -> AsyncIterator[Browser]:
-    """The browser. A test must not leave errors in the page's console."""
+async def browser(browser_session: str, request: pytest.FixtureRequest) -> AsyncIterator[Browser]:
+    """The browser. A test must not leave errors in the page's console.
+
+    The test's name and the variable `SEED` choose the delays of responses.
+    """
     async with aiohttp.ClientSession() as http:
         page = Browser(http, browser_session)
         await page.resize(1280)
-        yield page
+        async with page.slow_responses(os.environ.get("SEED", "") + request.node.name):
+            yield page
         errors = await page.errors()
         await page.send("url", url="about:blank")
         assert errors == []
