@@ -19,6 +19,7 @@ CODE   := raftreg agent cli bench jepsen_like tests
 export PYTHONDONTWRITEBYTECODE :=
 
 ARGS  ?=
+TIERS ?= short full
 SEEDS ?= 1000
 SEED  ?=
 # Tests wait for about half of their time, so three of them keep two cores busy.
@@ -86,11 +87,11 @@ demo: $(VENV)/.run ## three servers, three agents, sample services (ARGS=--once:
 
 test: $(VENV)/.dev ## unit tests, and a few of a real cluster (ARGS= goes to pytest, JOBS= processes)
 	@echo "==> running the quick tests in $(JOBS) processes"
-	@HYPOTHESIS_PROFILE=$${HYPOTHESIS_PROFILE:-quick} $(PYTEST) --quick $(ARGS)
+	@HYPOTHESIS_PROFILE=$${HYPOTHESIS_PROFILE:-quick} $(PYTEST) --tier quick $(ARGS)
 
-test-system: $(VENV)/.dev $(VENV)/.envoy ## the other tests: clusters, browser, Consul, Envoy, documents, harness, simulator
+test-system: $(VENV)/.dev $(VENV)/.envoy ## the other tests: clusters, browser, Consul, Envoy, documents, harness (TIERS=short: fewer)
 	@echo "==> running the system tests in $(JOBS) processes"
-	@$(PYTEST) -m "system and not smoke" $(ARGS)
+	@$(PYTEST) $(TIERS:%=--tier %) $(ARGS)
 
 test-all: $(VENV)/.dev $(VENV)/.envoy ## both, with all examples of each property
 	@echo "==> running all tests in $(JOBS) processes"

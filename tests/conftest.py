@@ -15,6 +15,7 @@ import aiohttp
 import pytest
 import structlog
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 # Before any test imports the engine by itself: see there what importing it does to `socket`.
 import raftreg.raft  # noqa: F401
@@ -28,6 +29,7 @@ pytest_plugins = [
     "tests.support.forked_starts",
     "tests.support.process_logs",
     "tests.support.tiers",
+    "tests.support.costs",
     "tests.support.virtual_time",
 ]
 
@@ -41,6 +43,10 @@ gc.set_threshold(100_000)
 # A shell that starts the tests in the background lets them ignore Ctrl-C, and what they start, too.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# Hypothesis would draw constants from all imported modules, so examples would depend on the other
+# tests of a run. It has no setting for that.
+providers._get_local_constants = lambda: providers._local_constants
 
 # No deadline: how long an example takes depends on the machine, and time belongs to the benchmarks.
 # Each run has the same examples. A failing property prints the blob that replays it.

@@ -3,10 +3,13 @@
 * **Unit tests** run in the process of pytest, with real servers and sockets where they need them.
 * **System tests** start raftreg's processes or other programs, or simulate whole clusters. They are
   in `SYSTEM_FOLDERS`, use one of `SYSTEM_FIXTURES`, or have the mark `system`.
-* **Smoke tests** are a few system tests of one real cluster, with the mark `smoke`.
 * **Lab tests** need a kubelet or a container engine. They exist only within `tests/lab/lab.sh`.
 
-`--quick` selects unit tests and smoke tests.
+Each test is in exactly one tier, which `--tier` selects:
+
+* `quick`, for `make test`: unit tests, and a few tests of one real cluster with the mark `smoke`.
+* `short`, for each run of CI: system tests outside `FULL_FOLDERS`, and those with the mark `short`.
+* `full`, for `.ci/run --full`: the other tests of `FULL_FOLDERS`, and those with the mark `full`.
 """
 
 from __future__ import annotations
@@ -19,11 +22,10 @@ import pytest
 TESTS = Path(__file__).parents[1]
 #: The directory of the lab, which exists only in its mount namespace.
 LAB = Path("/run/raftreg-lab")
+TIERS = ("quick", "short", "full")
 SMOKE_FOLDER = "e2e"
-SYSTEM_FOLDERS = {
-    *("bench", "compat", "deploy", "docs", SMOKE_FOLDER, "envoy", "examples", "jepsen", "openapi"),
-    *("hosts", "kubernetes", "lab", "sim", "ui"),
-}
+FULL_FOLDERS = {"bench", "envoy", "examples", "hosts", "jepsen", "kubernetes", "openapi", "sim"}
+SYSTEM_FOLDERS = {*FULL_FOLDERS, "compat", "deploy", "docs", SMOKE_FOLDER, "lab", "ui"}
 SYSTEM_FIXTURES = {"raftreg", "etcd_url"}
 #: Fixtures that run servers for many tests. They end after the last test in a row that uses them:
 #: idle processes take CPU time, and servers on a shared event loop stand still during other tests.
@@ -39,32 +41,31 @@ _running: dict[pytest.FixtureDef, pytest.FixtureRequest] = {}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the option `--quick`."""
-    parser.addoption("--quick", action="store_true", help="only unit tests and smoke tests")
+    """Add the option `--tier`."""
+    parser.addoption("--tier", action="append", choices=TIERS, help="only this tier; repeatable")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Do not import system tests for a quick run, nor lab tests outside the lab."""
-    if _folder(collection_path) == "lab" and not LAB.exists():
+    if folder_of(collection_path) == "lab" and not LAB.exists():
         return True
-    is_left_out = _folder(collection_path) in SYSTEM_FOLDERS - {SMOKE_FOLDER}
-    return True if is_left_out and config.getoption("quick") else None
+    is_left_out = folder_of(collection_path) in SYSTEM_FOLDERS - {SMOKE_FOLDER}
+    return True if is_left_out and config.getoption("tier") == ["quick"] else None
 
 
 def pytest_itemcollected(item: pytest.Function) -> None:
     """Mark a system test."""
-    if _folder(item.path) in SYSTEM_FOLDERS or SYSTEM_FIXTURES.intersection(item.fixturenames):
+    if folder_of(item.path) in SYSTEM_FOLDERS or SYSTEM_FIXTURES.intersection(item.fixturenames):
         item.add_marker("system")
 
 
 @pytest.hookimpl(trylast=True)  # after the shuffle
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
-    """Leave system tests out of a quick run, and move the tests of a shared fixture together."""
+    """Keep the tests of the selected tiers, and move the tests of a shared fixture together."""
     groups: dict[object, list[pytest.Function]] = {}
     # The longest tests come first: one process runs them in turn, and no core waits at the end.
-    for item in sorted(items, key=lambda item: _folder(item.path) != "hosts"):
-        is_quick = item.get_closest_marker("smoke") or not item.get_closest_marker("system")
-        if is_quick or not config.getoption("quick"):
+    for item in sorted(items, key=lambda item: folder_of(item.path) != "hosts"):
+        if tier_of(item) in (config.getoption("tier") or TIERS):
             key = next((name for name in SHARED_FIXTURES if name in item.fixturenames), id(item))
             groups.setdefault(key, []).append(item)
     items[:] = [item for group in groups.values() for item in group]
@@ -85,7 +86,16 @@ def pytest_runtest_teardown(nextitem: pytest.Function | None) -> None:
             fixture.finish(_running.pop(fixture))
 
 
+def tier_of(item: pytest.Item) -> str:
+    """Return the tier of a test."""
+    if item.get_closest_marker("smoke") or not item.get_closest_marker("system"):
+        return "quick"
+    is_full = item.get_closest_marker("full") or folder_of(item.path) in FULL_FOLDERS
+    return "full" if is_full and not item.get_closest_marker("short") else "short"
+
+
 @functools.cache
-def _folder(path: Path) -> str:
-    """Return the first part of a path below tests/; "" for other paths."""
-    return path.relative_to(TESTS).parts[0] if TESTS in path.parents else ""
+def folder_of(path: Path) -> str:
+    """Return the first folder of a path below tests/; "" for other paths."""
+    first = path.relative_to(TESTS).parts[0] if TESTS in path.parents else ""
+    return "" if first.endswith(".py") else first
