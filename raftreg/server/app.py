@@ -239,7 +239,7 @@ class RegistryServer:
             partial(_log_syncs, replica),
             self.quota,
             self.backups.report,
-            lambda: self.recorder.coverage().size_bytes,
+            self.recorder.coverage,
         )
         self.history = ServiceHistory(
             replica, leader, machine, self.records, clock, self.reads.rendered

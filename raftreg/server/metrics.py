@@ -235,7 +235,7 @@ class HistoryCollector(Collector):
         yield _gauge("history_begin_timestamp_seconds", "Start of this server's history", begin_s)
         yield _gauge("history_gaps", "Stretches since then without records", len(gaps))
         yield _gauge("history_size_bytes", "Size of the history's files", found.size_bytes)
-        yield _gauge("history_failing", "1 while no history is recorded", bool(found.problem))
+        yield _gauge("history_failing", "1 while the history has a failure", bool(found.failure))
 
 
 class BackupCollector(Collector):

@@ -257,6 +257,7 @@ def _member(server: Mapping[str, Any], hold: ExpiryHold | None) -> Member:
         disk_free=server["DiskFreeBytes"] / disk_bytes if disk_bytes else None,
         store=_store(server),
         backup=Backup(age_s=backup["AgeSeconds"], problem=backup["Problem"]) if backup else None,
+        history_problem=server.get("HistoryProblem", ""),
         copies_at=tuple(server.get("CopiesAt") or ()),
         replacement_at=str(server.get("ReplacementAt", "")),
         overload=str(server.get("Overload", "")),

@@ -60,6 +60,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
         disk_free: Free share of its disk, 0 to 1; None: unknown.
         store: Size and quota of its store; None: unknown.
         backup: Its scheduled backups; None: they are off, or unknown.
+        history_problem: Lasting failure of its history; "" for none.
         copies_at: Addresses of further live processes with its id.
         replacement_at: Address of a server with its name and without its data; "" for none.
         overload: Its last sign of lasting overload; "" for none.
@@ -79,6 +80,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     disk_free: float | None = None
     store: StoreUsage | None = None
     backup: Backup | None = None
+    history_problem: str = ""
     copies_at: tuple[str, ...] = ()
     replacement_at: str = ""
     overload: str = ""

@@ -254,9 +254,14 @@ def warnings(seen: Observation) -> list[str]:
         for server in seen.servers
         if server.backup is not None and server.backup.problem
     )
+    histories = (
+        f"History of {server.name}: {server.history_problem}."
+        for server in seen.servers
+        if server.history_problem
+    )
     held = held_level(seen.servers)
     down = (f"The {outage(other)}." for other in seen.datacenters if other.state == "down")
-    return [*own, *backups, *down, *([f"{held} {LEVEL_REMEDY}"] if held else [])]
+    return [*own, *backups, *histories, *down, *([f"{held} {LEVEL_REMEDY}"] if held else [])]
 
 
 def held_level(servers: Iterable[Member]) -> str:

@@ -11,6 +11,7 @@ from raftreg.core.changes import Changes, Note
 from raftreg.core.kv.key_ranges import KeyRange, key_range, prefix_range
 
 ERASURES_MAX: Final = 256
+ALL_KEYS: Final = prefix_range("")
 
 
 class HistoryErase(msgspec.Struct, frozen=True, kw_only=True, tag="history-erase"):
@@ -53,9 +54,8 @@ class HistoryRules(msgspec.Struct, frozen=True):
         return self.erasures[-1].index if self.erasures else 0
 
     def after(self, index: int) -> list[Erasure]:
-        """Return the erasures after an index. Unlisted erasures count for all keys."""
-        known = (Erasure(self.dropped_index, prefix_range("")), *self.erasures)
-        return [each for each in known if each.index > index]
+        """Return the listed erasures after an index: all, if it is `dropped_index` or later."""
+        return [each for each in self.erasures if each.index > index]
 
 
 def change(
@@ -70,7 +70,7 @@ def change(
         return rules
     changes.replaced.append(Note("history", "changed", "", "on" if command.keeps_values else "off"))
     rules = replace(rules, keeps_values=command.keeps_values)
-    return rules if rules.keeps_values else _with(rules, Erasure(index, prefix_range("")))
+    return rules if rules.keeps_values else _with(rules, Erasure(index, ALL_KEYS))
 
 
 def _with(rules: HistoryRules, new: Erasure) -> HistoryRules:

@@ -346,7 +346,7 @@ def _add_pace(server: ServerHealthJson, status: ReplicaStatus) -> None:
 
 
 def _add_disk(server: ServerHealthJson, disk: DiskReport | None) -> None:
-    """Add disk, store and backups of a server to its health, as far as they are known."""
+    """Add disk, store, history and backups of a server to its health, as far as they are known."""
     if disk is None:
         return
     if disk.free_bytes is not None and disk.total_bytes is not None:
@@ -359,6 +359,8 @@ def _add_disk(server: ServerHealthJson, disk: DiskReport | None) -> None:
         server["QuotaBytes"] = disk.store.quota_bytes
         server["QuotaByDisk"] = disk.store.by_disk
         server["QuotaByMemory"] = disk.store.by_memory
+    if disk.history_problem:
+        server["HistoryProblem"] = disk.history_problem
     if disk.backup is not None:
         age_s = None if disk.backup.age_s is None else int(disk.backup.age_s)
         server["Backup"] = {"AgeSeconds": age_s, "Problem": disk.backup.problem}

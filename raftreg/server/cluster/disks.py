@@ -26,6 +26,7 @@ from raftreg.raft.api import ReplicaAPI
 from raftreg.raft.metrics import Distribution
 from raftreg.raft.snapshots.compaction import STATE_SHARE
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
+from raftreg.server.history.recorder import Coverage
 from raftreg.server.limits.quota import Quota
 from raftreg.server.snapshots.backups import BackupReport
 
@@ -52,6 +53,7 @@ class DiskReport(msgspec.Struct, frozen=True, kw_only=True):
         memory_store_bytes_max: The same for the memory of the server.
         store: Size and quota of the store at this server; None: unknown.
         backup: Its scheduled backups; None: they are off, or unknown.
+        history_problem: Lasting failure of its history; "" for none.
     """
 
     server: str
@@ -62,6 +64,7 @@ class DiskReport(msgspec.Struct, frozen=True, kw_only=True):
     memory_store_bytes_max: int | None = None
     store: StoreUsage | None = None
     backup: BackupReport | None = None
+    history_problem: str = ""
 
 
 class _Known(msgspec.Struct, frozen=True):
@@ -83,7 +86,7 @@ class Disks:
             to report.
         quota: Learns how large a store the disks can hold.
         backup: Returns the state of the scheduled backups.
-        history_bytes: Returns the size of the history, which gives way to the store.
+        history: Returns the state of the history, whose files give way to the store.
     """
 
     def __init__(
@@ -95,9 +98,9 @@ class Disks:
         syncs: Callable[[], Distribution | None],
         quota: Quota,
         backup: Callable[[], BackupReport | None],
-        history_bytes: Callable[[], int],
+        history: Callable[[], Coverage],
     ) -> None:
-        self._history_bytes = history_bytes
+        self._history = history
         self._quota = quota
         self._backup = backup
         self._replica = replica
@@ -144,7 +147,12 @@ class Disks:
 
     def _completed(self, report: DiskReport) -> DiskReport:
         """Add what needs no measurement, as it is now."""
-        return msgspec.structs.replace(report, store=self._quota.usage(), backup=self._backup())
+        return msgspec.structs.replace(
+            report,
+            store=self._quota.usage(),
+            backup=self._backup(),
+            history_problem=self._history().failure,
+        )
 
     def _limit_store(self, reports: Sequence[DiskReport]) -> None:
         """Lower the quota to what disks and memory hold. The last report of each server counts."""
@@ -165,7 +173,7 @@ class Disks:
         if syncs is None:
             return report
         if (room_bytes := await self._replica.measure_disk()) is not None:
-            room_bytes += int(self._history_bytes() * STATE_SHARE)
+            room_bytes += int(self._history().size_bytes * STATE_SHARE)
         report = msgspec.structs.replace(
             report, fsync_ms=self._times.turn(syncs), store_bytes_max=room_bytes
         )

@@ -55,7 +55,7 @@ class ServerHealthJson(TypedDict):
     is missing if the server has no scheduled backups. `FeatureLevelHeld` is the level at which its
     `feature_level_max` holds the cluster. `SyncMs` is the time that its log syncs take now, and
     `RoundTripMs` that of a message from the leader and back. `ReachedThrough` names the server that
-    passes these on while the direct path is cut.
+    passes these on while the direct path is cut. `HistoryProblem` says why its history fails.
     """
 
     ID: str
@@ -83,6 +83,7 @@ class ServerHealthJson(TypedDict):
     ReachedThrough: NotRequired[str]
     Overload: NotRequired[str]
     Backup: NotRequired[BackupJson]
+    HistoryProblem: NotRequired[str]
     FeatureLevelHeld: NotRequired[int]
 
 

@@ -23,6 +23,7 @@ from raftreg.server.history.file import HistoryFile
 from raftreg.server.history.folder import Folder
 from raftreg.server.history.recorder import Recorder
 from raftreg.server.history.table import between
+from raftreg.slices import Busy
 
 PERIOD_S: Final = 5.0
 BYTES_PER_S: Final = 1_000_000
@@ -103,6 +104,7 @@ def respond(message: Message, index: int, folder: Folder) -> Message:
 
 def _parcel(file: HistoryFile, part: Part, after: int, last: int, below: int) -> Parcel | None:
     """Return the newest records that a file has for a gap; None if it has no span there."""
+    after = max(after, file.head.missed_index)
     found = [each for each in file.head.spans if max(each.after, after) < min(each.last, last)]
     if not found:
         return None
@@ -121,14 +123,17 @@ def _parcel(file: HistoryFile, part: Part, after: int, last: int, below: int) ->
         own.from_ms if after == own.after else records[-1][0].time_ms if records else own.to_ms
     )
     to_ms = own.to_ms if last == own.last else records[0][0].time_ms if records else own.from_ms
-    return Parcel(part, Span(after, last, from_ms, to_ms), below, file.head.erased_index, records)
+    return Parcel(part, Span(after, last, from_ms, to_ms), below, file.head.done_index, records)
 
 
 def _store(folder: Folder, parcel: Parcel) -> None:
     file, span = folder.files[parcel.part], parcel.span
     if file.partial.get(span.last, END) > parcel.below:
         return  # a repetition, or the records above were lost with their file
-    file.begin(folder.rules, parcel.erased_index, folder.now_ms)
+    done = max(parcel.erased_index, span.after)
+    if parcel.part == "keys" and (folder.is_ahead or done < folder.rules.dropped_index):
+        raise Busy("one of the two servers has yet to apply erasures")
+    file.begin(folder.rules.after(done), folder.now_ms)
     for record, former in parcel.records:
         file.add(record, former)
     file.cover(span)

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from raftreg.core.history import spans
-from raftreg.core.history.records import Record
-from raftreg.core.history.rules import Erasure, HistoryRules
+from raftreg.core.history.erasures import Erased, erasure_of
+from raftreg.core.history.records import END, Record, Stored
+from raftreg.core.history.rules import ALL_KEYS, Erasure, HistoryRules
 from raftreg.core.history.spans import Span, Spans
 from raftreg.core.kv.key_ranges import prefix_range
 from raftreg.decoding import MsgpackDecoder
-from raftreg.server.history.table import PAGE_BYTES, Damaged, Table, Where, of_keys
+from raftreg.server.history.table import PAGE_BYTES, Damaged, Table, Where, between, of_keys
+from raftreg.slices import Busy
 
 RECORDS_MS: Final = 30 * 86_400_000
 VALUES_MS: Final = 72 * 3_600_000
@@ -21,6 +24,10 @@ SPANS_MAX: Final = 256
 _WAL_BYTES_MAX: Final = 4 << 20
 #: Records that one statement deletes or changes.
 _STEP_RECORDS: Final = 4096
+WITHHELD: Final = (
+    "the server has missed erasures, and withholds older values until another server names the "
+    "erased keys"
+)
 
 
 class Head(msgspec.Struct):
@@ -32,6 +39,9 @@ class Head(msgspec.Struct):
         erased_index, expired_index: Erasures, and the expiry of values, are done up to these.
         skipped: Prefixes of the keys of which the file has no values.
         has_deleted: Records were deleted since the last `Table.scrub`.
+        missed_index: Unknown erasures lie after `erased_index`, up to this index; 0 for none.
+            The values before it are neither erased nor shown.
+        listed_index: The erasures after `missed_index` are done up to this one.
     """
 
     owner: str
@@ -41,6 +51,13 @@ class Head(msgspec.Struct):
     expired_index: int = 0
     skipped: tuple[str, ...] = ()
     has_deleted: bool = False
+    missed_index: int = 0
+    listed_index: int = 0
+
+    @property
+    def done_index(self) -> int:
+        """Index up to which the erasures are done for all values that are shown."""
+        return max(self.erased_index, self.listed_index)
 
 
 _head_decoder: Final = MsgpackDecoder[Head](Head)
@@ -59,7 +76,7 @@ class HistoryFile:
         self.head = Head(owner)
         self.partial: dict[int, int] = {}
         self._pages_max = self._wal_bytes = 0
-        self._erasures: list[Erasure] = []
+        self._erased: Erased | None = None
         self._expired_ms = 0
 
     def open(self) -> None:
@@ -67,8 +84,8 @@ class HistoryFile:
         if data := self.table.open():
             try:
                 head = _head_decoder.decode(data)
-            except (msgspec.DecodeError, TypeError) as error:
-                raise Damaged(self.path, "its head can't be decoded") from error
+            except msgspec.ValidationError as error:
+                raise ValueError(f"{self.path.name} has an unknown format: {error}") from error
             if head.owner != self.head.owner:
                 raise Damaged(self.path, "it belongs to another server")
             self.head = head
@@ -77,13 +94,25 @@ class HistoryFile:
         """Return the gaps that have a command after one index, up to and with another."""
         return list(spans.missing(self.head.spans, after, last, now_ms))
 
+    def check_shown(self, rows: Iterable[Stored]) -> None:
+        """Raise `Busy` if a missed erasure may name one of these values."""
+        if any(row and record.index < self.head.missed_index for record, row in rows):
+            raise Busy(f"{WITHHELD}; retry later, or ask another server")
+
+    def erasures(self, after: int, last: int) -> Iterator[Erasure]:
+        """Yield the recorded erasures after one index, up to and with another."""
+        low = (after, END)
+        while rows := self.table.select(
+            between(low, (last, END)), "by_place", "idx, pos", _STEP_RECORDS
+        )[0]:
+            yield from filter(None, (erasure_of(record) for record, _ in rows))
+            low = rows[-1][0].place
+
     # -- new records ---------------------------------------------------------------------------
 
-    def begin(self, rules: HistoryRules, erased_index: int, now_ms: int) -> None:
-        """Prepare for records to which the erasures up to an index were applied."""
-        self._erasures = rules.after(erased_index)
-        if self.head.erased_index > rules.erased_index:  # the log's replay has not reached it
-            self._erasures.append(Erasure(self.head.erased_index, prefix_range("")))
+    def begin(self, erasures: list[Erasure], now_ms: int) -> None:
+        """Prepare for records to which these erasures were not applied yet."""
+        self._erased = Erased(erasures) if erasures else None
         self._expired_ms = now_ms - VALUES_MS
 
     def add(self, record: Record, former: bytes | None) -> None:
@@ -93,19 +122,11 @@ class HistoryFile:
         if former and record.kind == "key":
             if record.name.startswith(self.head.skipped):
                 former = b""
-            elif record.time_ms < self._expired_ms or (self._erasures and self._is_erased(record)):
+            elif record.time_ms < self._expired_ms or (self._erased and record in self._erased):
                 former = None
         self.table.add(record, former)
         if self.table.uncommitted_bytes > self._wal_bytes // 4:
             self._commit()
-
-    def _is_erased(self, record: Record) -> bool:
-        return any(
-            record.index < each.index
-            and each.keys[0] <= record.name
-            and (not each.keys[1] or record.name < each.keys[1])
-            for each in self._erasures
-        )
 
     def cover(self, span: Span) -> None:
         """Commit the added records, which are all that a span has."""
@@ -147,12 +168,10 @@ class HistoryFile:
         run = self.table.run
         used = "SELECT page_count - freelist_count FROM pragma_page_count, pragma_freelist_count"
         while run(used)[0] > self._pages_max:
-            oldest, _ = self.table.select(
-                Where(), "by_place", "idx, pos", _STEP_RECORDS, self._wal_bytes // 8
-            )
+            oldest = self.table.end_of_oldest(_STEP_RECORDS, self._wal_bytes // 8)
             if not oldest:
                 return
-            self.drop(oldest[-1][0].index, oldest[-1][0].time_ms)
+            self.drop(*oldest)
 
     def drop(self, index: int, time_ms: int) -> None:
         """Drop the records up to an index, which had this time."""
@@ -174,7 +193,7 @@ class HistoryFile:
         """Erase the values that were replaced more than `VALUES_MS` ago."""
         done = self.head.expired_index
         if (last := self._last_before(now_ms - VALUES_MS, done)) > done:
-            self.table.blank(Where("idx > ? AND idx <= ?", (done, last)))
+            self.table.blank([Where("idx > ? AND idx <= ?", (done, last))])
             self.head.expired_index = last
             self._save()
 
@@ -193,14 +212,39 @@ class HistoryFile:
     def erase(self, rules: HistoryRules, skipped: tuple[str, ...]) -> None:
         """Erase the values that new erasures, or new prefixes to skip, name."""
         head = self.head
-        if rules.erased_index <= head.erased_index and skipped == head.skipped:
+        if rules.erased_index <= head.done_index and skipped == head.skipped:
             return
-        due = [of_keys(prefix_range(each)) for each in skipped if each not in head.skipped]
-        erasures = rules.after(head.erased_index)
-        due += (of_keys(each.keys) & Where("+idx < ?", (each.index,)) for each in erasures)
-        self.table.blank(*(block & where for block in self.table.blocks() for where in due))
+        erasures = rules.after(head.done_index)
+        if rules.dropped_index > head.done_index:
+            if head.spans and not head.missed_index:  # no command is recorded before its erasures
+                head.erased_index = max(head.erased_index, head.spans[-1].last)
+            head.missed_index = rules.dropped_index
+        if any(each.keys == ALL_KEYS for each in erasures):
+            head.missed_index = 0
+        prefixes = set(skipped) - set(head.skipped)
+        head.listed_index, head.skipped = max(head.done_index, rules.erased_index), skipped
+        self._blank([*erasures, *(Erasure(1 << 62, prefix_range(each)) for each in prefixes)])
+
+    def erase_missed(self, other: HistoryFile) -> None:
+        """Do the missed erasures once another file has all their records, or no value is left."""
+        head = self.head
+        if not (last := head.missed_index):
+            return
+        unexpired = "SELECT 1 FROM records WHERE idx > ? AND idx < ? LIMIT 1"
+        has_values = self.table.run(unexpired, (head.expired_index, last))
+        if not (has_values and other.gaps(head.erased_index, last, 0)):
+            head.missed_index = 0
+            self._blank(other.erasures(head.erased_index, last))
+
+    def _blank(self, erasures: Iterable[Erasure]) -> None:
+        """Erase values and their copies, and then save the head."""
+        head, blocks = self.head, self.table.blocks()
+        due = (of_keys(each.keys) & Where("+idx < ?", (each.index,)) for each in erasures)
+        if blocks:
+            self.table.blank(block & where for where in due for block in blocks)
         if head.has_deleted:
             self.table.scrub()
             head.has_deleted = False
-        head.erased_index, head.skipped = max(head.erased_index, rules.erased_index), skipped
+        if not head.missed_index:
+            head.erased_index = head.done_index
         self._save()

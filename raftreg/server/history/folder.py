@@ -15,6 +15,7 @@ from raftreg.core.history.records import Part, records_of
 from raftreg.core.history.rules import HistoryRules
 from raftreg.core.history.spans import Span
 from raftreg.server.history.file import HistoryFile
+from raftreg.server.history.table import check_sqlite
 
 BYTES_DEFAULT: Final = 1 << 30
 BYTES_MIN: Final = 8 << 20
@@ -36,6 +37,8 @@ class Folder:
         files: The open files. There are none while `bytes_max` is 0.
         size_bytes, bytes_max: Size of all files, and its limit, as of the last `measure`.
         rules, now_ms: The arguments of the last `prepare`.
+        is_ahead: The files know of erasures that the log's replay has not reached. A record that
+            is added now could bring back an erased value.
     """
 
     def __init__(self, path: Path, settings: HistorySettings, owner: str) -> None:
@@ -43,6 +46,7 @@ class Folder:
         self.files: dict[Part, HistoryFile] = {}
         self.size_bytes = self.bytes_max = self.now_ms = self._measured_ms = self._expired_ms = 0
         self.rules = HistoryRules()
+        self.is_ahead = False
 
     def measure(self, state_bytes: int, now_ms: int) -> None:
         """Set the limit, so that the log and two snapshots of a state always have room."""
@@ -61,9 +65,14 @@ class Folder:
             self.close(delete="*.db")
             self.size_bytes = 0
 
-    def prepare(self, rules: HistoryRules, floor: int, now_ms: int) -> None:
-        """Open the files, and remove all that they must not have, such as records up to `floor`."""
+    def prepare(self, rules: HistoryRules, floor: int, index: int, now_ms: int) -> None:
+        """Open the files, and remove all that they must not have, such as records up to `floor`.
+
+        `rules` are those of the state at `index`.
+        """
         self.rules, self.now_ms = rules, now_ms
+        if not self.files:
+            check_sqlite()
         for part, sixteenths in _SIXTEENTHS.items():
             if part not in self.files:
                 self._path.mkdir(0o700, exist_ok=True)
@@ -78,11 +87,14 @@ class Folder:
                 file.expire_records(now_ms)
             self.files["keys"].expire_values(now_ms)
             self._expired_ms = now_ms
+        self.files["keys"].erase_missed(self.files["other"])
+        self.is_ahead = self.files["keys"].head.done_index > max(index, rules.erased_index)
 
     def close(self, delete: str = "") -> None:
         """Close all files, and delete those whose name has a pattern, with their WAL."""
-        while self.files:
-            self.files.popitem()[1].table.close()
+        files, self.files = self.files, {}  # after an error, their heads may differ from the disk
+        for file in files.values():
+            file.table.close()
         for path in sorted(self._path.glob(f"{delete}*"), reverse=True) if delete else ():
             with suppress(OSError):
                 path.unlink()
@@ -91,7 +103,7 @@ class Folder:
         """Record commands, except those that the log repeats after a restart."""
         files, unknown = self.files, Origin(self.now_ms, Actor())
         for run in self._runs(commands):
-            files["keys"].begin(self.rules, run[0][0], self.now_ms)
+            files["keys"].begin(self.rules.after(run[0][0]), self.now_ms)
             for _, index, command, replaced, keeps_values in run:
                 origin = origin_of(command) or unknown
                 for part, record, former in records_of(index, origin, replaced, keeps_values):
@@ -101,7 +113,10 @@ class Folder:
                 file.cover(Span(run[0][0], run[-1][1], first.time_ms, origin.time_ms))
 
     def _runs(self, commands: list[Captured]) -> Iterator[list[Captured]]:
-        """Yield the commands that some file lacks, in lists without a gap."""
+        """Yield the commands that some file lacks, in lists without a gap.
+
+        Commands before an unknown erasure are left out: other servers fill that gap.
+        """
         lacking = [
             max(gap.after, file.head.floor)
             for file in (self.files.values() if commands else ())
@@ -112,7 +127,7 @@ class Folder:
             if run and run[-1][1] != command[0]:
                 yield run
                 run = []
-            if command[1] > known:
+            if command[1] > known and command[1] >= self.rules.dropped_index:
                 run.append(command)
         if run:
             yield run

@@ -103,6 +103,7 @@ class PastRoutes(HistoryEndpoints):
         def read(folder: Folder) -> tuple[int, list[Stored], list[Span]]:
             index, file = at.past_index(folder, "keys", present), folder.files["keys"]
             stored = past.replaced_keys(file.table, ranges, index, present.index)
+            file.check_shown(() if only_names else stored)
             return index, stored, file.gaps(index, present.index, folder.now_ms)
 
         index, stored, gaps = await self._recorder.run(read)
@@ -175,7 +176,9 @@ class PastRoutes(HistoryEndpoints):
             file, where = folder.files["keys"], between((index, position), (index, END))
             for gap in file.gaps(index - 1, index, folder.now_ms):
                 raise Gone(f"no records from {timestamp(gap.from_ms)} to {timestamp(gap.to_ms)}")
-            return file.table.select(where, "by_place", "idx, pos", PAGE_RECORDS_MAX, _PAGE_BYTES)
+            page = file.table.select(where, "by_place", "idx, pos", PAGE_RECORDS_MAX, _PAGE_BYTES)
+            file.check_shown(page[0])
+            return page
 
         rows, has_more = await self._recorder.run(read)
         shown = access.only(Resource.KEY, rows, lambda row: row[0].name)

@@ -1,7 +1,8 @@
 """Passes applied commands and queries to the thread that owns the history's files.
 
 The event loop only appends to a queue, and never waits for that thread. If the thread is slow or
-fails, commands are dropped, which leaves a gap in the spans of the files.
+fails, commands are dropped, which leaves a gap in the spans of the files. Erasures wait apart from
+that queue. After an error a file is deleted only if its damage is proven.
 """
 
 from __future__ import annotations
@@ -22,12 +23,14 @@ from raftreg.clock import Clock
 from raftreg.config.history import HistorySettings
 from raftreg.core import levels
 from raftreg.core.changes import Replaced
+from raftreg.core.history.erasures import Backlog
 from raftreg.core.history.origin import origin_of
 from raftreg.core.history.records import Part
 from raftreg.core.history.spans import Span
 from raftreg.errors import Gone, RaftregError
+from raftreg.server.history.file import WITHHELD
 from raftreg.server.history.folder import Captured, Folder
-from raftreg.server.history.table import Damaged
+from raftreg.server.history.table import Damaged, Suspect, is_corrupt
 from raftreg.server.machine import RegistryMachine
 from raftreg.slices import Busy
 
@@ -38,6 +41,10 @@ COMMIT_EVERY_S: Final = 0.2
 QUEUE_BYTES_MAX: Final = 32 << 20
 QUERIES_MAX: Final = 8
 QUERY_S: Final = 2.0
+#: A failed query is reported for this long: other queries may succeed without reading its records.
+FAILED_QUERY_S: Final = 600.0
+#: The check of a suspect file reads all of it.
+_CHECK_EVERY_S: Final = 60.0
 _COMMAND_BYTES: Final = 512
 _STUCK_S: Final = 10.0
 _OFF: Final = "history is off: see the setting history.bytes_max"
@@ -53,6 +60,7 @@ class Coverage(msgspec.Struct, frozen=True):
         begin_ms: Time from which all parts have records; 0: unknown.
         end_ms: Time of the last command that is recorded and applied; 0: unknown.
         problem: Reason for which nothing is recorded; "" if all is well, or the history is off.
+        read_problem: Reason for which some queries fail; "" for none.
     """
 
     index: int = 0
@@ -62,6 +70,12 @@ class Coverage(msgspec.Struct, frozen=True):
     size_bytes: int = 0
     bytes_max: int = 0
     problem: str = ""
+    read_problem: str = ""
+
+    @property
+    def failure(self) -> str:
+        """The worse of the two problems; "" for none."""
+        return self.problem or self.read_problem
 
 
 class Recorder:
@@ -84,6 +98,9 @@ class Recorder:
         self._lock = threading.Lock()
         self._queue: list[Captured] = []
         self._queued_bytes = self._floor = self._index = 0
+        self._backlog = Backlog()
+        self._failed_query, self._failed_s = "", 0.0
+        self._next_check_s: dict[Path, float] = {}
         self._jobs: SimpleQueue[tuple[Callable[[Folder], Any], Future[Any]] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._coverage, self._alive_s = Coverage(), clock.monotonic()
@@ -137,6 +154,7 @@ class Recorder:
             self._floor = state.index  # the history begins after the last command of an old server
             return
         with self._lock:
+            self._backlog.observe(state.history)
             if self._queued_bytes > QUEUE_BYTES_MAX:
                 self._queue, self._queued_bytes = [], 0
             self._queued_bytes += len(command) + _COMMAND_BYTES
@@ -162,25 +180,40 @@ class Recorder:
             folder.close()
 
     def _catch_up(self, folder: Folder) -> None:
-        """Write the queue, and publish the coverage. Each damaged file costs an attempt."""
+        """Write the queue, and publish the coverage. Each deleted file costs an attempt."""
         index, problem = self._index, ""
         with self._lock:
+            state = self._machine.state
+            applied = state.index - 1  # the event loop may be within the last command
+            self._backlog.observe(state.history)
+            rules, size_bytes = self._backlog.rules(), self._queued_bytes
             commands, self._queue, self._queued_bytes = self._queue, [], 0
-        state, now_ms = self._machine.state, int(self._clock.wall() * 1000)
+        now_ms = int(self._clock.wall() * 1000)
         for _ in range(4):
             try:
                 folder.measure(state.size_bytes, now_ms)
                 problem = "" if folder.bytes_max else "the disk has no room for the history"
                 if folder.bytes_max:
-                    folder.prepare(state.history, self._floor, now_ms)
-                    folder.write(commands)
+                    folder.prepare(rules, self._floor, applied, now_ms)
+                    self._write(folder, commands, size_bytes)
                 break
             except Exception as error:  # noqa: BLE001 - nothing here may stop the server
-                problem = self._recover(folder, error)
-                if not isinstance(error, Damaged):
+                problem, is_deleted = self._recover(folder, error)
+                if not is_deleted:
                     break
         if self.is_on:
             self._publish(folder, index, problem)
+
+    def _write(self, folder: Folder, commands: list[Captured], size_bytes: int) -> None:
+        """Write commands, or put them back until the log's replay has reached their erasures."""
+        if folder.is_ahead:
+            with self._lock:
+                self._queue[:0] = commands
+                self._queued_bytes += size_bytes
+            return
+        folder.write(commands)
+        with self._lock:
+            self._backlog.forget(folder.rules.erased_index)
 
     def _publish(self, folder: Folder, index: int, problem: str) -> None:
         if problem and problem != self._coverage.problem:
@@ -190,7 +223,11 @@ class Recorder:
         end_ms = max((each[-1].to_ms for each in spans if each[-1].last <= index), default=0)
         gaps = [(part, gap) for part, gap in folder.gaps(index) if gap.from_ms]
         sizes = folder.size_bytes, folder.bytes_max
-        self._coverage = Coverage(index, begin_ms, end_ms, gaps, *sizes, problem)
+        if self._clock.monotonic() - self._failed_s > FAILED_QUERY_S:
+            self._failed_query = ""
+        withholds = any(file.head.missed_index for file in folder.files.values())
+        read_problem = WITHHELD if withholds else self._failed_query
+        self._coverage = Coverage(index, begin_ms, end_ms, gaps, *sizes, problem, read_problem)
         self._alive_s = self._clock.monotonic()
 
     def _answer(self, folder: Folder, query: Callable[[Folder], _T], result: Future[_T]) -> None:
@@ -202,13 +239,38 @@ class Recorder:
         except RaftregError as error:
             result.set_exception(error)
         except Exception as error:  # noqa: BLE001 - as above
-            result.set_exception(Busy(f"{self._recover(folder, error)}; retry later"))
+            problem, is_deleted = self._recover(folder, error)
+            if not is_deleted:
+                if problem != self._failed_query:
+                    _log.warning("history_not_read", reason=problem)
+                self._failed_query, self._failed_s = problem, self._clock.monotonic()
+                self._coverage = msgspec.structs.replace(self._coverage, read_problem=problem)
+            result.set_exception(Busy(f"{problem}; retry later"))
 
-    def _recover(self, folder: Folder, error: Exception) -> str:
-        """Close the files after an error, delete a damaged one, and return a text for operators."""
-        damaged, reason = error.args if isinstance(error, Damaged) else (Path(), error)
-        with suppress(Exception):
-            folder.close(delete=damaged.name)
-            if damaged.name and not self._coverage.problem:
-                _log.warning("history_file_deleted", file=str(damaged), reason=reason)
-        return f"the history's files can't be used: {reason}"
+    def _recover(self, folder: Folder, error: Exception) -> tuple[str, bool]:
+        """Close the files after an error, and delete a file whose damage is proven.
+
+        Returns:
+            A text for operators, and whether a file was deleted.
+        """
+        path, reason = error.args if isinstance(error, Damaged | Suspect) else (None, error)
+        is_deleted = False
+        try:
+            folder.close()
+            if path and (isinstance(error, Damaged) or self._is_corrupt(path)):
+                folder.close(delete=path.name)
+                is_deleted = not path.exists()
+        except Exception as later:  # noqa: BLE001 - as above
+            reason = later
+        if is_deleted:
+            self._next_check_s.clear()
+            _log.warning("history_file_deleted", file=str(path), reason=reason)
+        text = str(reason) or type(reason).__name__
+        return f"the history's files can't be used: {text}", is_deleted
+
+    def _is_corrupt(self, path: Path) -> bool:
+        now_s = self._clock.monotonic()
+        if now_s < self._next_check_s.get(path, now_s):
+            return False
+        self._next_check_s[path] = now_s + _CHECK_EVERY_S
+        return is_corrupt(path)

@@ -196,7 +196,7 @@ class HistoryRoutes(HistoryEndpoints):
         coverage = self._recorder.coverage()
         body: HistoryStatusJson = {
             "Node": self._context.settings.node,
-            "Problem": coverage.problem,
+            "Problem": coverage.failure,
             "KeepsValues": self._context.machine.state.history.keeps_values,
             "BeginTime": timestamp(coverage.begin_ms) if coverage.begin_ms else None,
             "Gaps": gaps_json(coverage.gaps),

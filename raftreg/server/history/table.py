@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, NoReturn
 from zlib import crc32
 
 import msgspec
 
 from raftreg.core.changes import fold
+from raftreg.core.history.origin import Actor
 from raftreg.core.history.records import Place, Record, Stored
 from raftreg.core.kv.key_ranges import KeyRange
 from raftreg.decoding import MsgpackDecoder
@@ -54,16 +56,20 @@ WITH RECURSIVE step(low, size) AS (
                      WHERE idx >= low + size ORDER BY idx LIMIT 1), low), size / 2
     FROM step WHERE size > 0
 ) SELECT max(low) FROM step"""
-#: Errors after which a file is kept. Any other one means that it is damaged, or the disk is full.
-_TRANSIENT: Final = ("SQLITE_BUSY", "SQLITE_CANTOPEN", "SQLITE_IOERR", "SQLITE_NOMEM")
+_CORRUPT: Final = ("SQLITE_CORRUPT", "SQLITE_NOTADB")
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = MsgpackDecoder[list[Any]](list[tuple[Record, tuple[int, bytes] | None]]).decode
+_decode_any: Final = MsgpackDecoder[Any]().decode
 _NOT_KEPT: Final = _encode((0, b""))
 
 
 class Damaged(Exception):
-    """A file must be deleted. The arguments are its path and the reason."""
+    """A file is proven useless, and must be deleted. The arguments are its path and the reason."""
+
+
+class Suspect(Exception):
+    """SQLite calls a file corrupt; see `is_corrupt`. The arguments are those of `Damaged`."""
 
 
 class Where(NamedTuple):
@@ -125,20 +131,24 @@ def _search_columns(record: Record) -> tuple[str, int, int]:
 
 
 class Table:
-    """An open history file. All methods raise `Damaged` or `sqlite3.Error`.
+    """An open history file. Of the errors of its methods, only `Damaged` proves damage.
+
+    Args:
+        path: The file; None for a table in memory.
 
     Attributes:
         uncommitted_bytes: Size of the records since the last `commit`.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path | None) -> None:
         import sqlite3  # noqa: PLC0415 - a server also runs on a Python that was built without it
 
         #: Numbers of records of the prepared inserts. SQLite before 3.32 allows 999 parameters.
         self._inserts = (256 if sqlite3.sqlite_version_info >= (3, 32) else 96, 32, 4, 1)
-        self._path = path
-        path.touch(0o600)
-        self._db = sqlite3.connect(path, timeout=0, isolation_level=None)
+        self._path = path or Path(":memory:")
+        if path:
+            path.touch(0o600)
+        self._db = sqlite3.connect(self._path, timeout=0, isolation_level=None)
         self._values: list[Any] = []
         self._count = 0
         self.uncommitted_bytes = 0
@@ -148,6 +158,8 @@ class Table:
         self.run(_SCHEMA, is_script=True)
         self._count = self.run("SELECT max(rowid) FROM records")[0] or 0
         head: bytes = self.run("SELECT max(data) FROM head")[0] or b""
+        if head:
+            self._well_formed(head, "its head")
         return head
 
     def close(self) -> None:
@@ -160,9 +172,9 @@ class Table:
             cursor = self._db.executescript(sql) if is_script else self._db.execute(sql, params)
             return cursor.fetchone()
         except self._db.DatabaseError as error:
-            if getattr(error, "sqlite_errorname", "").startswith(_TRANSIENT):
-                raise
-            raise Damaged(self._path, str(error)) from error
+            if getattr(error, "sqlite_errorname", "").startswith(_CORRUPT):
+                raise Suspect(self._path, str(error)) from error
+            raise
 
     # -- writes --------------------------------------------------------------------------------
 
@@ -198,7 +210,7 @@ class Table:
             self.run("COMMIT")
         self.uncommitted_bytes = 0
 
-    def blank(self, *conditions: Where) -> None:
+    def blank(self, conditions: Iterable[Where]) -> None:
         """Overwrite the replaced rows of some records with zeros, in the file and in its WAL.
 
         The length stays, so that no record moves; see `scrub`.
@@ -209,8 +221,7 @@ class Table:
                 f"AND length(former) > {len(_NOT_KEPT)} AND substr(former, 1, 1) != x'00'",
                 where.params,
             )
-        if conditions:
-            self.run("PRAGMA wal_checkpoint(TRUNCATE)")
+        self.run("PRAGMA wal_checkpoint(TRUNCATE)")
 
     def scrub(self) -> None:
         """Zero the unused middle of each leaf page.
@@ -257,19 +268,31 @@ class Table:
             limit: Largest number of records.
             bytes_max: No record is added beyond this size. 0 leaves out the replaced rows.
         """
+        ids, sizes = self._find(where, by, order, limit, bool(bytes_max))
+        batches = _batches(ids, sizes, bytes_max or sys.maxsize)
+        rows = [row for batch in batches for row in self._load(batch, bool(bytes_max))]
+        return rows, len(rows) < len(ids) or len(ids) == limit
+
+    def end_of_oldest(self, limit: int, bytes_max: int) -> tuple[int, int] | None:
+        """Return index and time at which the oldest records reach a limit; None without records."""
+        batches = [*_batches(*self._find(Where(), "by_place", "idx, pos", limit, True), bytes_max)]
+        sql = "SELECT idx, time FROM records WHERE rowid = ?"
+        return self.run(sql, batches[-1][-1:]) if batches else None
+
+    def _find(
+        self, where: Where, by: str, order: str, limit: int, with_rows: bool
+    ) -> tuple[list[int], list[int]]:
+        """Return the ids and the sizes of some records."""
         if by == "by_name":
             where &= Where(f"block IN ({_BLOCKS})")
-        size = "length(body) + length(former)" if bytes_max else "length(body)"
+        size = "length(body) + length(former)" if with_rows else "length(body)"
         found = self.run(
             f"SELECT json_group_array(id), json_group_array({size}) FROM (SELECT rowid AS id "
             f"FROM records INDEXED BY {by} WHERE {where.sql} ORDER BY {order} LIMIT {limit}) "
             "CROSS JOIN records ON records.rowid = id",
             where.params,
         )
-        ids, sizes = map(msgspec.json.decode, found)
-        batches = _batches(ids, sizes, bytes_max or sys.maxsize)
-        rows = [row for batch in batches for row in self._load(batch, bool(bytes_max))]
-        return rows, len(rows) < len(ids) or len(ids) == limit
+        return msgspec.json.decode(found[0]), msgspec.json.decode(found[1])
 
     def last_marked(self, marks: list[int], newest: int) -> list[Record]:
         """Return the last record with each mark, up to an index."""
@@ -292,11 +315,71 @@ class Table:
         try:
             pairs = _decode(b"\xdd" + len(ids).to_bytes(4) + bytes.fromhex(data or ""))
         except msgspec.DecodeError as error:
-            raise Damaged(self._path, "a record can't be decoded") from error
+            self._fail(ids, str(error))
         for record, former in pairs:
             if former and crc32(former[1]) != former[0]:
-                raise Damaged(self._path, "a row has a wrong checksum")
+                self._fail(ids, "wrong checksum")
             yield record, former and former[1]
+
+    def _fail(self, ids: list[int], reason: str) -> NoReturn:
+        """Raise the error of a failed `_load`, after reading its records in the plainest way.
+
+        Raises:
+            Damaged: The stored bytes are wrong.
+            ValueError: They may have a newer format, or the fault is in `_load` or in SQLite.
+        """
+        sql = "SELECT CAST(body AS BLOB), CAST(former AS BLOB) FROM records WHERE rowid = ?"
+        for each in ids:
+            body, former = self.run(sql, (each,)) or (None, None)
+            if not (body and former):
+                raise Suspect(self._path, "a record is missing")
+            self._well_formed(body, "a record")
+            match former[0] and self._well_formed(former, "a row"):
+                case [int(checksum), bytes(row)] if crc32(row) != checksum:
+                    raise Damaged(self._path, "a row has a wrong checksum")
+        raise ValueError(f"a record of {self._path.name} can't be decoded: {reason}")
+
+    def _well_formed(self, data: bytes, name: str) -> Any:
+        """Decode msgpack of any type, which a newer format is too. Raises `Damaged`."""
+        try:
+            return _decode_any(data)
+        except (msgspec.DecodeError, TypeError) as error:
+            raise Damaged(self._path, f"{name} can't be decoded") from error
+
+
+def check_sqlite() -> None:
+    """Write and read a record in memory. Raises `RuntimeError` if this SQLite fails at that."""
+    stored = Record(2, 0, 0, Actor(), "key", "deleted", "\0é", 1), bytes(range(256))
+    with closing(Table(None)) as table:
+        failure = f"SQLite {table.run('SELECT sqlite_version()')[0]} fails a test in memory"
+        try:
+            table.open()
+            table.add(*stored)
+            table.commit(b"")
+            where = between((1, 0), (3, 0)) & of_keys(("\0", ""))
+            found, _ = table.select(where, "by_name", "name", 2, PAGE_BYTES)
+        except Exception as error:
+            raise RuntimeError(f"{failure}: {error}") from error
+    if found != [stored]:
+        raise RuntimeError(failure)
+
+
+def is_corrupt(path: Path) -> bool:
+    """Return whether a closed file fails SQLite's check, although the disk returns all its bytes.
+
+    SQLite also reports a read that fails with EIO as corruption. Raises the error of such a read.
+    """
+    for each in path.parent.glob(f"{path.name}*"):
+        with each.open("rb") as file:
+            while file.read(_STATEMENT_BYTES_MAX):
+                pass
+    with closing(Table(path)) as table:
+        try:
+            table.run("PRAGMA locking_mode = EXCLUSIVE")
+            verdict: str = table.run("PRAGMA integrity_check(1)")[0]
+        except Suspect:
+            return True
+    return verdict != "ok"
 
 
 def _batches(ids: list[int], sizes: list[int], bytes_max: int) -> Iterator[list[int]]:

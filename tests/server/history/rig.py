@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import threading
+from contextlib import asynccontextmanager
 from random import Random
 
 from raftreg.core.commands import Deregister, KVOp, KVVerb, Register, Txn
 from raftreg.model import Check, Node, ServiceInstance, Status
+from tests.support.waiting import eventually
 
 KEYS = ("a", "a/", "a/b", "a/b/c", "a/\0'", "b", "b/é")
 SERVICES = ("web", "Web", "db", "proxy")
@@ -58,6 +62,19 @@ async def changes(api, query="", **options):
 
 async def texts(api, query="", **options):
     return [each["Text"] for each in await changes(api, f"oldest&{query}", **options)]
+
+
+@asynccontextmanager
+async def blocked(recorder):
+    """Hold the history's thread, as a disk that hangs does."""
+    entered, released = threading.Event(), threading.Event()
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(recorder.run(lambda _: (entered.set(), released.wait())))
+        try:
+            await eventually(entered.is_set)
+            yield
+        finally:
+            released.set()
 
 
 def on_disk(directory):

@@ -2,33 +2,17 @@
 
 import asyncio
 import shutil
-import threading
-from contextlib import asynccontextmanager
 
 from raftreg.server.history import recorder
-from tests.server.history.rig import put, texts
+from tests.server.history.rig import blocked, put, texts
 from tests.server.history.test_why import sync, why
-from tests.support.waiting import eventually
-
-
-@asynccontextmanager
-async def blocked(api):
-    """Hold the history's thread, as a disk that hangs does."""
-    entered, released = threading.Event(), threading.Event()
-    async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(api.server.recorder.run(lambda _: (entered.set(), released.wait())))
-        try:
-            await eventually(entered.is_set)
-            yield
-        finally:
-            released.set()
 
 
 async def test_a_blocked_writer_leaves_a_gap_that_responses_name(api, monkeypatch):
     await sync(api, "n1", {"check_id": "http"})
     await api.server.write(put("same"))
     before = (await api.server.write(put("a"))).index
-    async with blocked(api):
+    async with blocked(api.server.recorder):
         with monkeypatch.context() as patch:
             patch.setattr(recorder, "QUEUE_BYTES_MAX", 4096)
             patch.setattr(recorder, "QUERY_S", 0.01)
@@ -56,7 +40,7 @@ async def test_a_blocked_writer_leaves_a_gap_that_responses_name(api, monkeypatc
 
 
 async def test_too_many_queries_are_refused_at_once(api):
-    async with asyncio.TaskGroup() as tasks, blocked(api):
+    async with asyncio.TaskGroup() as tasks, blocked(api.server.recorder):
         for _ in range(recorder.QUERIES_MAX):
             tasks.create_task(api.server.recorder.run(bool))
         assert (await api.ask("GET", "/v1/history"))[0] == 429

@@ -11,7 +11,6 @@ import pytest
 from raftreg.clock import ManualClock
 from raftreg.config.history import HistorySettings
 from raftreg.core import commands, levels
-from raftreg.core.history import rules
 from raftreg.core.history.origin import signed
 from raftreg.core.history.rules import HistoryConfigure, HistoryErase
 from raftreg.core.identity import identity_entry
@@ -117,27 +116,6 @@ async def test_two_servers_fill_each_others_gaps(tmp_path, monkeypatch, seed):
             assert await a.content(part) == await b.content(part) == await c.content(part)
 
 
-@pytest.mark.parametrize("later_erasures", [0, rules.ERASURES_MAX])
-async def test_an_erased_value_returns_neither_by_replay_nor_by_exchange(tmp_path, later_erasures):
-    writes = put("password", b"hunter2"), delete_tree("")
-    names = ("password", *map(str, range(later_erasures)))
-    erasures = [HistoryErase(key=key, recurse=False) for key in names]
-    async with server(tmp_path / "absent") as absent, server(tmp_path / "new") as new:
-        absent.apply(*writes)
-        new.apply(*writes, *erasures, is_recorded=False)
-        await exchange_all(absent, new)
-        assert b"hunter2" in on_disk(tmp_path / "absent")
-        absent.machine.restore(new.machine.snapshot())
-        assert await absent.content() == await new.content()
-    async with server(tmp_path / "replayed") as dropped:
-        dropped.apply(*writes, *erasures, is_recorded=False)
-    async with server(tmp_path / "replayed") as replayed:
-        replayed.apply(*writes)
-    for name in ("absent", "new", "replayed"):
-        assert b"password" in on_disk(tmp_path / name)
-        assert b"hunter2" not in on_disk(tmp_path / name)
-
-
 @pytest.mark.parametrize("seed", range(examples(4)))
 async def test_a_full_file_keeps_its_newest_records_and_no_copy_of_erased_ones(tmp_path, seed):
     rng, path = Random(seed), tmp_path / "a"
@@ -165,8 +143,9 @@ async def test_a_full_file_keeps_its_newest_records_and_no_copy_of_erased_ones(t
         lambda data: data[: len(data) // 2],
         lambda data: data[: 3 * PAGE_BYTES].ljust(len(data), b"\0"),
         lambda data: data.replace(b"value", b"valve"),
+        lambda data: data.replace(b"\xa7changed", b"\xc1changed"),
     ],
-    ids=["garbage", "cut", "zeros", "changed value"],
+    ids=["garbage", "cut", "zeros", "changed value", "changed record"],
 )
 async def test_a_damaged_file_is_replaced_from_another_server(tmp_path, damage):
     log, file = [put("a", b"value %d" % n) for n in range(500)], tmp_path / "a" / "keys.db"

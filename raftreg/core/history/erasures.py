@@ -1,0 +1,82 @@
+"""What one server knows of erasures beyond the replicated list, and which records they name."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from raftreg.core.history.records import Record
+from raftreg.core.history.rules import ALL_KEYS, Erasure, HistoryRules
+from raftreg.core.kv.key_ranges import key_range, prefix_range
+
+BACKLOG_BYTES_MAX: Final = 32 << 20
+_ERASURE_BYTES: Final = 400
+
+
+class Backlog:
+    """The erasures that a server has applied to its state, but not yet to its files."""
+
+    def __init__(self) -> None:
+        self._rules = HistoryRules()
+        #: All erasures after the index `_since`.
+        self._erasures = deque[Erasure]()
+        self._since = self._size_bytes = 0
+
+    def observe(self, rules: HistoryRules) -> None:
+        """Add the new erasures of the state's rules. A snapshot may have skipped some."""
+        if rules is self._rules:
+            return
+        seen, self._rules = self._rules.erased_index, rules
+        if rules.dropped_index > seen:
+            self.forget(rules.dropped_index)
+        for each in rules.after(seen):
+            self._erasures.append(each)
+            self._size_bytes += _size_bytes(each)
+        while self._size_bytes > BACKLOG_BYTES_MAX:
+            self.forget(self._erasures[0].index)
+
+    def forget(self, index: int) -> None:
+        """Drop the erasures up to an index."""
+        self._since = max(self._since, index)
+        while self._erasures and self._erasures[0].index <= index:
+            self._size_bytes -= _size_bytes(self._erasures.popleft())
+
+    def rules(self) -> HistoryRules:
+        """Return the last observed rules, with a list that reaches back as far as possible."""
+        rules = self._rules
+        if self._since >= rules.dropped_index:
+            return rules
+        return replace(rules, erasures=tuple(self._erasures), dropped_index=self._since)
+
+
+def _size_bytes(erasure: Erasure) -> int:
+    return len(erasure.keys[0].encode()) + _ERASURE_BYTES
+
+
+class Erased:
+    """The records whose values some erasures name. The erasures must be in order."""
+
+    def __init__(self, erasures: Iterable[Erasure]) -> None:
+        self._keys: dict[str, int] = {}
+        self._prefixes: dict[str, int] = {}
+        for each in erasures:
+            name = each.keys[0]
+            (self._keys if each.keys == key_range(name) else self._prefixes)[name] = each.index
+        self._lengths = set(map(len, self._prefixes))
+
+    def __contains__(self, record: Record) -> bool:
+        name, index = record.name, record.index
+        return index < self._keys.get(name, 0) or any(
+            index < self._prefixes.get(name[:length], 0) for length in self._lengths
+        )
+
+
+def erasure_of(record: Record) -> Erasure | None:
+    """Return the erasure that a record describes; None for any other record."""
+    if record.kind == "erasure":
+        return Erasure(record.index, (prefix_range if record.detail else key_range)(record.name))
+    is_off = record.kind == "history" and record.detail == "off"
+    return Erasure(record.index, ALL_KEYS) if is_off else None
