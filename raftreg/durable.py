@@ -14,7 +14,23 @@ from raftreg.errors import ConfigurationError
 
 DIRECTORY_MODE = 0o700
 FILE_MODE = 0o600
+_MISSING = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ELOOP})
 _NOT_SUPPORTED = frozenset({errno.ENOTSUP, errno.ENOTTY, errno.EINVAL})
+
+
+def exists(path: Path) -> bool:
+    """Return whether a file exists, for callers that otherwise replace or delete something.
+
+    Raises:
+        OSError: It is unknown. Since Python 3.14, `Path.exists` returns False then.
+    """
+    try:
+        path.stat()
+    except OSError as error:
+        if error.errno not in _MISSING:
+            raise
+        return False
+    return True
 
 
 def sync_file(handle: int) -> None:

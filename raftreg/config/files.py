@@ -12,6 +12,7 @@ import orjson
 from raftreg.config import hcl
 from raftreg.config.text_files import read_bytes
 from raftreg.decoding import file_text
+from raftreg.durable import exists
 from raftreg.errors import ConfigurationError
 
 CONFIG_FILE_BYTES_MAX: Final = 1 << 20
@@ -39,7 +40,7 @@ def definition_files(directory: Path) -> DefinitionFiles:
         ConfigurationError: The directory does not exist, or has too many files.
     """
     try:
-        seen = sorted(path for path in directory.iterdir() if path.is_file())
+        seen = sorted(path for path in directory.iterdir() if exists(path) and path.is_file())
     except (FileNotFoundError, NotADirectoryError):
         text = f"--config-dir {directory}: there is no such directory"
         raise ConfigurationError(text) from None

@@ -21,7 +21,7 @@ from raftreg.config.acl import AccessSettings, TokenName
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import hash_secret
 from raftreg.core.access.rights import Level, Resource, Rights, Rule
-from raftreg.durable import write_durably
+from raftreg.durable import exists, write_durably
 from raftreg.errors import ConfigurationError, InvalidRequest, Rejected
 
 FILE_NAME: Final = "tokens.json"
@@ -138,7 +138,7 @@ class ProcessTokens:
             ConfigurationError: A file can't be used.
         """
         self._from_settings = {kind: self._read(kind) for kind in SETTINGS}
-        if self._kept_in is not None and self._kept_in.exists():
+        if self._kept_in is not None and exists(self._kept_in):
             try:
                 data = self._kept_in.read_bytes()
                 self._from_api = msgspec.json.decode(data, type=dict[TokenKind, str])

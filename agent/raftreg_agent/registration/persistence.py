@@ -15,6 +15,7 @@ from raftreg.problems import Problem
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg.schema.catalog.node_sync import check_key, service_key
 from raftreg.schema.catalog.service_definition import ServiceDefinition
+from raftreg.wording import counted
 from raftreg_agent.registration.last_results import LastResult
 from raftreg_agent.registration.state import KnownStatus, LocalState, Source
 from raftreg_agent.registration.store import RowToken, Store, StoredRegistrations, Table
@@ -210,7 +211,15 @@ class RegistrationPersistence:
         return None
 
     def problems(self) -> Iterator[Problem]:
-        """Yield a problem while the data directory can't be written."""
+        """Yield the problems of the data directory."""
+        if unreadable := self._store.unreadable:
+            yield Problem(
+                "registrations_unreadable",
+                f"This version can't read {counted(len(unreadable), 'stored registration')}, "
+                f"such as {min(unreadable)[1]!r}. Each stays on disk, and is not registered.",
+                "Register it again, or run the version that has stored it.",
+                warning=True,
+            )
         if (error := self._store.error) is not None:
             yield Problem(
                 "data_dir_not_writable",

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftreg.durable import sync_data, write_durably
+from raftreg.durable import exists, sync_data, write_durably
 
 RECORD_BYTES_MAX = 4 << 20
 #: A file with fewer obsolete bytes is not rewritten.
@@ -65,7 +65,7 @@ class RecordLog:
         """
         with contextlib.suppress(OSError):  # there is none, or the disk is read-only
             self._path.with_suffix(".tmp").unlink()
-        if not self._path.exists():
+        if not exists(self._path):
             return {}, []
         damaged: list[bytes] = []
         with self._path.open("rb") as file:
@@ -93,7 +93,7 @@ class RecordLog:
         Raises:
             OSError: The new file could not be written. The old one is still there.
         """
-        if self._path.exists():
+        if exists(self._path):
             self._rewrite = True
             self._write_new_file()
             self._rewrite = False
@@ -108,7 +108,7 @@ class RecordLog:
             OSError: Some records may be on disk, others not. The next call writes everything to a
                 new file.
         """
-        if not group and not (self._rewrite and self._path.exists()):
+        if not group and not (self._rewrite and exists(self._path)):
             return
         lines = b"".join(_line(key, value) for key, value in group.items())
         for key, value in group.items():

@@ -11,7 +11,8 @@
 
 Only the agent's user can read these files, since they hold secrets.
 Changes that arrive while a group is being written form the next group (group commit). A line that
-can't be read is moved to `registrations.corrupt` and logged. The agent starts without it.
+is damaged is moved to `registrations.corrupt` and logged. An intact line of another version stays.
+The agent starts without either.
 It also starts on a disk that is full or read-only, and writes once that is possible again.
 """
 
@@ -36,6 +37,7 @@ from raftreg.clock import new_id
 from raftreg.config.node_name import WHOLE_NAME
 from raftreg.durable import (
     FILE_MODE,
+    exists,
     make_directory_durably,
     sync_directory,
     sync_file,
@@ -134,6 +136,7 @@ class Store:
     Attributes:
         directory: See `data_dir`.
         error: Why the last write failed; None if it succeeded.
+        unreadable: Stored services and checks that this version can't decode.
     """
 
     def __init__(self, data_dir: Path | None) -> None:
@@ -141,6 +144,7 @@ class Store:
         self._log = RecordLog((data_dir or Path()) / LOG_NAME)
         self._results = RecordLog((data_dir or Path()) / RESULTS_NAME, synced=False)
         self.error: OSError | None = None
+        self.unreadable: set[Key] = set()
         self._pending: dict[Key, bytes | None] = {}
         # Number of changes so far, and number of those on disk.
         self._changes = 0
@@ -167,7 +171,7 @@ class Store:
                 make_directory_durably(self.directory)
             values, damaged = self._log.load()
             for line in damaged:
-                self._move_line_aside(line, "the line is damaged")
+                self._move_line_aside(line)
             remembered = StoredRegistrations(
                 services=tuple(self._decoded(values, Table.SERVICES, ServiceDefinition)),
                 checks=tuple(self._decoded(values, Table.CHECKS, CheckDefinition)),
@@ -228,16 +232,18 @@ class Store:
         Without a data directory each call returns another one.
 
         Raises:
-            ConfigurationError: The file can't be written.
+            ConfigurationError: The file can't be read or written.
         """
         if self.directory is None:
             return new_id(rng)
         path = self.directory / "node-id"
-        if path.exists():
-            try:
+        try:
+            if exists(path):
                 return str(uuid.UUID(path.read_text(encoding="ascii").strip()))
-            except (ValueError, OSError) as error:
-                _move_aside(path, error)
+        except OSError as error:
+            raise self._unusable(error) from error
+        except ValueError as error:
+            _move_aside(path, error)
         return self.new_node_id(rng)
 
     def new_node_id(self, rng: Random | None = None) -> str:
@@ -338,24 +344,26 @@ class Store:
         return ConfigurationError(f"data directory {self.directory}: {error.strerror}")
 
     def _add(self, key: Key, value: bytes | None) -> None:
+        self.unreadable.discard(key)
         self._pending[key] = value
         self._changes += 1
 
     def _decoded(self, values: Mapping[Key, bytes], table: Table, kind: type[_T]) -> Iterable[_T]:
-        """Yield the values of a table. Move those that can't be decoded to `ASIDE_NAME`."""
+        """Yield the values of a table. Those that can't be decoded stay in the file."""
         for (name, key), value in values.items():
             if name != table.value:
                 continue
             try:
                 yield msgspec.json.decode(value, type=kind)
             except (ValueError, msgspec.DecodeError) as error:
-                self._move_line_aside(value + b"\n", str(error))
-                self._add((name, key), None)
+                log.warning("stored_record_ignored", table=name, key=key, error=str(error))
+                if table in (Table.SERVICES, Table.CHECKS):
+                    self.unreadable.add((name, key))
 
-    def _move_line_aside(self, line: bytes, why: str) -> None:
+    def _move_line_aside(self, line: bytes) -> None:
         aside = (self.directory or Path()) / ASIDE_NAME
         path = str((self.directory or Path()) / LOG_NAME)
-        log.error("damaged_line_moved", path=path, aside=str(aside), error=why)
+        log.error("damaged_line_moved", path=path, aside=str(aside), error="the line is damaged")
         with contextlib.suppress(OSError), open(aside, "ab", opener=_private) as file:
             os.fchmod(file.fileno(), FILE_MODE)  # earlier versions created it for all users
             file.write(line)

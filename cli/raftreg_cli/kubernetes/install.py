@@ -12,7 +12,7 @@ import click
 from raftreg.client.acl import AclAPI, Definition, Row
 from raftreg.clock import new_id
 from raftreg.config import token_in
-from raftreg.durable import write_durably
+from raftreg.durable import exists, write_durably
 from raftreg.errors import ConfigurationError, Conflict, Forbidden
 from raftreg.tls.own_certificates import new_authority
 from raftreg_cli.call import Call, with_output, with_patient_client
@@ -121,7 +121,7 @@ def _read_or_create(file: Path) -> str:
         ConfigurationError: The file can't be read or written, or is empty.
     """
     try:
-        if not file.exists():
+        if not exists(file):
             write_durably(file, new_id().encode())
     except OSError as error:
         raise ConfigurationError(f"can't create {file}: {error.strerror}") from None

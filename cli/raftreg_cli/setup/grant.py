@@ -7,7 +7,6 @@ import os
 import pwd
 import re
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -70,9 +69,8 @@ class Grants:
 
     async def write(self, user: str, services: Iterable[str]) -> GrantJson:
         """Set the services of a user. A valid secret stays, so running programs keep working."""
-        account, file, present = _account(user), self.directory / user, ""
-        with suppress(ConfigurationError):  # the user may have damaged the file
-            present = token_in(file)
+        account, file = _account(user), self.directory / user
+        present = _present_secret(file)
         body = GrantBody(user=user, services=tuple(services), token=new_id(), present=present)
         made: GrantJson = (await self.client.request("PUT", self._path, json=body)).json(GrantJson)
         Layout.make_directory(self.directory)
@@ -85,6 +83,21 @@ class Grants:
         """Delete the token of a user, and then its file. Neither has to exist."""
         await self.client.request("DELETE", f"{self._path}/{segment(user)}")
         (self.directory / user).unlink(missing_ok=True)
+
+
+def _present_secret(file: Path) -> str:
+    """Return the secret in a file; "" if it is missing, or its user has damaged it.
+
+    Raises:
+        ConfigurationError: It can't be read. A new secret would revoke the one in use.
+    """
+    try:
+        return token_in(file)
+    except ConfigurationError as error:
+        cause = error.__cause__
+        if isinstance(cause, OSError) and not isinstance(cause, FileNotFoundError):
+            raise
+        return ""
 
 
 def _account(user: str) -> pwd.struct_passwd:

@@ -28,6 +28,7 @@ from raftreg.config.authority import AUTHORITY_FILES, HTTPS_CA
 from raftreg.config.files import decoded_file
 from raftreg.config.processes import ProcessSettings
 from raftreg.core.access.host_tokens import lookup_secret
+from raftreg.durable import exists
 from raftreg.errors import ConfigurationError, Conflict, RaftregError
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.schema.access.joining import Welcome
@@ -153,7 +154,7 @@ class Host:
     def secret(self) -> str:
         """Return the secret of its token; "" before the first run."""
         path = self.layout.config / self.role.token_file
-        return token_in(path) if path.exists() else ""
+        return token_in(path) if exists(path) else ""
 
     def claim(self, settings: ProcessSettings, secret: str) -> None:
         """Write `client.toml` and the tokens."""

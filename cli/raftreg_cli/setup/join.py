@@ -16,7 +16,7 @@ from raftreg.clock import new_id
 from raftreg.config import AgentSettings
 from raftreg.config.authority import HTTPS_CA, current_ca
 from raftreg.decoding import file_text
-from raftreg.durable import make_directory_durably
+from raftreg.durable import exists, make_directory_durably
 from raftreg.errors import (
     ConfigurationError,
     Conflict,
@@ -107,7 +107,7 @@ async def _inviter(host: Host, word: Word, timeout_s: float) -> Inviter:
     layout.check_free(host.role)
     if copies.is_other_machine(layout):
         raise Conflict(f"this host is a copy of another machine: {_ON_A_COPY}")
-    if not (host.is_set_up or (layout.data / "raft").exists()):
+    if not (host.is_set_up or exists(layout.data / "raft")):
         return Inviter(word, timeout_s)
     inviter = Inviter(word, timeout_s, current_ca(layout.config / HTTPS_CA, layout.data))
     if not await inviter.is_own_cluster():
@@ -168,7 +168,7 @@ def join_for_agent(
     with explained_files():
         make_directory_durably(host.layout.data)
     with host.layout.locked():
-        if file.exists() or not host.is_set_up:  # a used invitation may be taken away
+        if exists(file) or not host.is_set_up:  # a used invitation may be taken away
             process.run(join(host, _word_for_agent(file), TIMEOUT_S))
     return partial(read, base_file=host.settings_file)
 

@@ -23,7 +23,7 @@ from raftreg.client.access.client_file import (
 )
 from raftreg.config.authority import AUTHORITY_FILES, HTTPS_CA
 from raftreg.decoding import file_text
-from raftreg.durable import make_directory_durably, replacing
+from raftreg.durable import exists, make_directory_durably, replacing
 from raftreg.errors import ConfigurationError, Conflict
 
 #: Start of each text file that these commands write. They replace no file without it.
@@ -115,11 +115,11 @@ class Layout:
     def role(self) -> Role | None:
         """Return the role for which the host is set up; None if it is not, or only in part."""
         role = self.claimed
-        return role if role and (self.config / role.settings_file).exists() else None
+        return role if role and exists(self.config / role.settings_file) else None
 
     def present_data(self) -> list[Path]:
         """Return the files and folders in the data directory that `raftreg leave` moves aside."""
-        paths = sorted(self.data.iterdir()) if self.data.exists() else []
+        paths = sorted(self.data.iterdir()) if exists(self.data) else []
         return [path for path in paths if not path.name.startswith((LEFT, "lost+found"))]
 
     def delete_grants(self) -> None:
@@ -176,14 +176,14 @@ class Layout:
     @staticmethod
     def make_directory(path: Path) -> None:
         """Create a directory that everybody may enter, unless it exists."""
-        if not path.exists():
+        if not exists(path):
             make_directory_durably(path)
             path.chmod(0o755)
 
     def write(self, name: str | Path, content: str | bytes, mode: int) -> None:
         """Replace a file durably, unless it has this content. A relative name is in `config`."""
         path, data = self.config / name, content.encode() if isinstance(content, str) else content
-        if path.exists() and path.read_bytes() == data:
+        if exists(path) and path.read_bytes() == data:
             return
         with replacing(path, temporary=path.with_name(f".{path.name}.tmp")) as file:
             file.write(data)

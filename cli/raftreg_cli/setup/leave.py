@@ -14,7 +14,7 @@ from raftreg.client.options import Consistency, Read, segment
 from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings, join_host_port, split_host_port
 from raftreg.config.processes import ProcessSettings
-from raftreg.durable import for_this_process, make_directory_durably, sync_directory
+from raftreg.durable import exists, for_this_process, make_directory_durably, sync_directory
 from raftreg.errors import ConfigurationError, Conflict, Forbidden, RaftregError
 from raftreg.model import SERVER_SERVICE
 from raftreg.schema.access.joining import HOSTS_PATH
@@ -192,7 +192,7 @@ def _move_aside(layout: Layout) -> Path:
     sync_directory(layout.data)
     # The settings go first: what is left then counts as a setup that has not finished.
     for path in (layout.config / name for name in (layout.claimed.files if layout.claimed else ())):
-        if path.exists() and path.suffix in {".toml", ".pem"}:
+        if exists(path) and path.suffix in {".toml", ".pem"}:
             layout.write(aside / path.name, path.read_bytes(), PRIVATE)
         path.unlink(missing_ok=True)
     layout.delete_grants()

@@ -14,6 +14,7 @@ from raftreg.config import token_in
 from raftreg.config.authority import HTTPS_CA
 from raftreg.core.access.invitations import invitation_id
 from raftreg.core.access.records import hash_secret
+from raftreg.durable import exists
 from raftreg.errors import Conflict, RaftregError
 from raftreg.schema.access.joining import JOIN_PATH, Welcome, Word
 from raftreg_cli.setup import texts
@@ -66,7 +67,7 @@ class Person:
     async def leave(self, *, force: bool) -> None:
         """Revoke the token unless `force`, and delete the files. Raises `RaftregError`."""
         with self._layout.locked():
-            if not force and self._token.exists():
+            if not force and exists(self._token):
                 await self._revoke()
             for path in self._files:
                 path.unlink(missing_ok=True)
@@ -84,11 +85,11 @@ class Person:
 
     def _prepared(self, word: Word, timeout_s: float) -> tuple[Inviter, str]:
         """Return the cluster, and the secret: that of an earlier run with this invitation."""
-        present = [str(path) for path in self._files if path.exists()]
+        present = [str(path) for path in self._files if exists(path)]
         if present and not is_ours(self._layout.client_file, _claim(word)):
             remedy = "run `raftreg leave`" if self.has_joined else f"move {', '.join(present)} away"
             raise Conflict(f"{self.directory} is in use: {remedy} first, or name another --dir")
-        secret = token_in(self._token) if self._token.exists() else new_id()
+        secret = token_in(self._token) if exists(self._token) else new_id()
         return Inviter(word, timeout_s, self._ca), secret
 
     def _client_text(self, word: Word, welcome: Welcome) -> str:

@@ -14,6 +14,7 @@ import msgspec
 
 from raftreg.config.files import YAML, decoded
 from raftreg.config.text_files import read_bytes
+from raftreg.durable import exists
 from raftreg.errors import ConfigurationError
 from raftreg.schema.definition_files import definitions_in
 
@@ -88,7 +89,11 @@ def _files(path: Path) -> Iterator[Path]:
     plain = [file for file in seen if not any(p[0] == "." for p in file.relative_to(path).parts)]
     for file in plain:
         _refuse_yaml(file)
-    chosen = [file for file in plain if file.suffix.lower() in _SUFFIXES and file.is_file()]
+    chosen = [
+        file
+        for file in plain
+        if file.suffix.lower() in _SUFFIXES and exists(file) and file.is_file()
+    ]
     if not chosen:
         raise ConfigurationError(f"{path} holds no *.json, *.hcl or *.toml")
     yield from chosen

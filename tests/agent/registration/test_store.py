@@ -7,6 +7,7 @@ import stat
 import threading
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -17,6 +18,7 @@ from raftreg.model import ServiceInstance, Status
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.registration.definitions import load
+from raftreg_agent.registration.persistence import RegistrationPersistence
 from raftreg_agent.registration.record_log import REWRITE_BYTES_MIN, Key, RecordLog
 from raftreg_agent.registration.state import KnownStatus
 from raftreg_agent.registration.store import Store, Table
@@ -97,17 +99,47 @@ async def test_a_damaged_line_is_set_aside_and_said(tmp_path: Path, damage: byte
     assert logs == []
 
 
-async def test_a_value_of_another_shape_is_set_aside(tmp_path: Path) -> None:
-    """As an older or newer version might have written it."""
+async def test_a_value_of_another_version_stays_until_it_is_replaced(tmp_path: Path) -> None:
+    newer = Store(tmp_path)
+    newer.open()
+    newer.put(Table.SERVICES, "a", KnownStatus("c", Status.WARNING))
+    newer.put(Table.CHECKS, "c", CHECK)
+    await newer.close()
+    for is_replaced in (False, True):
+        store = Store(tmp_path)
+        found = store.open()
+        assert (found.services, found.checks) == ((), (CHECK,))
+        (problem,) = RegistrationPersistence(store, Mock()).problems()
+        assert "'a'" in problem.fact
+        if is_replaced:
+            store.put(Table.SERVICES, "a", SERVICE)
+            assert not store.unreadable
+        await store.close()
+
+
+@pytest.mark.parametrize("call", ["stat", "open"])
+@pytest.mark.parametrize("name", ["node-id", "registrations.log"])
+async def test_a_file_that_cannot_be_read_is_not_replaced(tmp_path, monkeypatch, name, call):
+    def start():
+        store = Store(tmp_path)
+        return store.open().services, store.node_id()
+
+    def failing(path, *args, **options):
+        if path.name == name:
+            raise OSError(errno.EIO, "Input/output error")
+        return real(path, *args, **options)
+
     store = Store(tmp_path)
-    store.open()
-    store.put(Table.SERVICES, "a", KnownStatus("c", Status.WARNING))
-    store.put(Table.CHECKS, "c", CHECK)
+    store.put(Table.SERVICES, "a", SERVICE)
     await store.close()
-    found = Store(tmp_path).open()
-    assert found.services == ()
-    assert found.checks == (CHECK,)
-    assert (tmp_path / "registrations.corrupt").exists()
+    before, real = start(), getattr(Path, call)
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, call, failing)
+        if call == "stat":  # as in Python 3.14
+            patch.setattr(Path, "exists", lambda path: path.name != name)
+        with pytest.raises(ConfigurationError, match="Input/output error"):
+            start()
+    assert start() == before
 
 
 async def test_what_a_crash_left_half_written_does_not_count(tmp_path: Path) -> None:

@@ -1,9 +1,13 @@
 """A joined host gives tokens to its users."""
 
+import errno
+from pathlib import Path
+from unittest.mock import Mock
+
 import pytest
 
 from raftreg.client.access.client_file import user_name
-from raftreg.errors import Forbidden
+from raftreg.errors import ConfigurationError, Forbidden
 from raftreg_cli.setup import join
 from raftreg_cli.setup.grant import Grants
 from tests.server.access_rig import by
@@ -44,6 +48,16 @@ async def test_a_valid_secret_stays_and_a_revoked_one_never_returns(cluster, gra
         await grants.write(USER, ["web"])
         assert (await cluster.api.ask("PUT", "/v1/kv/app/web/k", **by(first)))[0] == 403
         assert await cluster.api.json("PUT", "/v1/kv/app/web/k", **by(secret_of(grants)))
+
+
+async def test_a_secret_that_cannot_be_read_is_not_replaced(cluster, grants, monkeypatch):
+    await grants.write(USER, ["web"])
+    first = secret_of(grants)
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "open", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
+        with pytest.raises(ConfigurationError, match="Input/output error"):
+            await grants.write(USER, ["web"])
+    assert await cluster.api.json("PUT", "/v1/kv/app/web/k", **by(first))
 
 
 async def test_neither_a_user_nor_another_host_grants(cluster, grants):
