@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 
+from raftreg.core.levels import NEWEST
 from raftreg.version import build
 from tests.hosts import by_hand, software
 from tests.hosts.cluster import AGENTS, DEPLOY, INVITATION, SERVERS, is_server, moved, section
@@ -45,11 +46,11 @@ async def test_nobody_notices_an_upgrade_a_restart_or_a_downgrade(cluster, load,
 
     await cluster.install(cluster["server-2"])
     await restart(cluster["server-2"], "A restart", build())
-    needs_newest_level = "sudo raftreg history values on"
-    assert "feature level" in (await hosts[0].attempt(needs_newest_level)).output
+    await hosts[0].until("sudo raftreg status; true", f"level is held at {LATEST.level} by")
     await hosts[0].run("sudo sed -i /FEATURE_LEVEL/d /etc/raftreg/server.env")
     await restart(hosts[0], "A restart", build())
-    await hosts[0].until(needs_newest_level)
+    own = "curl -fsS -H @<(sudo raftreg token --header) 127.0.0.1:8500/v1/agent/self"
+    await hosts[0].until(own, f'"feature_level":"{NEWEST}"')
     await load.works()
     assert await load.lost_writes() == []
     assert await load.lost_locks() == []
