@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
+import shutil
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from pathlib import Path
+
+import pytest
 
 from raftreg.schema.access.joining import parse_word
 from tests.docs.page import Step, host_steps
@@ -20,6 +24,8 @@ AGENTS = ("host-1", "host-2")
 #: In a page, the invitation that was printed last for that kind of host.
 INVITATION = "rr1-…"
 DEPLOY = "deploy/README.md"
+#: Runs a test in the event loop of the fixture `pair`.
+ON_PAIR = pytest.mark.asyncio(loop_scope="session")
 
 
 def section(page: str, heading: str) -> list[Step]:
@@ -47,6 +53,14 @@ def secret_in(output: str) -> str:
 def is_server(name: str) -> bool:
     """Return whether a host is for a server."""
     return name.startswith("server-")
+
+
+async def deregister_all(host: Host) -> None:
+    """Deregister the instances of an agent."""
+    agent = "127.0.0.1:8500/v1/agent"
+    for name in json.loads(await host.run(f"curl -fsS {agent}/services")):
+        put = 'curl -s -X PUT -H "X-Consul-Token: $(sudo cat /etc/raftreg/host-token)"'
+        await host.run(f"{put} {agent}/service/deregister/{name}")
 
 
 class Cluster:
@@ -95,6 +109,13 @@ class Cluster:
         """Make three servers and two agents by the lines of README.md."""
         await self.install(*await asyncio.gather(*map(self.add, SERVERS + AGENTS)))
         await self.init_and_join()
+
+    async def set_up_pair(self) -> None:
+        """Make `server-1`, and the agent `host-1` with a copy of `deploy/`."""
+        await self.install(*await asyncio.gather(*map(self.add, ("server-1", "host-1"))))
+        await self.run("server-1", "sudo raftreg init")
+        await self.run("host-1", f"sudo raftreg join {INVITATION}")
+        shutil.copytree(wheel.ROOT / "deploy", self["host-1"].home / "deploy")
 
     async def init_and_join(self) -> None:
         """Make the cluster of `set_up` from hosts on which raftreg is installed."""

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
-import shutil
+import os
+import signal
+from contextlib import suppress
 
 import pytest
+import pytest_asyncio
 
-from tests.hosts.cluster import INVITATION, Cluster
+from tests.hosts.cluster import Cluster, deregister_all
 from tests.hosts.load import Load
 from tests.hosts.rig import rig
-from tests.support.wheel import ROOT
 
 
 def pytest_itemcollected(item):
@@ -36,8 +37,35 @@ def load(cluster):
 @pytest.fixture
 async def host(cluster):
     """The agent of a cluster with one server, with a copy of `deploy/`."""
-    await cluster.install(*await asyncio.gather(*map(cluster.add, ("server-1", "host-1"))))
-    await cluster.run("server-1", "sudo raftreg init")
-    await cluster.run("host-1", f"sudo raftreg join {INVITATION}")
-    shutil.copytree(ROOT / "deploy", cluster["host-1"].home / "deploy")
+    await cluster.set_up_pair()
     return cluster["host-1"]
+
+
+@pytest_asyncio.fixture(scope="session", loop_scope="session")
+async def shared_hosts(built, tmp_path_factory):
+    """The cluster behind `pair`, with a snapshot of its first state."""
+    async with rig(tmp_path_factory.mktemp("hosts")) as opened:
+        cluster = Cluster(opened, built)
+        await cluster.set_up_pair()
+        await cluster["server-1"].run("sudo raftreg snapshot save first.snap")
+        yield cluster
+
+
+@pytest_asyncio.fixture(loop_scope="session")
+async def pair(shared_hosts):
+    """`server-1` and `host-1`, for tests that destroy neither. They need the mark `ON_PAIR`.
+
+    After a test its programs end, and the registry gets its first state. Files stay.
+    """
+    processes = shared_hosts.rig.booted
+    before = len(processes)
+    yield shared_hosts
+    for process in processes[before:]:
+        if process.returncode is None:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+    await shared_hosts["host-1"].run("sudo systemctl stop 'raftreg-proxy@*'")
+    await deregister_all(shared_hosts["host-1"])
+    await shared_hosts["host-1"].run("sudo rm -f /etc/raftreg/tokens/*")
+    await shared_hosts["server-1"].run("sudo raftreg snapshot restore first.snap")
+    await shared_hosts["host-1"].until("raftreg status; true", "2 of 2 alive")

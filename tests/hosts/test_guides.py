@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shlex
 import shutil
@@ -13,7 +12,7 @@ from dataclasses import replace
 from tests.docs.page import KEEPS_RUNNING, Step, host_steps, steps
 from tests.docs.terminal import Terminal
 from tests.docs.test_pages import PAGES, STEP_LIMIT_S
-from tests.hosts.cluster import section
+from tests.hosts.cluster import ON_PAIR, deregister_all, section
 from tests.support.tools import find
 from tests.support.wheel import ROOT
 
@@ -66,10 +65,7 @@ async def following(cluster, host, page_steps):
         for file in outputs.iterdir():
             shutil.copy(file, host.logs / f"{outputs.name}-{file.stem}.log")
         await host.run(f"sudo kill -KILL $(ps -o pid= -s {session}) || true")
-    agent = "127.0.0.1:8500/v1/agent"
-    for name in json.loads(await host.run(f"curl -fsS {agent}/services")):
-        put = 'curl -s -X PUT -H "X-Consul-Token: $(sudo cat /etc/raftreg/host-token)"'
-        await host.run(f"{put} {agent}/service/deregister/{name}")
+    await deregister_all(host)
     await host.run("sudo raftreg grant revoke")
 
 
@@ -83,11 +79,13 @@ def test_no_guide_or_example_is_left_out():
     assert folders == {*EXAMPLES, *RESOLVERS, "patroni", *elsewhere}
 
 
-async def test_each_guide_takes_one_grant(cluster, host):
+@ON_PAIR
+async def test_each_guide_takes_one_grant(pair):
+    host = pair["host-1"]
     for name in GUIDES:
-        async with following(cluster, host, guide(name)):
+        async with following(pair, host, guide(name)):
             pass
-    async with following(cluster, host, on_hosts("docs/operations/grants.md")):
+    async with following(pair, host, on_hosts("docs/operations/grants.md")):
         await host.run("sudo raftreg grant web --user www-data")
         assert "denied" in (await host.attempt("cat /etc/raftreg/tokens/www-data")).output
         await host.run("sudo raftreg grant shop")
@@ -96,13 +94,15 @@ async def test_each_guide_takes_one_grant(cluster, host):
         await host.until("raftreg lookup shop")
 
 
-async def test_the_mesh_with_a_rollout_and_an_experiment(cluster, host):
-    async with following(cluster, host, guide("mesh")) as terminal:
+@ON_PAIR
+async def test_the_mesh_with_a_rollout_and_an_experiment(pair):
+    host = pair["host-1"]
+    async with following(pair, host, guide("mesh")) as terminal:
         calls = f"while sleep 0.1; do curl -so /dev/null 127.0.0.1:9191; done {KEEPS_RUNNING}"
         await terminal.follow(Step(0, calls))
         assert "1 % of the calls go to v2" in await host.run("raftreg rollout start api v2")
         await host.run("raftreg rollout undo api && raftreg mesh split api v2=50")
-        await cluster.follow(on_hosts("docs/guides/chaos.md"))
+        await pair.follow(on_hosts("docs/guides/chaos.md"))
         await host.run(
             "raftreg services register --name api --id api-3 --port 8083 --meta version=v2"
         )
@@ -111,8 +111,10 @@ async def test_the_mesh_with_a_rollout_and_an_experiment(cluster, host):
         await host.run("raftreg chaos stop")
 
 
-async def test_grpc(cluster, host):
-    async with following(cluster, host, guide("grpc")) as terminal:
+@ON_PAIR
+async def test_grpc(pair):
+    host = pair["host-1"]
+    async with following(pair, host, guide("grpc")) as terminal:
         assert "as TCP" not in (await host.attempt("raftreg doctor")).output
         await host.run("raftreg services register --name shop --id other --port 8090")
         own = "raftreg proxy --service shop --service-id other --upstream prices:9192"
@@ -126,10 +128,12 @@ async def test_grpc(cluster, host):
         assert "but listens on 127.0.0.1" in (await host.attempt("raftreg doctor")).output
 
 
-async def test_the_examples(cluster, host):
+@ON_PAIR
+async def test_the_examples(pair):
+    host = pair["host-1"]
     find("haproxy"), find("nginx"), find("patronictl")
     for name in EXAMPLES:
-        async with following(cluster, host, on_hosts(f"deploy/examples/{name}/README.md")):
+        async with following(pair, host, on_hosts(f"deploy/examples/{name}/README.md")):
             pass
     for name, command in RESOLVERS.items():
         find(name)
@@ -137,11 +141,11 @@ async def test_the_examples(cluster, host):
             f"sudo {command.format(f'$PWD/deploy/examples/{name}/raftreg.conf')} {KEEPS_RUNNING}"
         )
         ask = Step(1, "dig @127.0.0.1 +short consul.service.consul", "10.0.0.11\n", only_reads=True)
-        async with following(cluster, host, [Step(0, start), ask]):
+        async with following(pair, host, [Step(0, start), ask]):
             pass
     # The package makes these, and a host has its own /var.
     await host.run("sudo install -d -o postgres /var/lib/postgresql /run/postgresql")
-    async with following(cluster, host, on_hosts("deploy/examples/patroni/README.md")):
+    async with following(pair, host, on_hosts("deploy/examples/patroni/README.md")):
         assert "pg-1" in await host.run("sudo -u postgres raftreg kv get app/orders/leader")
 
 

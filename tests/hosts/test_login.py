@@ -7,7 +7,7 @@ import re
 import shutil
 
 from bench.issuer import Issuer
-from tests.hosts.cluster import moved, section
+from tests.hosts.cluster import ON_PAIR, moved, section
 from tests.support.tools import KUBERNETES, NOMAD, find
 from tests.support.wheel import ROOT
 
@@ -32,17 +32,19 @@ client {
 """
 
 
-async def test_the_guide(cluster, host):
-    server = cluster["server-1"]
+@ON_PAIR
+async def test_the_guide(pair):
+    host = pair["host-1"]
+    server = pair["server-1"]
     programs = [find("nomad", NOMAD), ROOT / "tests/kubernetes/control_plane.sh"]
     programs += (find(name, KUBERNETES) for name in ("kube-apiserver", "kubectl", "etcd"))
     for each in programs:
-        shutil.copy(each, cluster.rig.shared)
+        shutil.copy(each, pair.rig.shared)
     for each in (server, host):
         await each.run("sudo ln -s /srv/shared/* /usr/local/bin")
 
     async def follow(heading):
-        await cluster.follow(moved(section(GUIDE, heading), URLS))
+        await pair.follow(moved(section(GUIDE, heading), URLS))
 
     for part in (a_ci_job, nomad, kubernetes):
         await part(server, host, follow)
