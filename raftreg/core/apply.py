@@ -74,11 +74,13 @@ def apply(state: State, command: Command, time_ms: int) -> Applied:
     changes = Changes(reversible=kind is Txn)
     declared = DECLARATIONS[kind]
     refused = declared.refusal(state, command) if state.level >= levels.LIMITS else None
+    if declared.flaw is not None and state.level >= levels.FLAWS:
+        refused = refused or declared.flaw_refusal(state, command)
     result = refused or owners.refusal(state, command) or declared.handler(state, command, changes)
     if changes.deltas:
         state.catalog.commit(changes, index)
-    elif state.catalog.index < index:
-        state.catalog.index = index
+    elif state.catalog.index < state.index:  # which the handler may have raised
+        state.catalog.index = state.index
     _delete_dependents(state, changes)
     if kind is KVOp and result is True and not changes.topics:
         index = kv.index_of_write(state, command)  # type: ignore[arg-type]

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import KW_ONLY, dataclass
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from raftreg.core.changes import Changes
 from raftreg.core.limits.growth import Growth, Purpose, RowGrowth
 from raftreg.core.results import Refused, Result
 from raftreg.core.state import State
+
+#: Highest number from which a command may let `apply` count on. Snapshots store 64 bits, and
+#: JavaScript's numbers are exact up to here.
+COUNTER_MAX: Final = 1 << 53
 
 _C = TypeVar("_C")
 
@@ -24,6 +28,9 @@ class Declaration(Generic[_C]):
         level: First feature level at which every server can decode the command. Below it the
             command is refused before it is proposed.
         content_level: Returns a higher level for a command that older servers would misread.
+        flaw: Returns why a command would stop `apply`, or leave a state that no snapshot restores;
+            "" if it would not. No server proposes it, and `apply` refuses it from `levels.FLAWS`
+            on. A later check of a released command must test a level of its own.
         refusal: Refuses a command that would exceed a limit (`raftreg.core.limits.rules`).
         effort: Estimates the work of the handler; at least 1 (`raftreg.core.limits.effort`).
         stores: Returns the rows that count for the quota (`raftreg.core.limits.growth`).
@@ -35,6 +42,7 @@ class Declaration(Generic[_C]):
     _: KW_ONLY
     level: int
     content_level: Callable[[_C], int] = lambda _command: 0
+    flaw: Callable[[State, _C], str] | None = None
     refusal: Callable[[State, _C], Refused | None] = lambda _state, _command: None
     effort: Callable[[State, _C], int] = lambda _state, _command: 1
     stores: Callable[[State, _C], Iterable[RowGrowth]] = lambda _state, _command: ()
@@ -43,6 +51,11 @@ class Declaration(Generic[_C]):
     def level_of(self, command: _C) -> int:
         """Return the lowest feature level at which a command may be proposed."""
         return max(self.level, self.content_level(command))
+
+    def flaw_refusal(self, state: State, command: _C) -> Refused | None:
+        """Refuse a command with a flaw; None if it has none."""
+        text = "" if self.flaw is None else self.flaw(state, command)
+        return Refused("invalid_request", text, 400) if text else None
 
     def growth(self, state: State, command: _C) -> Growth:
         """Return the growth by a command if it takes effect.

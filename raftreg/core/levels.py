@@ -73,3 +73,5 @@ HISTORY: Final = 3
 DATACENTERS: Final = 3
 #: Workloads can log in by auth methods.
 LOGIN: Final = 3
+#: Commands with a `Declaration.flaw` are refused, and a refused host leaves no policy.
+FLAWS: Final = 4

@@ -191,7 +191,7 @@ class Writes:
                 f"this request needs feature level {needed}, but the cluster is at {level}: "
                 "upgrade all servers, and remove feature_level_max from their settings"
             )
-        refused = declared.refusal(state, command)
+        refused = declared.refusal(state, command) or declared.flaw_refusal(state, command)
         if refused is not None:
             raise RefusedByRules(refused)
         data = signed(commands.encode(command), Origin(int(self._wall() * 1000), actor, rows))

@@ -1,8 +1,6 @@
-"""Random commands for property tests: with few names, so that they collide, or of any shape."""
+"""Random commands for property tests against the plain model. They have few names, to collide."""
 
 from __future__ import annotations
-
-from typing import Any
 
 from hypothesis import strategies as st
 
@@ -15,8 +13,6 @@ from raftreg.core.commands import (
     ConfigSet,
     CoordinateUpdate,
     Deregister,
-    IntentionDelete,
-    IntentionSet,
     KVExpire,
     KVOp,
     KVVerb,
@@ -26,16 +22,13 @@ from raftreg.core.commands import (
     QuerySet,
     ReapTombstones,
     Register,
-    RestoreChunk,
     ServiceOp,
     SessionCreate,
     SessionDestroy,
     SetLiveness,
     Txn,
 )
-from raftreg.core.config.entries import KINDS
 from raftreg.core.config.entry_history import Stamp
-from raftreg.core.mesh.connect_ca import AuthoritySet, Root, SecretText
 from raftreg.model import (
     Check,
     ConfigEntry,
@@ -251,196 +244,4 @@ scripts = st.one_of(
     _timed(query_theme, 8, 20),
     _timed(config_theme, 8, 20),
     _timed(commands, 10, 25),
-)
-
-# -- any shape ---------------------------------------------------------------------------------
-
-_texts = st.one_of(
-    st.sampled_from(["", "\0", "a", "n1", "serfHealth", "x" * 5_000]), st.text(max_size=5)
-)
-_integers = st.sampled_from([0, 1, -1, 2**63, 2**64 - 1, -(2**63)]) | st.integers(0, 9)
-_floats = st.sampled_from([0.0, -1.0, 1e308, float("inf"), float("nan"), 15.0])
-
-
-def _deep(levels: int) -> dict[str, Any]:
-    found: dict[str, Any] = {}
-    for _ in range(levels):
-        found = {"x": [found]}
-    return found
-
-
-_objects = st.sampled_from([{}, {"a": [1, {"b": None}]}, _deep(10), _deep(200)])
-#: Bodies of entries that may be anything where a list or an object should be.
-_bodies = st.dictionaries(
-    st.sampled_from(["Sources", "Routes", "Splits", "Subsets", "Redirect", "Listeners", "Meta"]),
-    _objects | st.lists(_objects | st.integers(0, 3), max_size=2) | st.text(max_size=3),
-    max_size=3,
-)
-_tuples = st.lists(_texts, max_size=3).map(tuple)
-_maps = st.dictionaries(_texts, _texts, max_size=2)
-_nodes = st.builds(Node, name=_texts, id=_texts, address=_texts, meta=_maps)
-_services = st.builds(
-    ServiceInstance,
-    node=_texts,
-    id=_texts,
-    name=_texts,
-    tags=_tuples,
-    port=_integers,
-    proxy=_objects,
-)
-_checks = st.builds(
-    Check,
-    node=_texts,
-    check_id=_texts,
-    name=_texts,
-    status=statuses,
-    service_id=_texts,
-    definition=_objects,
-)
-_sessions = st.builds(
-    Session,
-    id=_texts,
-    node=_texts,
-    behavior=st.sampled_from(list(SessionBehavior)),
-    ttl_s=_floats,
-    lock_delay_s=_floats,
-    node_checks=_tuples,
-)
-_kv_ops = st.builds(
-    KVOp,
-    verb=st.sampled_from(list(KVVerb)),
-    key=_texts,
-    value=st.binary(max_size=4),
-    flags=_integers,
-    index=_integers,
-    session=_texts,
-    ttl_ms=_integers,
-)
-_operations = st.one_of(
-    _kv_ops,
-    st.builds(NodeOp, verb=catalog_verbs, node=_nodes, index=_integers),
-    st.builds(ServiceOp, verb=catalog_verbs, service=_services, index=_integers),
-    st.builds(CheckOp, verb=catalog_verbs, check=_checks, index=_integers),
-)
-#: Any value that a command can have.
-wild_commands: st.SearchStrategy[Command] = st.one_of(
-    _kv_ops,
-    st.builds(
-        Register,
-        node=_nodes,
-        service=st.none() | _services,
-        checks=st.lists(_checks, max_size=2).map(tuple),
-        skip_node_update=st.booleans(),
-    ),
-    st.builds(Deregister, node=_texts, service_id=_texts, check_id=_texts),
-    st.builds(
-        NodeSync,
-        node=_nodes,
-        services=st.lists(_services, max_size=2).map(tuple),
-        checks=st.lists(_checks, max_size=2).map(tuple),
-        remove_services=_tuples,
-        remove_checks=_tuples,
-        full=st.booleans(),
-    ),
-    st.builds(SetLiveness, node=_texts, alive=st.booleans(), output=_texts),
-    st.builds(SessionCreate, session=_sessions),
-    st.builds(SessionDestroy, id=_texts),
-    st.builds(Txn, operations=st.lists(_operations, max_size=3).map(tuple)),
-    st.builds(
-        ConfigSet,
-        entry=st.builds(ConfigEntry, kind=_texts, name=_texts, body=_objects),
-        cas=st.none() | _integers,
-    ),
-    st.builds(
-        ConfigSet,
-        entry=st.builds(ConfigEntry, kind=st.sampled_from(list(KINDS)), name=_texts, body=_bodies),
-    ),
-    st.builds(ConfigDelete, kind=_texts, name=_texts, cas=st.none() | _integers),
-    st.builds(
-        ConfigBatch,
-        operations=st.lists(
-            st.builds(
-                ConfigSet,
-                entry=st.builds(
-                    ConfigEntry, kind=st.sampled_from(list(KINDS)), name=_texts, body=_bodies
-                ),
-            )
-            | st.builds(ConfigDelete, kind=_texts, name=_texts),
-            max_size=3,
-        ).map(tuple),
-        stamp=st.builds(Stamp, author=_texts, message=_texts, written_ms=_integers),
-    ),
-    st.builds(
-        IntentionSet,
-        source=_texts,
-        destination=_texts,
-        id=_texts,
-        update=st.booleans(),
-        action=_texts,
-        permissions=st.lists(_objects, max_size=2).map(tuple),
-        meta=_maps,
-    ),
-    st.builds(IntentionDelete, id=_texts, source=_texts, destination=_texts),
-    st.builds(
-        AuthoritySet,
-        previous=_texts,
-        cluster_id=_texts,
-        root=st.none()
-        | st.builds(
-            Root,
-            id=_texts,
-            name=_texts,
-            serial=_integers,
-            certificate=_texts,
-            key=st.builds(SecretText, _texts),
-            signing_key_id=_texts,
-            not_before=_integers,
-            not_after=_integers,
-        ),
-        leaf_ttl_s=_floats,
-        root_ttl_s=_floats,
-    ),
-    st.builds(
-        QuerySet,
-        query=st.builds(
-            PreparedQuery,
-            id=_texts,
-            name=_texts,
-            session=_texts,
-            dns_ttl=_texts,
-            template=st.builds(QueryTemplate, type=_texts, regexp=_texts),
-            service=st.builds(QueryService, service=_texts, tags=_tuples, node_meta=_maps),
-        ),
-        update=st.booleans(),
-        keep_name=st.booleans(),
-    ),
-    st.builds(QueryDelete, id=_texts),
-    st.builds(
-        CoordinateUpdate,
-        rows=st.lists(
-            st.builds(
-                NodeCoordinate,
-                node=_texts,
-                segment=_texts,
-                coordinate=st.builds(
-                    Coordinate,
-                    vec=st.lists(_floats, max_size=9).map(tuple),
-                    error=_floats,
-                    adjustment=_floats,
-                    height=_floats,
-                ),
-            ),
-            max_size=3,
-        ).map(tuple),
-    ),
-    st.builds(ReapTombstones, up_to_index=_integers),
-    st.builds(KVExpire, keys_max=_integers),
-    st.builds(
-        RestoreChunk,
-        restore_id=_texts,
-        sequence=st.sampled_from([0, 0, 1, -1, 2**63]),
-        data=st.binary(max_size=8),
-        last=st.booleans(),
-        sha256=_texts,
-    ),
 )

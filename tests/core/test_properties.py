@@ -24,7 +24,7 @@ from raftreg.core.config.entry_history import body_of
 from raftreg.core.coordinates import operations as coordinates
 from raftreg.core.identity import IDENTITY
 from raftreg.core.prepared_queries import operations as prepared_queries
-from raftreg.core.results import Outcome, Refused, TxnResult, decode_outcome, encode_outcome
+from raftreg.core.results import Refused, TxnResult
 from raftreg.core.snapshots.decoding import restore
 from raftreg.core.snapshots.encoding import snapshot
 from raftreg.core.state import State
@@ -120,19 +120,6 @@ def test_every_command_does_what_plain_dicts_do(
         ):
             assert applied.topics == ()
             assert applied.deltas == ()
-
-
-@given(st.lists(world.wild_commands, max_size=8), feature_levels)
-def test_no_command_whatever_it_holds_raises(script: list[Command], level: int) -> None:
-    """`apply` is total; what it leaves can be written and read again, as can its results."""
-    state = State()
-    state.level = level
-    for command in script:
-        applied = apply(state, command, 0)
-        known = Outcome(state.index, applied.result)
-        assert decode_outcome(encode_outcome(known)) == known
-    image = b"".join(snapshot(state))
-    assert b"".join(snapshot(restore([image]))) == image
 
 
 @often

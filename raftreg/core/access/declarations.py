@@ -23,8 +23,9 @@ from raftreg.core.access.invitations import (
     InvitationRevoke,
     PersonAdmit,
 )
+from raftreg.core.access.records import AclToken
 from raftreg.core.access.rule_limits import rules_refusal
-from raftreg.core.declaration import Declaration
+from raftreg.core.declaration import COUNTER_MAX, Declaration
 from raftreg.core.levels import DATACENTERS, GRANTS, INVITATIONS
 from raftreg.core.results import Refused
 from raftreg.core.state import State
@@ -32,6 +33,21 @@ from raftreg.core.state import State
 
 def _refusal(state: State, command: AclTokenSet | AclRoleSet | AclPolicySet) -> Refused | None:
     return rules_refusal(state.acl, command)
+
+
+def _method_flaw(*tokens: AclToken) -> str:
+    """Find a token of an auth method: only `Login` records the use that each of them needs."""
+    has_method = any(token.origin.method for token in tokens)
+    return "only a login writes a token of an auth method" if has_method else ""
+
+
+def _grant_flaw(state: State, command: GrantSet) -> str:
+    new = command.token
+    return _method_flaw(new, state.acl.tokens.get(new.accessor, new))
+
+
+def _invitation_flaw(_: State, command: InvitationCreate) -> str:
+    return "the invitation has too many uses" if command.invitation.uses > COUNTER_MAX else ""
 
 
 def _invitation_level(command: InvitationCreate) -> int:
@@ -43,8 +59,14 @@ def _invitation_level(command: InvitationCreate) -> int:
 
 COMMANDS: Final = (
     Declaration(AclConfigure, writes.configure, level=1),
-    Declaration(AclBootstrap, writes.bootstrap, level=1),
-    Declaration(AclTokenSet, writes.write_token, level=1, refusal=_refusal),
+    Declaration(AclBootstrap, writes.bootstrap, level=1, flaw=lambda _, c: _method_flaw(c.token)),
+    Declaration(
+        AclTokenSet,
+        writes.write_token,
+        level=1,
+        flaw=lambda _, c: "" if c.update else _method_flaw(c.token),
+        refusal=_refusal,
+    ),
     Declaration(AclTokenDelete, writes.delete_tokens, level=1),
     Declaration(AclPolicySet, writes.write_policy, level=1, refusal=_refusal),
     Declaration(AclPolicyDelete, writes.delete_policy, level=1),
@@ -55,10 +77,21 @@ COMMANDS: Final = (
         invitation_writes.create,
         level=INVITATIONS,
         content_level=_invitation_level,
+        flaw=_invitation_flaw,
     ),
     Declaration(InvitationRevoke, invitation_writes.revoke, level=INVITATIONS),
-    Declaration(HostAdmit, invitation_writes.admit, level=INVITATIONS),
-    Declaration(PersonAdmit, invitation_writes.admit_person, level=GRANTS),
-    Declaration(GrantSet, host_writes.grant, level=GRANTS),
+    Declaration(
+        HostAdmit,
+        invitation_writes.admit,
+        level=INVITATIONS,
+        flaw=lambda _, c: _method_flaw(c.token, c.lookup_token),
+    ),
+    Declaration(
+        PersonAdmit,
+        invitation_writes.admit_person,
+        level=GRANTS,
+        flaw=lambda _, c: _method_flaw(c.token),
+    ),
+    Declaration(GrantSet, host_writes.grant, level=GRANTS, flaw=_grant_flaw),
     Declaration(HostForget, host_writes.forget, level=GRANTS),
 )

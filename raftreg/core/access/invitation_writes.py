@@ -6,6 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from raftreg.core import levels
 from raftreg.core.access import writes
 from raftreg.core.access.commands import AclPolicySet, AclTokenDelete, AclTokenSet
 from raftreg.core.access.host_tokens import person_accessor
@@ -79,8 +80,12 @@ def admit(state: State, command: HostAdmit, changes: Changes) -> bool | Refused:
         return True
     if refused := admit_refusal(state, command):
         return refused
-    for policy in (command.policy, command.keys_policy):
-        if policy is not None and policy.id not in state.acl.policies:
+    policies = [each for each in (command.policy, command.keys_policy) if each is not None]
+    new = (each for each in policies if each.id not in state.acl.policies)
+    if state.level >= levels.FLAWS and (refused := writes.policies_refusal(state, new)):
+        return refused
+    for policy in policies:
+        if policy.id not in state.acl.policies:
             written = writes.write_policy(state, AclPolicySet(policy=policy), changes)
             if isinstance(written, Refused):
                 return written

@@ -6,6 +6,7 @@ different resources.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final, TypeVar
 
 import msgspec
@@ -157,13 +158,24 @@ def write_policy(state: State, command: AclPolicySet, changes: Changes) -> str |
         return invalid(f"Changing the builtin {name} policy is not permitted")
     if command.update is not (old is not None):
         return wrong_id("policy", policy.id, exists=old is not None)
-    if table.policy_named(policy.name) not in (None, old):
-        return invalid(f"Invalid Policy: A Policy with Name {quoted(policy.name)} already exists")
-    if old is None and len(table.policies) >= POLICIES_MAX:
-        return too_many(POLICIES_MAX, "policies")
+    if refused := policies_refusal(state, (policy,)):
+        return refused
     table.put_policy(indexed(policy, old, state.index))
     _publish(Note("policy", action_of(old, policy), policy.id, policy.name), changes)
     return policy.id
+
+
+def policies_refusal(state: State, policies: Iterable[AclPolicy]) -> Refused | None:
+    """Refuse policies that are written together if a name is taken, or the table is full."""
+    table, count = state.acl, len(state.acl.policies)
+    ids: dict[str, str] = {}
+    for policy in policies:
+        name = policy.name
+        if ids.setdefault(name.lower(), (table.policy_named(name) or policy).id) != policy.id:
+            return invalid(f"Invalid Policy: A Policy with Name {quoted(name)} already exists")
+        if policy.id not in table.policies and (count := count + 1) > POLICIES_MAX:
+            return too_many(POLICIES_MAX, "policies")
+    return None
 
 
 def delete_policy(state: State, command: AclPolicyDelete, changes: Changes) -> bool | Refused:

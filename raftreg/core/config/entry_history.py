@@ -262,6 +262,8 @@ def _differing_paths(old: Any, new: Any, prefix: str) -> Iterator[str]:
     elif isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
         for at, pair in enumerate(zip(old, new, strict=True)):
             yield from _differing_paths(*pair, f"{prefix}[{at}]")
+    elif isinstance(old, list) and isinstance(new, tuple):  # a snapshot turns tuples into lists
+        yield from _differing_paths(tuple(old), new, prefix)
     elif type(old) is not type(new) or old != new:
         yield prefix
 

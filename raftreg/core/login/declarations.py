@@ -9,6 +9,7 @@ from raftreg.core.levels import LOGIN
 from raftreg.core.limits import effort
 from raftreg.core.login import writes
 from raftreg.core.login.records import (
+    ANY_TOKEN,
     AuthMethodDelete,
     AuthMethodSet,
     BindingRuleDelete,
@@ -16,12 +17,21 @@ from raftreg.core.login.records import (
     Login,
     LoginUse,
 )
+from raftreg.core.state import State
+
+
+def _login_flaw(_: State, command: Login) -> str:
+    """Find a token whose use a snapshot would lose, or take for that of all tokens."""
+    if command.token.accessor == ANY_TOKEN:
+        return f"{ANY_TOKEN} is no accessor"
+    return "" if command.token.origin.method else "the token of a login needs an auth method"
+
 
 COMMANDS: Final = (
     Declaration(AuthMethodSet, writes.write_method, level=LOGIN),
     Declaration(AuthMethodDelete, writes.delete_method, level=LOGIN, effort=effort.unknown),
     Declaration(BindingRuleSet, writes.write_rule, level=LOGIN),
     Declaration(BindingRuleDelete, writes.delete_rule, level=LOGIN),
-    Declaration(Login, writes.login, level=LOGIN, refusal=writes.login_refusal),
+    Declaration(Login, writes.login, level=LOGIN, flaw=_login_flaw, refusal=writes.login_refusal),
     Declaration(LoginUse, writes.record_use, level=LOGIN),
 )

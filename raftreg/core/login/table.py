@@ -97,10 +97,13 @@ class LoginTable:
         return [*self.used_ms.items(), *[(ANY_TOKEN, self.any_used_ms)] * bool(self.any_used_ms)]
 
     def load_uses(self, tokens: Iterable[AclToken], uses: dict[str, int]) -> None:
-        """Count the tokens of logins in a new table. Raises `KeyError` for one without a use."""
+        """Count the tokens of logins in a new table.
+
+        Below `levels.FLAWS`, other commands could write a token with an auth method. It has no use.
+        """
         self.any_used_ms = uses.get(ANY_TOKEN, 0)
         for token in tokens:
-            if token.origin.method:
+            if token.origin.method and token.accessor in uses:
                 self.add_token(token, uses[token.accessor])
 
     def restart_uses(self, now_ms: int) -> None:

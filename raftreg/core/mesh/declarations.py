@@ -20,4 +20,10 @@ def _authority_set(state: State, command: AuthoritySet, changes: Changes) -> boo
     return result
 
 
-COMMANDS: Final = (Declaration(AuthoritySet, _authority_set, level=FIRST),)
+def _flaw(_: State, command: AuthoritySet) -> str:
+    """Find a new authority without a cluster id, which snapshots would leave out."""
+    is_first = command.root is not None and not command.previous
+    return "the first root needs a cluster id" if is_first and not command.cluster_id else ""
+
+
+COMMANDS: Final = (Declaration(AuthoritySet, _authority_set, level=FIRST, flaw=_flaw),)

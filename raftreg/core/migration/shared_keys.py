@@ -15,10 +15,11 @@ from typing import Final
 
 import msgspec
 
+from raftreg.core.config.entries import SHARED_KEYS
 from raftreg.core.results import Refused, quoted
 from raftreg.model import ConfigEntry
 
-KIND: Final = "raftreg-shared-keys"
+KIND: Final = SHARED_KEYS
 ENTRY: Final = (KIND, "consul")
 #: Keys of raftreg's own functions. They always belong to raftreg.
 RESERVED: Final = "raftreg/"

@@ -7,7 +7,7 @@ from collections.abc import Generator, Iterable, Iterator
 
 import msgspec
 
-from raftreg.core.levels import FIRST, LIMITS, NEWEST
+from raftreg.core.levels import FIRST, FLAWS, LIMITS, NEWEST
 from raftreg.core.limits.sizes import without_tags
 from raftreg.core.snapshots.layout import FORMAT, FRAME, FRAME_BYTES_MAX, MAGIC, Header
 from raftreg.core.snapshots.tables import Rows, Table
@@ -83,9 +83,18 @@ def restoring(chunks: Iterable[bytes], cluster_level: int) -> Generator[None, No
         for table in Table:
             if table.load is not None:
                 yield from table.load(state, tables[table], tables) or ()
+        if cluster_level < FLAWS:
+            _require_uses(state)
     except (KeyError, ValueError) as error:
         raise SnapshotError(f"the rows of the snapshot contradict each other: {error}") from error
     return state
+
+
+def _require_uses(state: State) -> None:
+    """Raise `KeyError` for a token of an auth method without a use, as servers of 0.4 do."""
+    for token in state.acl.tokens.values():
+        if token.origin.method and token.accessor not in state.logins.used_ms:
+            raise KeyError(token.accessor)
 
 
 def summary(chunks: Iterable[bytes]) -> Summary:

@@ -32,7 +32,6 @@ _BRIDGE_KEYS: Final = f"{RESERVED}bridge/"
 _PREFIXES_MAX: Final = 64
 #: Keys in one request to write or delete copies. A bridge sends far fewer.
 COPIES_MAX: Final = 1_024
-_INDEX_MAX: Final = 1 << 53  #: JavaScript's numbers are exact up to here
 
 
 class SharedKeyRoutes(Endpoints):
@@ -122,6 +121,4 @@ def _indexes(request: web.Request) -> dict[str, int]:
     """Return the parameters `cas` and `index-min`."""
     query = query_of(request)
     index_min = parse_uint(query.get("index-min", "0"), "Invalid index-min")
-    if index_min > _INDEX_MAX:
-        raise InvalidRequest(f"Invalid index-min: it must be at most {_INDEX_MAX}")
     return {"cas": parse_uint(query.get("cas", "0"), "Invalid cas"), "index_min": index_min}

@@ -17,6 +17,7 @@ from aiohttp.test_utils import TestServer
 from raftreg.client import RegistryClient
 from raftreg.clock import SystemClock
 from raftreg.config import ConsulSettings
+from raftreg.core import levels
 from raftreg.core.commands import SharedKeysSet
 from raftreg.core.migration.shared_keys import SharedKeys
 from raftreg.server.migration.routes import COPIES_MAX, PATH
@@ -271,6 +272,17 @@ async def test_an_absurd_index_of_consul_is_refused(both: Both) -> None:
     where = f"{PATH}/copies?cas={index}&index-min={2**64 - 1}"
     assert (await both.raftreg.ask("PUT", where, json={}))[0] == 400
     assert (await both.raftreg.json("GET", PATH))["Index"] == index
+
+
+async def test_an_absurd_lock_index_is_not_proposed(both: Both) -> None:
+    """After one more lock no snapshot could be written, and older servers would accept it."""
+    state = both.raftreg.machine.state
+    state.level = levels.FLAWS - 1
+    index = (await both.raftreg.json("GET", PATH))["Index"]
+    copies = {"Written": [{"Key": "a", "Value": "", "LockIndex": 2**64 - 1}]}
+    status, text, _ = await both.raftreg.ask("PUT", f"{PATH}/copies?cas={index}", json=copies)
+    assert (status, text) == (400, f"LockIndex must be at most {2**53}")
+    assert "a" not in state.kv.rows
 
 
 async def test_a_bridge_does_not_take_copies_for_raftregs_keys(both: Both) -> None:

@@ -24,6 +24,8 @@ SERVICE_INTENTIONS: Final = "service-intentions"
 MESH: Final = "mesh"
 #: Written only by `raftreg.core.datacenters`.
 DATACENTERS: Final = "raftreg-datacenters"
+#: Written only by `raftreg.core.migration`.
+SHARED_KEYS: Final = "raftreg-shared-keys"
 
 KINDS: Final = MappingProxyType[str, Any](
     {
