@@ -27,6 +27,7 @@ from tests.support.tools import NOT_INSTALLED, UNABLE
 pytest_plugins = [
     "tests.support.wheel",
     "tests.support.forked_starts",
+    "tests.support.loopback",
     "tests.support.process_logs",
     "tests.support.tiers",
     "tests.support.costs",

@@ -35,6 +35,7 @@ def _bench(*arguments: str, **environment: str) -> tuple[int, str, str]:
     return done.exit_code, done.stdout, done.stderr
 
 
+@pytest.mark.short
 def test_both_systems_are_measured_in_one_run(tmp_path: Path, data: Path, standin: Path) -> None:
     """With a Consul, a row has the samples of both, and the table names it."""
     file = tmp_path / "figures.json"

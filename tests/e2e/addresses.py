@@ -10,6 +10,9 @@ import itertools
 import socket
 from collections.abc import Iterator
 
+from tests.support.loopback import has_one_address
+from tests.support.tools import unable
+
 _RESERVATION_PORT = 8299
 _BLOCKS = range(20, 120)
 
@@ -39,6 +42,8 @@ class AddressBlock:
 
 def _reserve() -> tuple[socket.socket, int]:
     """Reserve a free block; return the socket that holds it, and its number."""
+    if has_one_address():
+        unable("loopback has only 127.0.0.1")
     for block in _BLOCKS:
         reservation = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         try:

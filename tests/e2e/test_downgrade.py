@@ -144,7 +144,8 @@ async def test_a_held_cluster_goes_back_with_all_that_it_wrote(api, new_cluster,
     services = (await api.get(agent, "/v1/agent/services")).json()
     assert set(services) == {"in-a-snapshot", "in-the-log"}
     said = agent.log.read_text()[logged:]
-    assert "it has another format" in said  # the saved view, which a server replaces
+    # Versions before 0.4 ignore the saved view, which a server replaces.
+    assert ("it has another format" in said) == (release.level <= V0_3.level)
     assert "damaged" not in said
 
     await _send(api, first, "kv/?recurse", None, "DELETE")

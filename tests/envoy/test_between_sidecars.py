@@ -29,6 +29,7 @@ async def answered(caller: Sidecar, callee: Sidecar, path: str, status: int, **a
     await eventually(found)
 
 
+@pytest.mark.short
 async def test_who_may_call_what(caller: Sidecar, callee: Sidecar, env: Environment) -> None:
     """Intentions decide by the caller's certificate, and by what it asks for."""
     await env.configure("service-defaults", callee.service, Protocol="http")

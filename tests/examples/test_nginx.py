@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 import aiohttp
+import pytest
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Member
@@ -17,6 +18,7 @@ from tests.support.waiting import until
 _REQUESTS = 30
 
 
+@pytest.mark.short
 async def test_requests_go_where_the_registry_says(
     agent: Member,
     api: Api,

@@ -33,7 +33,7 @@ WITH_NAMESPACES = [
     ("bank", "kill-all"),
     ("watch", "partition-flapping"),
     ("once", "kill-leader"),
-    ("tokens", "partition-leader"),
+    pytest.param("tokens", "partition-leader", marks=pytest.mark.short),
     ("set", "replace-servers"),
     ("unique", "clone-server"),
     ("register", "planned-restart"),
@@ -44,7 +44,7 @@ WITH_PROCESSES = [
     ("bank", "kill-all"),
     ("watch", "rolling-restart"),
     ("once", "kill-majority"),
-    ("tokens", "kill-leader"),
+    pytest.param("tokens", "kill-leader", marks=pytest.mark.short),
 ]
 CELLS = WITH_PROCESSES if capabilities().lacks() else WITH_NAMESPACES
 SMALL = ("--nodes", "3", "--concurrency", "5", "--rate", "60", "--seed", "11")

@@ -81,6 +81,7 @@ async def _versions(site):
     return response.index, [each["metadata"]["resourceVersion"] for each in await site.slices("db")]
 
 
+@pytest.mark.short
 async def test_pods_are_found_while_they_are_ready(site):
     registrar = site.start()
     await until_logged(registrar, "ACL not found")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import aiohttp
+import pytest
 import schemathesis
 
 from raftreg.core.commands import CatalogVerb, KVVerb
@@ -18,6 +19,7 @@ BETWEEN_OURSELVES = ("/v1/internal/", "/v3/discovery:", "/ui")
 PUBLIC_ALL_THE_SAME = ("/v1/internal/ui/",)
 
 
+@pytest.mark.short
 def test_every_route_is_described() -> None:
     """Each route has a description of its parameters and responses."""
     silent = [
@@ -30,6 +32,7 @@ def test_every_route_is_described() -> None:
     assert silent == []
 
 
+@pytest.mark.short
 def test_every_route_declares_a_permission() -> None:
     """This includes internal routes. A forgotten declaration would need `acl:write`."""
     silent = [

@@ -30,6 +30,7 @@ def test_every_promise_holds_under_faults() -> None:
 
 
 @pytest.mark.parametrize("seed", [4, 8])
+@pytest.mark.short
 def test_a_seed_gives_the_same_run_in_any_process(seed: int) -> None:
     """A seed gives the same history again, also in processes with other hash seeds."""
     here = run_seed(seed, 4.0)

@@ -228,7 +228,7 @@ async def test_random_peers_mix_up_no_calls_and_leak_nothing() -> None:
     begun: Counter[bytes] = Counter()
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(lambda _, context: faults.append(context))
-    files = len(os.listdir("/proc/self/fd"))  # noqa: PTH208 - a count is all that is wanted
+    files = len(os.listdir("/dev/fd"))  # noqa: PTH208 - a count is all that is wanted
     async with rig(*(moody(rng, begun) for _ in range(3)), api=SETTINGS, limits=LIMITS) as proxy:
         async with asyncio.TaskGroup() as tasks:
             callers = [tasks.create_task(wander(proxy, rng, each)) for each in range(CALLERS)]
@@ -244,6 +244,6 @@ async def test_random_peers_mix_up_no_calls_and_leak_nothing() -> None:
     # Without a mark it is a stranger's, who took the port for one that he had before.
     assert [mark for mark, times in begun.items() if mark[:5] == b"POST<" and times > 1] == []
     assert faults == []
-    assert len(os.listdir("/proc/self/fd")) < files + 10  # noqa: PTH208 - loops open some of their own
+    assert len(os.listdir("/dev/fd")) < files + 10  # noqa: PTH208 - loops open some of their own
     timers = [each for each in getattr(loop, "_scheduled", ()) if not each.cancelled()]
     assert len(timers) <= 1  # the wait just before
