@@ -11,8 +11,8 @@ import msgspec
 from raftreg.core.access.invitations import HostAdmit, Invitation
 from raftreg.core.access.records import AclToken
 from raftreg.core.commands import KVOp, RestoreChunk
-from raftreg.core.levels import DATACENTERS, GRANTS, READABLE_TREES
-from raftreg.core.mesh.connect_ca import AuthoritySet
+from raftreg.core.levels import DATACENTERS, GRANTS, READABLE_TREES, ROOT_DEADLINES
+from raftreg.core.mesh.connect_ca import AuthoritySet, Root
 
 _T = TypeVar("_T")
 _NESTED = (tuple, msgspec.Struct)
@@ -20,11 +20,12 @@ _NESTED = (tuple, msgspec.Struct)
 #: New fields of commands and of replicated rows, by type and name, each with its level.
 FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
     AclToken: {"origin": GRANTS},
-    AuthoritySet: {"passive": 1},
+    AuthoritySet: {"passive": 1, "now_s": ROOT_DEADLINES, "replaced_s": ROOT_DEADLINES},
     HostAdmit: {"keys_policy": GRANTS},
     Invitation: {"keys": GRANTS, "user": GRANTS, "read_only": GRANTS, "datacenter": DATACENTERS},
     KVOp: {"ranges": READABLE_TREES},
     RestoreChunk: {"keep_acl": 1},
+    Root: {"trusted_until": ROOT_DEADLINES},
 }
 #: From this level on, `at_level` changes nothing.
 ALL_FIELDS: Final = max(level for fields in FIELDS.values() for level in fields.values())

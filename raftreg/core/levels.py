@@ -75,3 +75,5 @@ DATACENTERS: Final = 3
 LOGIN: Final = 3
 #: Commands with a `Declaration.flaw` are refused, and a refused host leaves no policy.
 FLAWS: Final = 4
+#: A replaced root of the mesh also has a deadline by the wall clock.
+ROOT_DEADLINES: Final = 4

@@ -1,7 +1,7 @@
 """Upkeep of the registry by its leader.
 
-It writes the cluster id and the first entries, deletes old tombstones, turns access control on, and
-deregisters the hosts of removed servers.
+It writes the cluster id and the first entries, deletes old tombstones, turns access control on,
+removes replaced roots of the mesh, and deregisters the hosts of removed servers.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from raftreg.server.access.upkeep import AccessUpkeep
 from raftreg.server.config.bootstrap_entries import BootstrapEntries
 from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
+from raftreg.server.mesh.root_expiry import due_command
 from raftreg.server.writes import propose_in_term
 
 TOMBSTONE_AGE_S = 15 * 60.0  #: longer than any blocking query
@@ -130,6 +131,7 @@ class Upkeep:
             return
         for name, part in (
             ("cluster id", self._write_identity),
+            ("mesh roots", self._expire_roots),
             ("first entries", self._write_first_entries),
             ("access control", self._keep_access_control),
             ("tombstones", self._reap_tombstones),
@@ -141,6 +143,14 @@ class Upkeep:
         if not self.epoch():
             entry = identity_entry(self._new_id(), is_first=True)
             await self._propose(ConfigSet(entry=entry, cas=0), term)
+
+    async def _expire_roots(self, term: int) -> None:
+        state = self._machine.state
+        if command := due_command(state, self._replica.cluster_time_ms(), self._clock.wall()):
+            before = {root.id for root in state.connect.roots}
+            await self._propose(command, term)
+            for root_id in sorted(before - {root.id for root in state.connect.roots}):
+                _log.info("root_removed", root=root_id)
 
     async def _write_first_entries(self, term: int) -> None:
         if self._bootstrapped_in != term:

@@ -160,6 +160,7 @@ class Sidecar:
 
     Attributes:
         ports: Listen ports by upstream.
+        checks: Its checks; empty for the default ones, which may pass only after ten seconds.
     """
 
     def __init__(self, environment: Environment, service: str) -> None:
@@ -168,6 +169,7 @@ class Sidecar:
         self.behind = Instance(service)
         self.port = free_port()
         self.ports: dict[str, int] = {}
+        self.checks: list[dict[str, str]] = []
 
     async def start(self) -> None:
         """Register service and sidecar, and start the sidecar."""
@@ -184,7 +186,7 @@ class Sidecar:
         upstreams = [
             {"DestinationName": name, "LocalBindPort": port} for name, port in self.ports.items()
         ]
-        sidecar = {"Port": self.port, "Proxy": {"Upstreams": upstreams}, "Checks": []}
+        sidecar = {"Port": self.port, "Proxy": {"Upstreams": upstreams}, "Checks": self.checks}
         connect = {"SidecarService": sidecar}
         await self.environment.register(self.service, self.behind, Connect=connect)
 

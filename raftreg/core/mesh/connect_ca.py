@@ -1,8 +1,10 @@
 """The replicated part of the mesh's certificate authority: root certificates and settings.
 
 Servers create keys and certificates (`raftreg.server.mesh.certificate_issuer`). This module decides
-which roots are trusted. The active root signs; earlier roots stay trusted until all leaf
-certificates that they signed have expired.
+which roots are trusted. The active root signs; a replaced root stays trusted for two lifetimes
+of a leaf certificate. The first of two clocks ends that time: cluster time stands still while all
+servers are down and is another one after a restore, and a wall clock may have been ahead. The
+leader proposes the removal (`raftreg.server.mesh.root_expiry`).
 
 **The private keys of the roots are part of the replicated state**, so they are in the log, in
 snapshots and in the response of `/v1/snapshot`. No other response, message or log line shows them.
@@ -24,6 +26,7 @@ ROOT_TTL_S = 10 * 365 * 24 * 3600.0
 PassiveValue = str | int | float | bool
 
 TTL_S_MAX = 100 * 366 * 86_400.0  #: limit of all lifetimes
+_WALL_S_MAX = 1 << 40
 
 
 class SecretText(msgspec.Struct, frozen=True):
@@ -48,6 +51,8 @@ class Root(msgspec.Struct, frozen=True, kw_only=True):
         not_before, not_after: Seconds since the epoch.
         key_type, key_bits: "ec" and the size of its curve.
         rotated_out_ms: Cluster time at which it stopped signing; 0 for the active root.
+        trusted_until: Deadline of a replaced root, in seconds since the epoch. It is never
+            extended. Unset, and so not in snapshots, below the level `ROOT_DEADLINES`.
     """
 
     id: str
@@ -64,6 +69,7 @@ class Root(msgspec.Struct, frozen=True, kw_only=True):
     rotated_out_ms: int = 0
     create_index: int = 0
     modify_index: int = 0
+    trusted_until: int | msgspec.UnsetType = msgspec.UNSET
 
 
 class Authority(msgspec.Struct, frozen=True, kw_only=True):
@@ -105,7 +111,7 @@ class Authority(msgspec.Struct, frozen=True, kw_only=True):
 class AuthoritySet(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="connect-authority"
 ):
-    """Creates or changes the certificate authority.
+    """Creates or changes the certificate authority, and removes the roots whose time is over.
 
     Attributes:
         previous: Id of the active root when the command was made, "" for none. If another root is
@@ -114,6 +120,8 @@ class AuthoritySet(
         root: The new active root; None keeps the present one.
         leaf_ttl_s, root_ttl_s: Lifetimes in seconds; 0 keeps the present value.
         passive: See `Authority`; None keeps the present value.
+        now_s: Seconds since the epoch; with 0, only cluster time counts.
+        replaced_s: When roots without a deadline were replaced, by id; by default `now_s`.
     """
 
     previous: str
@@ -122,6 +130,8 @@ class AuthoritySet(
     leaf_ttl_s: float = 0.0
     root_ttl_s: float = 0.0
     passive: dict[str, PassiveValue] | None = None
+    now_s: int = 0
+    replaced_s: dict[str, int] = {}
 
 
 def change(
@@ -145,7 +155,7 @@ def change(
     leaf_ttl_s = command.leaf_ttl_s or authority.leaf_ttl_s
     changed = Authority(
         cluster_id=authority.cluster_id or command.cluster_id,
-        roots=_still_needed(roots, leaf_ttl_s, time_ms),
+        roots=still_trusted(roots, command, leaf_ttl_s, time_ms),
         leaf_ttl_s=leaf_ttl_s,
         root_ttl_s=command.root_ttl_s or authority.root_ttl_s,
         passive=authority.passive if command.passive is None else command.passive,
@@ -167,13 +177,26 @@ def _rotated(roots: tuple[Root, ...], new: Root, index: int, time_ms: int) -> tu
         for root in roots
         if root.id != new.id
     ]
-    stamped = replace(new, rotated_out_ms=0, create_index=index, modify_index=index)
+    stamped = replace(
+        new, rotated_out_ms=0, trusted_until=msgspec.UNSET, create_index=index, modify_index=index
+    )
     return (stamped, *old)[:ROOTS_MAX]
 
 
-def _still_needed(roots: tuple[Root, ...], leaf_ttl_s: float, time_ms: int) -> tuple[Root, ...]:
-    """Leave out roots that stopped signing more than two leaf lifetimes ago."""
+def still_trusted(
+    roots: tuple[Root, ...], command: AuthoritySet, leaf_ttl_s: float, time_ms: int
+) -> tuple[Root, ...]:
+    """Return the roots that stay after a command, the replaced ones with their deadlines."""
     since_ms = time_ms - round(2 * leaf_ttl_s * 1000)
-    return tuple(
+    kept = tuple(
         root for root in roots if not root.rotated_out_ms or root.rotated_out_ms > since_ms
     )
+    if (now_s := command.now_s) <= 0:
+        return kept
+    dated = list(kept[:1])
+    for root in kept[1:]:
+        replaced_s = min(command.replaced_s.get(root.id, now_s), now_s)
+        until_s = min(replaced_s + round(2 * leaf_ttl_s), root.trusted_until or _WALL_S_MAX)
+        if until_s > now_s:
+            dated.append(msgspec.structs.replace(root, trusted_until=until_s))
+    return tuple(dated)

@@ -174,8 +174,7 @@ class ConnectAuthority(Endpoints):
         tag="connect",
         needs=Need(Resource.OPERATOR, Level.WRITE),
         about="A new root certificate with its key, another key size, or `Rotate` replace the "
-        "active root. Previous roots stay trusted until the certificates that they signed have "
-        "expired.",
+        "active root. Previous roots stay trusted for twice `LeafCertTTL`.",
         query=(DATACENTER,),
         body=AuthorityBody,
         also={409: "the root was changed by another request at the same time"},

@@ -15,6 +15,7 @@ from raftreg.errors import Conflict, NotProposed, RaftregError
 from raftreg.raft.api import ReplicaAPI, RequestId
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.mesh.certificates import Leaf, is_generated, new_root, sign_leaf
+from raftreg.server.mesh.root_expiry import dated
 from raftreg.server.writes import Writes
 
 #: A root is replaced when the rest of its lifetime is at most this number of leaf lifetimes, or a
@@ -196,16 +197,15 @@ class CertificateIssuer:
         active = self.state.active
         assert active is not None
         next_root = choose_root(active)
+        command = AuthoritySet(
+            previous=active.id,
+            root=next_root,
+            leaf_ttl_s=leaf_ttl_s,
+            root_ttl_s=root_ttl_s,
+            passive=passive,
+        )
         outcome = await self._writes.propose(
-            AuthoritySet(
-                previous=active.id,
-                root=next_root,
-                leaf_ttl_s=leaf_ttl_s,
-                root_ttl_s=root_ttl_s,
-                passive=passive,
-            ),
-            actor,
-            request_id,
+            dated(command, self._machine.state, self._clock.wall()), actor
         )
         if outcome.result is not True:
             raise Conflict("the active root was changed by another request: check it and try again")

@@ -254,7 +254,7 @@ async def test_a_root_is_replaced_before_it_expires(timed: Running) -> None:
     own = await domain(timed)
     request = {"CSR": csr(f"spiffe://{own}/ns/default/dc/dc1/svc/web")}
     assert isinstance(timed.clock, ManualClock)
-    for days, roots in ((0, 1), (3640, 1), (7, 2), (9999, 3)):
+    for days, roots in ((0, 1), (3640, 1), (7, 2), (9999, 2)):
         timed.clock.jump_wall(days * 86_400)
         assert (await timed.json("PUT", SIGN, json=request))["Service"] == "web"
         assert len((await timed.json("GET", ROOTS))["Roots"]) == roots

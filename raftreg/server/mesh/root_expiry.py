@@ -1,0 +1,42 @@
+"""Makes the commands that end the trust in replaced roots of the mesh. Pure."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from raftreg.core.levels import ROOT_DEADLINES
+from raftreg.core.mesh.connect_ca import AuthoritySet, still_trusted
+from raftreg.core.state import State
+from raftreg.mesh.clock_offset import BACKDATED_S
+from raftreg.server.mesh.certificates import is_generated
+
+
+def dated(command: AuthoritySet, state: State, wall_s: float) -> AuthoritySet:
+    """Add the times from which replaced roots get their deadlines, if the feature level has them.
+
+    A generated root tells when its predecessor was replaced. An imported one may be much older.
+    """
+    if state.level < ROOT_DEADLINES:
+        return command
+    replaced_s = {
+        old.id: int(new.not_before + BACKDATED_S)
+        for new, old in pairwise(state.connect.roots)
+        if old.trusted_until is UNSET and is_generated(new, state.connect.cluster_id)
+    }
+    return replace(command, now_s=int(wall_s), replaced_s=replaced_s)
+
+
+def due_command(state: State, cluster_time_ms: int, wall_s: float) -> AuthoritySet | None:
+    """Return the command that removes roots or sets their deadlines; None if it would do neither.
+
+    Servers of every version remove roots at this command, so it also works during an upgrade.
+    """
+    authority = state.connect
+    if authority.active is None:
+        return None
+    command = dated(AuthoritySet(previous=authority.active.id), state, wall_s)
+    kept = still_trusted(authority.roots, command, authority.leaf_ttl_s, cluster_time_ms)
+    return None if kept == authority.roots else command

@@ -1,0 +1,93 @@
+"""A replaced root ends without a request."""
+
+import pytest
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from raftreg.clock import ManualClock
+from raftreg.core.levels import NEWEST, ROOT_DEADLINES
+from raftreg.core.snapshots.encoding import snapshot
+from tests.server.conftest import running
+from tests.server.datacenters.conftest import site
+from tests.server.mesh.test_ca_routes import CONFIG, ROOTS, _secret, _text, root_of_my_own
+from tests.support.waiting import eventually
+
+__all__ = ["site"]
+
+DAY_S = 86_400
+HELD = ROOT_DEADLINES - 1
+
+
+async def rotate(api, *, imported=False, **config):
+    await api.json("GET", ROOTS)
+    api.advance(100 * DAY_S)  # an imported root may be much older than its import
+    if imported:
+        key = ec.generate_private_key(ec.SECP256R1())
+        root = root_of_my_own(key, api.machine.state.connect.active).sign(key, hashes.SHA256())
+        config |= {"RootCert": _text(root), "PrivateKey": _secret(key)}
+    await api.json("PUT", CONFIG, json={"Rotate": True, "Config": config})
+
+
+async def roots_after(api, days):
+    """Return the number of roots after some days, and after the leader's next upkeep."""
+    api.advance(days * DAY_S)
+    await api.server._upkeep._step()
+    authority = api.machine.state.connect
+    await api.server._upkeep._step()
+    assert api.machine.state.connect is authority  # nothing is written twice
+    return len(authority.roots)
+
+
+@pytest.mark.parametrize("imported", [False, True])
+@pytest.mark.parametrize(("first", "later"), [(NEWEST, NEWEST), (HELD, HELD), (HELD, NEWEST)])
+async def test_a_replaced_root_ends_after_six_days(timed, first, later, imported):
+    state = timed.machine.state
+    state.level = first
+    await rotate(timed, imported=imported, CSRMaxConcurrent=3)
+    assert (b"trusted_until" in b"".join(snapshot(state))) == (first == NEWEST)
+    settings, active = (await timed.json("GET", CONFIG))["Config"], state.connect.active
+    state.level = later
+    assert [await roots_after(timed, days) for days in (5.99, 0.02, 400)] == [2, 1, 1]
+    assert ((await timed.json("GET", CONFIG))["Config"], state.connect.active) == (settings, active)
+
+
+@pytest.mark.parametrize(("first", "later"), [("12h", "8760h"), ("72h", "12h")])
+async def test_the_deadline_only_moves_closer(timed, first, later):
+    await rotate(timed, LeafCertTTL=first)
+    await timed.json("PUT", CONFIG, json={"Config": {"LeafCertTTL": later}})
+    assert [await roots_after(timed, days) for days in (0.99, 0.02)] == [2, 1]
+
+
+@pytest.mark.parametrize(("jump_days", "days"), [(7, 0), (-50, 7)])
+async def test_either_clock_ends_it(timed, jump_days, days):
+    """Cluster time stands still while all servers are down, and a wall clock can be set back."""
+    await rotate(timed)
+    timed.clock.jump_wall(jump_days * DAY_S)
+    assert await roots_after(timed, days) == 1
+
+
+@pytest.mark.parametrize(
+    ("level", "imported", "age_days", "left_days"),
+    [(NEWEST, True, 2, 4), (NEWEST, True, 400, 0), (HELD, False, 400, 0), (HELD, True, 400, 6)],
+)
+async def test_a_restore_into_a_new_cluster(timed, level, imported, age_days, left_days):
+    timed.machine.state.level = level
+    await rotate(timed, imported=imported)
+    async with timed.http.get(f"{timed.url}/v1/snapshot") as response:
+        backup = await response.read()
+    async with running(ManualClock()) as new:
+        new.clock.jump_wall(timed.clock.wall() - new.clock.wall() + age_days * DAY_S)
+        await new.json("PUT", "/v1/snapshot", data=backup)
+        if left_days:
+            assert [await roots_after(new, days) for days in (0, left_days - 0.01)] == [2, 2]
+        assert await roots_after(new, 0.02) == 1
+
+
+async def test_a_joined_datacenter_follows(site, monkeypatch):
+    monkeypatch.setattr("raftreg.server.upkeep.MARK_EVERY_S", 0.05)
+    west, east = await site("west"), await site("east")
+    await east.json("PUT", CONFIG, json={"Rotate": True})
+    await west.join(east)
+    assert west.of(east).row.trusted.count("BEGIN") == 3  # with the anchor
+    east.clock.skipped_s += 6 * DAY_S
+    await eventually(lambda: west.of(east).row.trusted.count("BEGIN") == 2)
