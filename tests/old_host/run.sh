@@ -7,7 +7,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 umask 022
 export PATH="$PATH:/usr/sbin:/sbin"
 
-(($#)) || set -- tests/{client,cli/test_commands.py,dns/test_server.py,server/kv/test_routes.py,server/login}
+(($#)) || set -- tests/{client,cli/test_commands.py,dns/test_server.py,server/{kv/test_routes.py,login,history/test_files.py}}
 as_root=()
 if ((EUID != 0)); then as_root=(sudo); fi
 command -v micromamba >/dev/null || { echo "This script needs micromamba." >&2; exit 1; }
