@@ -14,6 +14,7 @@ FOLDERS = ("/etc", "/opt", "/run", "/usr/lib", "/usr/local/bin", "/var/lib")
 
 async def test_a_host_keeps_its_files_to_itself_and_leaves_nothing_behind(tmp_path):
     files = [f"{folder}/{tmp_path.name}" for folder in FOLDERS]
+    others = set(psutil.Process().children(recursive=True))
     async with rig(tmp_path) as network:
         first, second = Host(network, "first"), Host(network, "second")
         await first.boot("10.0.0.1")
@@ -26,7 +27,7 @@ async def test_a_host_keeps_its_files_to_itself_and_leaves_nothing_behind(tmp_pa
         assert [file for file in files if not first.path(file).exists()] == [files[2]]
         await first.start("exec python3 -m http.server --bind 10.0.0.3 8080 2>/dev/null")
         await second.until("curl --silent --fail 10.0.0.3:8080")
-        processes = psutil.Process().children(recursive=True)
+        processes = set(psutil.Process().children(recursive=True)) - others
         ours = [each for each in processes if each.name() in {"systemd", "python3"}]
         assert len(ours) >= 3
     assert [each for each in ours if each.is_running()] == []
