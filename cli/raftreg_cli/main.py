@@ -198,7 +198,8 @@ class Commands(LazyGroup):
             click.ClickException: The command line or a file is invalid.
         """
         try:
-            return self._invoke(ctx)
+            result = self._invoke(ctx)
+            sys.stdout.flush()  # at the exit, an error could not be handled
         except click.UsageError as error:
             if message := with_advice(error, ctx.meta["raftreg.words"]):
                 raise click.UsageError(message, error.ctx) from error
@@ -216,6 +217,7 @@ class Commands(LazyGroup):
             raise click.ClickException(f"the output can't be written: {error.strerror}") from error
         except KeyboardInterrupt:
             ctx.exit(_INTERRUPTED)  # click would make it 1
+        return result
 
     def _invoke(self, ctx: click.Context) -> Any:
         """Run the command; convert each `RaftregError` to a `Failure` unless --debug is given."""

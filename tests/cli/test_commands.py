@@ -310,10 +310,11 @@ def test_a_reader_that_goes_away_is_no_fault(dev: Dev, command: tuple[str, ...])
     assert (done.returncode, done.stderr) == (141, b"")
 
 
-def test_output_without_a_place(dev: Dev) -> None:
+def test_output_without_a_place(dev: Dev, raftreg: Raftreg) -> None:
     """A full disk is named. Without stdin and stdout a command does its work."""
-    script = 'set +e; "$@" >/dev/full; echo $?; "$@" <&- >&-; echo $?'
-    shell = ("sh", "-c", script, "sh", *command_line("kv", "export"))
+    assert raftreg("kv", "put", "buffered/a", "1").code == 0
+    script = 'unset PYTHONUNBUFFERED; "$@" >/dev/full; echo $?; "$@" <&- >&-; echo $?'
+    shell = ("sh", "-c", script, "sh", *command_line("kv", "export", "buffered/"))
     done = subprocess.run(
         shell, env=dev.environment(), capture_output=True, timeout=START_S_MAX, check=False
     )
