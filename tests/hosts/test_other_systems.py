@@ -6,6 +6,8 @@ import asyncio
 import re
 import shutil
 
+import pytest
+
 from tests.hosts.cluster import DEPLOY, INVITATION, moved, section
 from tests.hosts.load import LOOKUPS, unit
 from tests.support.tools import find
@@ -33,6 +35,7 @@ async def remove_options(host, options):
     await host.run("sudo systemctl daemon-reload")
 
 
+@pytest.mark.short
 async def test_from_the_installation_to_a_restart_that_nobody_notices(cluster, load):
     find("nft")
     server, host = hosts = await asyncio.gather(*map(cluster.add, PORTS))

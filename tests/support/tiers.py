@@ -31,7 +31,7 @@ SYSTEM_FIXTURES = {"raftreg", "etcd_url"}
 #: idle processes take CPU time, and servers on a shared event loop stand still during other tests.
 SERVER_FIXTURES = (
     *("shared_cluster", "shared_registry", "browser_session", "started", "shared"),
-    "control_plane",
+    *("control_plane", "shared_hosts"),
 )
 #: Fixtures that take seconds to start. Their tests run one after the other, so that
 #: `--dist worksteal` gives them to few processes.
