@@ -33,7 +33,7 @@ FEATURES: Final = {
     2: "invitations, limits of rows, request ids by token",
     3: "grants, access for people, login, undo, datacenters, lock delays for semaphores and "
     "restores",
-    4: "stricter checks of tokens and CAs",
+    4: "deadlines of replaced mesh roots that outlast downtime",
 }
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.
 SAME_ENTRY: Final = 1

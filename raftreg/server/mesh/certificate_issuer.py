@@ -205,7 +205,7 @@ class CertificateIssuer:
             passive=passive,
         )
         outcome = await self._writes.propose(
-            dated(command, self._machine.state, self._clock.wall()), actor
+            dated(command, self._machine.state, self._clock.wall()), actor, request_id
         )
         if outcome.result is not True:
             raise Conflict("the active root was changed by another request: check it and try again")
