@@ -72,11 +72,15 @@ class Grants:
         account, file = _account(user), self.directory / user
         present = _present_secret(file)
         body = GrantBody(user=user, services=tuple(services), token=new_id(), present=present)
-        made: GrantJson = (await self.client.request("PUT", self._path, json=body)).json(GrantJson)
         Layout.make_directory(self.directory)
         with replacing(file, PRIVATE, file.with_name(f".{user}.tmp")) as opened:
+            try:  # first, so that the cluster gets no grant without a file
+                os.fchown(opened.fileno(), account.pw_uid, account.pw_gid)
+            except PermissionError:
+                raise ConfigurationError(f"only root can give a file to {user}: use sudo") from None
+            response = await self.client.request("PUT", self._path, json=body)
+            made: GrantJson = response.json(GrantJson)
             opened.write(f"{body.token if made.has_new_secret else present}\n".encode())
-            os.fchown(opened.fileno(), account.pw_uid, account.pw_gid)
         return made
 
     async def delete(self, user: str) -> None:

@@ -60,6 +60,13 @@ async def test_a_secret_that_cannot_be_read_is_not_replaced(cluster, grants, mon
     assert await cluster.api.json("PUT", "/v1/kv/app/web/k", **by(first))
 
 
+async def test_without_root_nothing_is_granted(grants, monkeypatch):
+    monkeypatch.setattr("os.fchown", Mock(side_effect=PermissionError))
+    with pytest.raises(ConfigurationError, match="use sudo"):
+        await grants.write(USER, ["web"])
+    assert (await grants.all(), list(grants.directory.iterdir())) == ([], [])
+
+
 async def test_neither_a_user_nor_another_host_grants(cluster, grants):
     await grants.write(USER, ["web"])
     other = cluster.host("h2")
