@@ -20,6 +20,7 @@ from raftreg.model import KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, KVEntry
 from raftreg_cli.batches import batches
 from raftreg_cli.kv import etcd
 from raftreg_cli.kv.entry import BareKey, Entry, entry_of, unknown_fields
+from raftreg_cli.kv.slash import keys_to_export, warn_of_slash
 from raftreg_cli.output import Advance, progress
 from raftreg_cli.replacement import rewriting
 
@@ -34,7 +35,7 @@ async def export(client: RegistryClient, prefix: str, target: Path | None) -> in
         prefix: Prefix of the keys.
         target: File to write; None: stdout. A file that exists is replaced at the end.
     """
-    keys = await client.kv.keys(prefix)
+    keys = await keys_to_export(client, prefix)
     if target is None:
         return await _export_to(sys.stdout.buffer, client, keys)
     # Blocking writes are fine: nothing else runs in this process.
@@ -110,6 +111,11 @@ def read_entries(source: str, prefix: str) -> list[Entry]:
             )
         if not entry.key + prefix:
             raise InvalidRequest(f"{source} holds an entry without a key")
+    if not prefix:
+        warn_of_slash(next((entry.key for entry in entries if entry.key.startswith("/")), ""))
+    elif entries and prefix[-1].isalnum() and entries[0].key[:1].isalnum():
+        first = prefix + entries[0].key
+        click.echo(f"Warning: the prefix ends without a slash, so a key is {first!r}.", err=True)
     return [msgspec.structs.replace(entry, key=prefix + entry.key) for entry in entries]
 
 

@@ -12,7 +12,7 @@ from raftreg_cli.call import Call, in_datacenter, with_client
 from raftreg_cli.kv import bulk as kv_bulk
 from raftreg_cli.kv import etcd_import
 from raftreg_cli.kv.etcd import Etcd
-from raftreg_cli.kv.slash import prefix_to_read, warn_of_slash
+from raftreg_cli.kv.slash import warn_of_slash
 from raftreg_cli.output import progress
 
 
@@ -29,7 +29,6 @@ async def export(call: Call, prefix: str, target: Path | None) -> None:
     The PREFIX / means all keys. Keys may change during the export. For a backup use
     `raftreg snapshot save`.
     """
-    prefix = "" if prefix == "/" else await prefix_to_read(call.client, prefix)
     count = await kv_bulk.export(call.client, prefix, target)
     if not count:
         click.echo(f"Warning: the export is empty: there are no keys under {prefix!r}.", err=True)

@@ -1,7 +1,7 @@
 """A slash at the start of a key or prefix. Consul's commands drop it; here a key may have one.
 
-Only reads of present keys drop it, and only if no key has it. A write or deletion never does: it
-would reach keys that were not named.
+An export has the keys of both forms. Other reads of present keys drop the slash if no key has it. A
+write or deletion never does: it would reach keys that were not named.
 """
 
 from __future__ import annotations
@@ -33,6 +33,20 @@ async def prefix_to_read(client: RegistryClient, prefix: str, read: Read = DEFAU
         return bare
     warn_of_slash(prefix)
     return prefix
+
+
+async def keys_to_export(client: RegistryClient, prefix: str) -> list[str]:
+    """Return the keys under a prefix with and without its slash: a backup must lack neither."""
+    keys: list[str] = []
+    denial = None
+    for form in sorted({prefix, prefix.lstrip("/")}):
+        try:
+            keys += await client.kv.keys(form)
+        except Forbidden as error:  # a token may cover only one form
+            denial = error
+    if denial and not keys:
+        raise denial
+    return list(dict.fromkeys(keys))
 
 
 async def has_keys(client: RegistryClient, prefix: str, read: Read = DEFAULT_READ) -> bool | None:

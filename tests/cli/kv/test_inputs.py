@@ -41,8 +41,7 @@ async def test_a_read_drops_a_leading_slash_that_no_key_has(shell, client):
         assert await exported(prefix) == ["config/a"]
         assert await shell.row("kv", "list", "--keys", prefix) == ["config/a"]
     await client.kv.put("/config/b", "1")
-    assert await exported("/config/") == ["/config/b"]
-    assert await exported("/") == ["/config/b", "config/a"]
+    assert await exported("/config/") == await exported("/") == ["/config/b", "config/a"]
 
 
 async def test_other_commands_keep_the_slash_and_warn(shell, client, tmp_path):
@@ -79,6 +78,13 @@ async def test_field_names_in_any_case(imports, client):
     ran = await imports({"key": "a", "Value": "bmV3", "flag": 1}, {"KEY": "folder/"})
     assert [entry.value for entry in await client.kv.list("")] == [b"new", b""]
     assert "ignored: 'flag'" in ran.err
+
+
+async def test_an_import_warns_of_unusual_keys(imports, shell, tmp_path):
+    rows = {"key": "b", "value": ""}, {"key": "/a", "value": ""}
+    assert "'/a' is not 'a'" in (await imports(*rows)).err
+    ran = await shell.run("kv", "import", "--prefix", "copy", str(tmp_path / "keys.json"))
+    assert "a key is 'copyb'" in ran.err
 
 
 async def test_the_response_of_the_api_is_imported(imports, client):
