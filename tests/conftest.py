@@ -58,7 +58,7 @@ settings.register_profile(
     print_blob=True,
     suppress_health_check=[HealthCheck.too_slow],
 )
-# `make test` tries a quarter of the examples of `make test-all` and CI.
+# `make test` tries a quarter of the examples of `make test-all` and `.ci/run --full`.
 settings.register_profile("quick", settings.get_profile("default"), max_examples=25)
 # A longer search with new examples, for a night: HYPOTHESIS_PROFILE=thorough make test-all
 settings.register_profile(

@@ -89,6 +89,7 @@ def demo(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[D
                 os.kill(pid, signal.SIGKILL)
 
 
+@pytest.mark.full
 async def test_once_checks_everything_and_cleans_up(demo: Demo) -> None:
     """Exit code 0, every step passed, those of the mesh too; no process and no file is left."""
     process = await demo.start("--once", "--output", "json")
@@ -104,6 +105,7 @@ async def test_once_checks_everything_and_cleans_up(demo: Demo) -> None:
     assert list(demo.directory.iterdir()) == []
 
 
+@pytest.mark.full
 async def test_calls_fail_over_to_a_second_datacenter_and_return(demo: Demo) -> None:
     process = await demo.start("--once", "--datacenters")
     out, err = await process.communicate()

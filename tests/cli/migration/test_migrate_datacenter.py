@@ -111,6 +111,7 @@ async def has_all(address: str, number: int) -> bool:
             return False
 
 
+@pytest.mark.full
 async def test_all_hosts_move_without_a_failed_look_up(datacenter: Datacenter) -> None:
     """A bridge, an agent and a server are killed on the way, and a host goes back."""
     hosts, servers = datacenter.hosts, datacenter.servers
