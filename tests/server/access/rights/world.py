@@ -19,13 +19,16 @@ from uuid import NAMESPACE_OID, uuid5
 import aiohttp
 import orjson
 
+from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings, ExternalCheckSettings
 from raftreg.config.acl import AclTokens
 from raftreg.core.commands import CoordinateUpdate, IntentionSet, SessionCreate
 from raftreg.core.config.entries.chaos import Experiment, Fault, FaultKind
+from raftreg.core.mesh.connect_ca import ROOT_TTL_S, AuthoritySet
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.model import Coordinate, NodeCoordinate, Session
 from raftreg.server.chaos.leader import write_experiment
+from raftreg.server.mesh.certificates import new_root
 from raftreg_agent.app import AgentApp
 from raftreg_agent.local import LocalAgent
 from tests.agent.registry import Registry, agent_of, registry
@@ -219,6 +222,9 @@ async def world(rules: Rules, *, with_hidden: bool = True) -> AsyncIterator[Worl
             registry(history, external_checks=ExternalCheckSettings(enabled=True), **LEASES)
         )
         await turn_on(found)
+        # All worlds need one trust domain. A server would draw it from its source of jitter.
+        root = new_root(uuid_of("mesh"), now_s=SystemClock().wall(), ttl_s=ROOT_TTL_S)
+        await found.server.write(AuthoritySet(previous="", cluster_id=uuid_of("mesh"), root=root))
         secret = await token(found, rules.text()) if rules.levels else ""
         async with (
             running(agent_of(found, acl=acl, **LEASES)) as agent,
@@ -256,7 +262,6 @@ class _Rows:
     async def fill(self) -> None:
         """Write all rows."""
         await self._world.send(Request("PUT", "/v1/acl/bootstrap"), MANAGEMENT)
-        await self._world.send(Request("GET", "/v1/connect/ca/roots"), MANAGEMENT)
         await self._put("config", {"Kind": "proxy-defaults", "Config": {"protocol": "http"}})
         for node in NODES:
             await self._node(node)
