@@ -38,6 +38,7 @@ from raftreg.client.threads.forks import (
     will_fork,
 )
 from raftreg.client.threads.greenlets import is_patched, reinit, stay_in
+from raftreg.client.threads.signals import signals_blocked
 from raftreg.clock import SystemClock, pause
 from raftreg.config.addresses import is_loopback, join_host_port
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError
@@ -334,7 +335,8 @@ def _search_s(age_s: float) -> float:
 def _start_thread(run: Callable[[], None]) -> None:
     """Start a daemon thread. If `threading` knew it, patching by gevent would fail the import."""
     try:
-        _thread.start_new_thread(run, ())
+        with signals_blocked():
+            _thread.start_new_thread(run, ())
     except RuntimeError as error:
         _log.warning("raftreg can't register the application from this process: %s", error)
 

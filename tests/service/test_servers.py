@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import signal
 import socket
 import sys
@@ -149,6 +150,27 @@ async def test_each_worker_of_uwsgi_serves(start, site):
         await until("a passing instance", site.passes)
         assert len(await site.workers(16, "?16")) == 16
         assert (site.directory / "threads").read_text() == "0"  # beside the main thread
+
+
+def signal_masks(pid):
+    """Return the blocked signals of each thread, without threads that end meanwhile."""
+    masks = {}
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(OSError):
+            if "Threads:\t0" not in (status := (thread / "status").read_text()):
+                masks[int(thread.name)] = int(re.search(r"SigBlk:\s(\w+)", status)[1], 16)
+    return masks
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@pytest.mark.parametrize("option", ["", "--lazy-apps"])
+async def test_only_the_main_thread_gets_the_signal_that_ends_a_worker(option, site):
+    async with site.serving(f"uwsgi --http-socket {{at}} --master {option}", "mesh"):
+        await until("a passing instance", site.passes)
+        (worker,) = await site.workers(1)
+        masks = signal_masks(worker)
+        assert len(masks) > 2
+        assert [each for each in masks if not masks[each] & (1 << (signal.SIGINT - 1))] == [worker]
 
 
 @pytest.mark.parametrize(

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 from raftreg.client.threads import greenlets
 from raftreg.client.threads.forks import forks, will_fork
+from raftreg.client.threads.signals import signals_blocked
 
 _T = TypeVar("_T")
 _END = object()
@@ -80,7 +81,8 @@ class _Thread:
             thread = threading.Thread(None, self._run, "raftreg-client", (loop,), daemon=True)
             self._is_running = True
             try:
-                thread.start()
+                with signals_blocked():
+                    thread.start()
             except RuntimeError:
                 self._is_running = False
                 raise
