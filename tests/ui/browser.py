@@ -48,6 +48,24 @@ _DELAYS = """((seed, send, counts) => {
     return response;
   };
 })(%s, fetch, {})"""
+#: Discards the next click if it misses an element. The driver computes a position and then clicks
+#: there, and a response may move the element in between.
+_AIM = """((element) => {
+  window.aim?.abort();
+  window.aim = new AbortController();
+  window.hasMissed = false;
+  addEventListener("click", (event) => {
+    if (element.contains(event.target)) return;
+    window.hasMissed = true;
+    event.preventDefault();
+    event.stopPropagation();
+  }, { capture: true, once: true, signal: aim.signal });
+})(arguments[0].closest("select") ?? arguments[0])"""
+_AIMS_MAX = 5
+
+
+class DriverError(AssertionError):
+    """The driver has refused a command. Arguments: its error code, and its message."""
 
 
 @contextmanager
@@ -110,7 +128,8 @@ class Browser:
         body = fields if method == "POST" else None
         async with self._http.request(method, url, json=body) as answer:
             value = (await answer.json())["value"]
-            assert answer.status == 200, value
+            if answer.status != 200:
+                raise DriverError(value["error"], value["message"])
             return value
 
     async def cdp(self, command: str, **params: Any) -> Any:
@@ -155,9 +174,19 @@ class Browser:
         return await self.until(lambda shown: text in shown, selector)
 
     async def click(self, selector: str) -> None:
-        """Click the first match."""
-        found = await self.send("element", using="css selector", value=selector)
-        await self.send(f"element/{found[_ELEMENT]}/click")
+        """Click the first match, also while responses move or replace it."""
+        for _ in range(_AIMS_MAX):
+            found = await self.send("element", using="css selector", value=selector)
+            try:
+                await self.js(_AIM, found)
+                await self.send(f"element/{found[_ELEMENT]}/click")
+            except DriverError as error:
+                if error.args[0] not in {"stale element reference", "element click intercepted"}:
+                    raise
+            else:
+                if not await self.js("(window.aim?.abort(), window.hasMissed)"):
+                    return
+        raise AssertionError(f"{selector} is covered, or keeps moving")
 
     async def type(self, keys: str) -> None:
         """Press keys, one after the other, in the element that has the focus."""

@@ -169,7 +169,7 @@ async def test_a_split_is_changed(api: Running, browser: Browser) -> None:
     await versions(api, 10)
     await browser.open(f"{api.url}/ui/#/services/api")
     await browser.shows("Change the split", ".routing")
-    await browser.click(".routing .row button:last-of-type")
+    await browser.click(".routing .row > button")
     form = await browser.shows("no healthy instance", ".shares")
     assert "1 healthy instance" in form
     await browser.click(".shares label:nth-child(2) input")
@@ -187,13 +187,24 @@ async def test_a_split_is_changed(api: Running, browser: Browser) -> None:
     assert await shares(api) == [60, 40]
 
 
+async def test_the_undo_moves_no_button(api: Running, browser: Browser) -> None:
+    """It is loaded after the card, and acts at one click."""
+    await versions(api, 10)
+    await browser.open(f"{api.url}/ui/#/services/api")
+    await browser.shows("Undo: back to", ".routing")
+    left = "[...document.querySelectorAll('.routing button:not(.undo)')].map((b) => b.offsetLeft)"
+    (with_undo,) = await browser.js(left)
+    await browser.js("document.querySelector('.undo').style.display = 'none'")
+    assert await browser.js(left) == [with_undo]
+
+
 async def test_the_first_split_of_a_service(api: Running, browser: Browser) -> None:
     """Only HTTP calls can be split, so the user must know that the service speaks it."""
     await versions(api)
     await api.json("DELETE", "/v1/config/service-defaults/api")
     await browser.open(f"{api.url}/ui/#/services/api")
     await browser.shows("Split the calls", ".routing")
-    await browser.click(".routing .row > button:last-of-type")
+    await browser.click(".routing .row > button")
     await browser.shows("api speaks HTTP", ".shares")
     await browser.click(".shares input[type=checkbox]")
     await browser.click(".shares .main")

@@ -41,6 +41,7 @@ export function Routing({ name, splitter, changes, calls, version, reload, isEdi
     edit(false);
     reload();
   }, JSON.stringify(Operations));
+  // The undo arrives later, so it comes last: it must not take the place of a button under the pointer.
   return html`<section class="card routing" aria-label="Routing">
     ${splitter
       ? html`<${Split} legs=${splitter.Splits} name=${name} calls=${calls} />`
@@ -48,9 +49,9 @@ export function Routing({ name, splitter, changes, calls, version, reload, isEdi
     ${isEditing
       ? html`<${Editor} name=${name} splitter=${splitter} version=${version} save=${save} cancel=${() => edit(false)} />`
       : html`<div class="row">
+          <button disabled=${lack} onClick=${() => edit(true)}>${splitter ? "Change the split…" : "Split the calls…"}</button>
           ${undo?.IsOfRollout && html`<a href=${path`#/rollouts/${name}`}>A rollout made the last change</a>`}
           ${undo && !undo.IsOfRollout && html`<${Undo} changes=${undo.Changes} name=${name} lack=${lack} run=${takeBack} />`}
-          <button disabled=${lack} onClick=${() => edit(true)}>${splitter ? "Change the split…" : "Split the calls…"}</button>
           <${Lack} text=${lack} />
         </div>`}
     ${outcome}
