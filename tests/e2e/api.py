@@ -83,12 +83,10 @@ class Api:
         data: bytes | None = None,
         headers: Mapping[str, str] | None = None,
         limit_s: float = _REQUEST_S_MAX,
-        refusals: bool = False,
     ) -> Response:
         """Send an HTTP request. `body` is sent as JSON, `data` unchanged.
 
         While a busy server says "try again later", the request is repeated for up to `limit_s`.
-        With `refusals`, that response is returned at once.
 
         Raises:
             OSError: The connection failed or broke, or there was no response in time.
@@ -98,7 +96,7 @@ class Api:
         ends_s = now() + limit_s
         while True:
             response = await self._send(method, member, path, payload, headers, limit_s)
-            if refusals or not response.says_later or now() > ends_s:
+            if not response.says_later or now() > ends_s:
                 return response
             await asyncio.sleep(_LATER_S)
 

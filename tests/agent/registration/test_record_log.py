@@ -25,12 +25,13 @@ class FragileDisk:
     fsync Failures?", USENIX ATC 2020).
     """
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, folder: Path) -> None:
         self.failing = False
+        self._folder = folder
         self._durable: dict[int, bytearray] = {}
         self._lost: dict[int, list[tuple[int, int]]] = {}
         self._pins: list[int] = []
-        monkeypatch.setattr("os.fdatasync", self._sync)
+        monkeypatch.setattr("os.fdatasync", self._sync, raising=False)
 
     def lose_power(self, path: Path) -> None:
         """Keep the synced parts of a file; replace the others by zeros."""
@@ -45,7 +46,8 @@ class FragileDisk:
 
     def _sync(self, handle: int) -> None:
         status = os.fstat(handle)
-        content = bytearray(Path(f"/proc/self/fd/{handle}").read_bytes())
+        file = next(each for each in self._folder.iterdir() if each.stat().st_ino == status.st_ino)
+        content = bytearray(file.read_bytes())
         if status.st_ino not in self._lost:
             self._pins.append(os.dup(handle))  # the number of a file that is gone comes again
         lost = self._lost.setdefault(status.st_ino, [])
@@ -58,9 +60,9 @@ class FragileDisk:
 
 
 @pytest.fixture
-def disk(monkeypatch: pytest.MonkeyPatch) -> Iterator[FragileDisk]:
+def disk(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FragileDisk]:
     """Install a disk whose syncs can fail."""
-    with contextlib.closing(FragileDisk(monkeypatch)) as made:
+    with contextlib.closing(FragileDisk(monkeypatch, tmp_path)) as made:
         yield made
 
 
@@ -139,7 +141,10 @@ def test_what_was_acknowledged_or_read_is_never_lost(
     last start read it or the last acknowledged write left it, or as a later one that failed.
     """
     path = tmp_path_factory.mktemp("log") / "x.log"
-    with pytest.MonkeyPatch.context() as patch, contextlib.closing(FragileDisk(patch)) as disk:
+    with (
+        pytest.MonkeyPatch.context() as patch,
+        contextlib.closing(FragileDisk(patch, path.parent)) as disk,
+    ):
         records, _ = _opened(path)
         possible: dict[str, set[bytes | None]] = {name: {None} for name in "abcd"}
         for name, raw, fails, then in [*steps, ("a", None, True, "power loss")]:
