@@ -1,7 +1,7 @@
 """The name of a node whose settings give none.
 
-It is the host name up to the first dot. Consul uses the whole host name, so an agent whose first
-start replaces Consul's does that too. A file in its data directory keeps this choice.
+The default is the host name up to the first dot. Consul uses the whole host name, so an agent whose
+first start replaces Consul's does that too. A file in its data directory keeps this choice.
 """
 
 from __future__ import annotations
