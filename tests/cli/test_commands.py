@@ -14,6 +14,7 @@ import pytest
 
 from raftreg_cli.commands.operator import _disk
 from tests.cli.conftest import START_S_MAX, Dev, Ran, command_line
+from tests.support.tools import unable
 
 
 class Raftreg(Protocol):
@@ -312,6 +313,8 @@ def test_a_reader_that_goes_away_is_no_fault(dev: Dev, command: tuple[str, ...])
 
 def test_output_without_a_place(dev: Dev, raftreg: Raftreg) -> None:
     """A full disk is named. Without stdin and stdout a command does its work."""
+    if not Path("/dev/full").exists():
+        unable("it has no /dev/full")
     assert raftreg("kv", "put", "buffered/a", "1").code == 0
     script = 'unset PYTHONUNBUFFERED; "$@" >/dev/full; echo $?; "$@" <&- >&-; echo $?'
     shell = ("sh", "-c", script, "sh", *command_line("kv", "export", "buffered/"))

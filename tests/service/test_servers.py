@@ -23,6 +23,7 @@ from raftreg.client import RegistryClient
 from raftreg.service.pytest import registry  # noqa: F401 (a fixture)
 from tests.support.ports import free_port
 from tests.support.processes import runs
+from tests.support.tools import unable
 from tests.support.waiting import LIMIT_S, eventually, until
 
 pytestmark = pytest.mark.system
@@ -154,6 +155,8 @@ async def test_each_worker_of_uwsgi_serves(start, site):
 
 def signal_masks(pid):
     """Return the blocked signals of each thread, without threads that end meanwhile."""
+    if sys.platform != "linux":
+        unable("it has no /proc")
     masks = {}
     for thread in Path(f"/proc/{pid}/task").iterdir():
         with suppress(OSError):
@@ -162,7 +165,6 @@ def signal_masks(pid):
     return masks
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 @pytest.mark.parametrize("option", ["", "--lazy-apps"])
 async def test_only_the_main_thread_gets_the_signal_that_ends_a_worker(option, site):
     async with site.serving(f"uwsgi --http-socket {{at}} --master {option}", "mesh"):
