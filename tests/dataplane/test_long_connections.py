@@ -125,17 +125,25 @@ async def test_a_websocket_of_the_client_ends():
         assert (await opened.receive()).type is aiohttp.WSMsgType.CLOSED
 
 
+def drop_all_packets(sock):
+    drop_all = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))  # BPF: return 0
+    program = struct.pack("HP", 1, ctypes.addressof(drop_all))
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, 26, program)  # SO_ATTACH_FILTER
+    except PermissionError:
+        unable("its kernel lets only root filter a TCP socket")
+
+
 async def test_a_peer_that_takes_no_packet_is_dead_and_a_slow_reader_is_not(monkeypatch):
     if sys.platform != "linux":
         unable("only Linux shows the state of a connection")
+    with socket.socket() as probe:  # a skip within a task group would count as a failure
+        drop_all_packets(probe)
     monkeypatch.setattr(dead_peers, "SILENCE_S", 1)
     async with connected() as dead:
         slow = Line(dead.mesh, *await dead.mesh.connect())
         slow.writer.write(BIG * 8)
-        drop_all = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))  # BPF: return 0
-        program = struct.pack("HP", 1, ctypes.addressof(drop_all))
-        sock = dead.writer.get_extra_info("socket")
-        sock.setsockopt(socket.SOL_SOCKET, 26, program)  # SO_ATTACH_FILTER
+        drop_all_packets(dead.writer.get_extra_info("socket"))
         dead.writer.transport.pause_reading()
         dead.writer.write(b"question")
 
