@@ -64,9 +64,9 @@ def free_address() -> str:
     raise RuntimeError("no loopback address is free")
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def dev(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dev]:
-    """Running `raftreg dev`, shared by all tests."""
+    """Running `raftreg dev`, shared by the tests of one file."""
     address = free_address()
     found = Dev(address, f"{address}:8500")
     command = command_line("dev", "--node", "dev-1", "--bind", address, "--client", address)
