@@ -188,7 +188,7 @@ async def test_a_split_is_changed(api: Running, browser: Browser) -> None:
 
 
 async def test_the_undo_moves_no_button(api: Running, browser: Browser) -> None:
-    """It is loaded after the card, and acts at one click."""
+    """The undo is loaded after the card, and acts at one click."""
     await versions(api, 10)
     await browser.open(f"{api.url}/ui/#/services/api")
     await browser.shows("Undo: back to", ".routing")
