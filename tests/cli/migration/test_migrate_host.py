@@ -198,13 +198,18 @@ async def test_a_host_moves_and_goes_back_without_an_answer_that_lacks_its_servi
     async def on_both(expected: list[str], options: str = "") -> bool:
         return [nodes(side, options) for side in sides] == [expected, expected]
 
+    async def has_followed() -> bool:
+        rows = await call(address(raftreg), "GET", f"/v1/health/node/{_HOST}")
+        return any(row["Output"] == "new" for row in rows)
+
     await until("both registries have it", partial(on_both, [_HOST], "?passing"))
     async with looked_up(address(consul)) as in_consul, looked_up(address(raftreg)) as in_raftreg:
         await stop(await host.start_raftreg())  # it was a mistake
         new = await host.start_raftreg()
         bridge.kill()
-        await call(host.http, "PUT", "/v1/agent/check/warn/ttl")  # still Consul's agent
-        await call(host.http, "PUT", "/v1/agent/check/pass/ttl")
+        beat = {"Status": "passing", "Output": "new"}
+        await call(host.http, "PUT", "/v1/agent/check/update/ttl", beat)  # still Consul's agent
+        await until("raftreg's agent follows", has_followed)
         await stop(old)
         await until("raftreg's agent has the port", host.is_raftregs)
         checks = await call(host.http, "GET", "/v1/agent/checks")
