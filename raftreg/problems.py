@@ -1,21 +1,35 @@
-"""The list of what is wrong on this host now, which `raftreg status` and `raftreg doctor` show."""
+"""Problems: lasting faults with their remedies. `raftreg.server.problems` keeps the whole list."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
 
 import msgspec
 
+#: A permission to read: resource and name. The name "" stands for all names.
+Read = tuple[str, str]
+OPERATOR: Final[Read] = ("operator", "")
+#: A restart, an election or the start of an instance is over within this time.
+SETTLE_S: Final = 20.0
 
-class Problem(msgspec.Struct, frozen=True):
-    """A lasting fault of this host. No text of it may hold a secret.
+
+class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A lasting fault. No text of it may hold a secret.
 
     Attributes:
         code: Kind of the fault, for programs, such as "reload_refused".
         fact: What is wrong and what follows from it, in whole sentences.
         remedy: The next step, in whole sentences; "" if it is the effect of the problem before it.
         warning: It does no harm yet, so it does not change the exit code of a command.
-        public: Callers without a permission may read it: it says why their requests fail.
+        public: Callers of its host need no permission to read it: it says why their requests fail.
+        subject: Kind and name of the faulty part, such as "service web", "host a1" or "server s1".
+            "" stands for the host that reports it, or for the cluster.
+        reads: Permissions that a reader needs: one for each name in its texts. A problem that a
+            host reports needs `agent` read for that host instead.
+        after_s: The leader lists it once a rule has found its code and subject for this long.
+        settles: Ordinary work causes it for a moment, and scripts wait for its end. It is listed
+            at once, but raises no alarm for `SETTLE_S`.
     """
 
     code: str
@@ -23,6 +37,22 @@ class Problem(msgspec.Struct, frozen=True):
     remedy: str
     warning: bool = False
     public: bool = False
+    subject: str = ""
+    reads: tuple[Read, ...] = (OPERATOR,)
+    after_s: float = 0.0
+    settles: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.fact} {self.remedy}".rstrip()
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """Identity of the fault while it lasts; its texts may change."""
+        return self.code, self.subject
+
+
+#: Result of a rule. A long rule yields None after each row, so that it runs in slices.
+Found = Iterator[Problem | None]
 
 
 class Problems:

@@ -1,4 +1,4 @@
-"""Numbers and lists in the sentences of messages. Pure."""
+"""Numbers, lists and durations in the sentences of messages. Pure."""
 
 from __future__ import annotations
 
@@ -23,3 +23,14 @@ def with_and(names: Sequence[str]) -> str:
     """Return one or more names for a sentence: "a, b and c"."""
     *others, last = names
     return f"{', '.join(others)} and {last}" if others else last
+
+
+def duration_text(seconds_s: float) -> str:
+    """Format a duration with its two largest units: 4s, 1m30s, 3h5m, 12d."""
+    whole = int(seconds_s)
+    if whole < 1:
+        return f"{seconds_s * 1000:.0f}ms" if seconds_s > 0 else "0s"
+    parts = [(whole // 86_400, "d"), (whole // 3600 % 24, "h"), (whole // 60 % 60, "m")]
+    parts.append((whole % 60, "s"))
+    first = next(at for at, (count, _) in enumerate(parts) if count)
+    return "".join(f"{count}{unit}" for count, unit in parts[first : first + 2] if count)

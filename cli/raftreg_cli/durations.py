@@ -10,6 +10,7 @@ import click
 
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
+from raftreg.wording import duration_text
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
@@ -82,17 +83,6 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in cli
         if not self._bare and number:
             self.fail(f"{text!r} has no unit: write {text}s", param, ctx)
         return number
-
-
-def duration_text(seconds_s: float) -> str:
-    """Format a duration with its two largest units: 4s, 1m30s, 3h5m, 12d."""
-    whole = int(seconds_s)
-    if whole < 1:
-        return f"{seconds_s * 1000:.0f}ms" if seconds_s > 0 else "0s"
-    parts = [(whole // 86_400, "d"), (whole // 3600 % 24, "h"), (whole // 60 % 60, "m")]
-    parts.append((whole % 60, "s"))
-    first = next(at for at, (count, _) in enumerate(parts) if count)
-    return "".join(f"{count}{unit}" for count, unit in parts[first : first + 2] if count)
 
 
 def _number(text: str) -> float | None:

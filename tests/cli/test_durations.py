@@ -5,7 +5,8 @@ from __future__ import annotations
 import click
 import pytest
 
-from raftreg_cli.durations import Duration, duration_text
+from raftreg.wording import duration_text
+from raftreg_cli.durations import Duration
 
 
 @pytest.mark.parametrize(

@@ -13,10 +13,9 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.access.suggestions import Wanted, rules_for
 from raftreg.durations import parse_duration
 from raftreg.errors import NotFound
-from raftreg.wording import counted
+from raftreg.wording import counted, duration_text
 from raftreg_cli.access.rows import Row
 from raftreg_cli.call import Call, with_client
-from raftreg_cli.durations import duration_text
 from raftreg_cli.output import columns, confirm, yes_option
 
 _HEADERS = ("TOKEN", "FROM", "NEEDS", "ON", "TIMES", "LAST", "NODE")

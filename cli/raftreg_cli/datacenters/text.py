@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from raftreg_cli.durations import duration_text
+from raftreg.wording import duration_text
 from raftreg_cli.output import Columns, columns, printable
 
 if TYPE_CHECKING:

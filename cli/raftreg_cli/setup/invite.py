@@ -17,9 +17,9 @@ from raftreg.schema.access.joining import (
     InviteBody,
     parse_word,
 )
-from raftreg.wording import counted
+from raftreg.wording import counted, duration_text
 from raftreg_cli.call import Call, with_client
-from raftreg_cli.durations import Duration, duration_text
+from raftreg_cli.durations import Duration
 from raftreg_cli.lazy import CreatingGroup
 from raftreg_cli.output import Output, columns
 

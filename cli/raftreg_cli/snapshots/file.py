@@ -12,7 +12,7 @@ import msgspec
 
 from raftreg.core.snapshots import decoding
 from raftreg.server.snapshots.archive import Backup, read_backup
-from raftreg_cli.durations import duration_text
+from raftreg.wording import duration_text
 
 _T = TypeVar("_T")
 

@@ -9,7 +9,7 @@ import msgspec
 
 from raftreg.client.history.records import HistoryStatus
 from raftreg.quota import StoreUsage
-from raftreg_cli.durations import duration_text
+from raftreg.wording import duration_text
 from raftreg_cli.hidden_rows import OLD_S
 from raftreg_cli.status.host import HostProblem
 

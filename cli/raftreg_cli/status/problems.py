@@ -9,8 +9,9 @@ from raftreg.config.addresses import is_loopback
 from raftreg.core import levels
 from raftreg.errors import NoLeader
 from raftreg.quota import WARNING_SHARE
+from raftreg.wording import duration_text
 from raftreg_cli.datacenters.text import outage
-from raftreg_cli.durations import age_text, duration_text
+from raftreg_cli.durations import age_text
 from raftreg_cli.hidden_rows import OLD_S
 from raftreg_cli.status.host import NO_LEADER
 from raftreg_cli.status.observation import FailingCheck, Member, Observation, fullest_store, state

@@ -7,9 +7,8 @@ from typing import Any, Final
 
 import msgspec
 
-from raftreg.wording import counted
+from raftreg.wording import counted, duration_text
 from raftreg_cli.datacenters.text import summary
-from raftreg_cli.durations import duration_text
 from raftreg_cli.status.observation import Observation, newest_backup, state
 from raftreg_cli.status.problems import (
     CLOCK_OFF_S,

@@ -11,10 +11,9 @@ from raftreg.config import is_loopback, split_host_port
 from raftreg.core import levels
 from raftreg.quota import WARNING_SHARE
 from raftreg.version import build
-from raftreg.wording import with_and
+from raftreg.wording import duration_text, with_and
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
 from raftreg_cli.doctor.facts import Facts, Process, Skip, Unknown, known
-from raftreg_cli.durations import duration_text
 from raftreg_cli.status.observation import Member, fullest_store, newest_backup, state
 from raftreg_cli.status.problems import (
     CLOCK_OFF_S,
