@@ -35,6 +35,8 @@ SERVER_SERVICE = "consul"  #: service under which the servers register
 BRIDGE_TIMES = "raftreg/bridge/.equal/"
 #: The same for the node of each Kubernetes registrar, with the time of its last comparison.
 KUBERNETES_TIMES = "raftreg/kubernetes/compared/"
+#: Metadata of a registrar's node: the id of its cluster, which is the UID of `kube-system`.
+CLUSTER_META = "raftreg-kubernetes-cluster"
 #: Node metadata: seconds from the end of the host's lease until the servers remove the host.
 FORGET_AFTER_META = "raftreg-forget-after-s"
 NODE_MAINTENANCE = "_node_maintenance"

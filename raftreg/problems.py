@@ -7,11 +7,17 @@ from typing import Final
 
 import msgspec
 
+from raftreg.wording import duration_text
+
 #: A permission to read: resource and name. The name "" stands for all names.
 Read = tuple[str, str]
 OPERATOR: Final[Read] = ("operator", "")
 #: A restart, an election or the start of an instance is over within this time.
 SETTLE_S: Final = 20.0
+#: Time between two passes over the rules, on the leader and on each host.
+LOOK_EVERY_S: Final = 5.0
+CLOCK_OFF_S: Final = 5.0
+DISK_FREE_MIN: Final = 0.1
 
 
 class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -25,9 +31,10 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
         public: Callers of its host need no permission to read it: it says why their requests fail.
         subject: Kind and name of the faulty part, such as "service web", "host a1" or "server s1".
             "" stands for the host that reports it, or for the cluster.
+        part: Tells faults with the same code and subject apart, such as an instance. It is logged.
         reads: Permissions that a reader needs: one for each name in its texts. A problem that a
             host reports needs `agent` read for that host instead.
-        after_s: The leader lists it once a rule has found its code and subject for this long.
+        after_s: The leader lists it once a rule has found its `key` for this long.
         settles: Ordinary work causes it for a moment, and scripts wait for its end. It is listed
             at once, but raises no alarm for `SETTLE_S`.
     """
@@ -38,6 +45,7 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
     warning: bool = False
     public: bool = False
     subject: str = ""
+    part: str = ""
     reads: tuple[Read, ...] = (OPERATOR,)
     after_s: float = 0.0
     settles: bool = False
@@ -46,9 +54,9 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
         return f"{self.fact} {self.remedy}".rstrip()
 
     @property
-    def key(self) -> tuple[str, str]:
+    def key(self) -> tuple[str, str, str]:
         """Identity of the fault while it lasts; its texts may change."""
-        return self.code, self.subject
+        return self.code, self.subject, self.part
 
 
 #: Result of a rule. A long rule yields None after each row, so that it runs in slices.
@@ -78,3 +86,24 @@ class Problems:
         """Return the present problems, warnings last."""
         found = [problem for source in self._sources for problem in source()]
         return sorted([*found, *self._reported.values()], key=lambda problem: problem.warning)
+
+
+def disk_problems(name: str, free: float | None, subject: str = "") -> Iterator[Problem]:
+    """Yield a problem if the free share of a host's disk is known and small."""
+    if free is not None and free < DISK_FREE_MIN:
+        fact = f"The disk of {name} is nearly full: {free:.0%} free."
+        remedy = "Make room, or move data_dir to a larger disk."
+        yield Problem("disk_nearly_full", fact, remedy, subject=subject)
+
+
+def clock_problems(name: str, ahead_s: float | None, other: str) -> Iterator[Problem]:
+    """Yield a problem if the clock of a host is known to differ from the clock `other`."""
+    if ahead_s is not None and abs(ahead_s) > CLOCK_OFF_S:
+        fact = f"The clock of {name} is {clock_offset_text(ahead_s)} {other}."
+        remedy = "Check NTP on both sides: `chronyc tracking` or `timedatectl`."
+        yield Problem("clock_off", fact, remedy, subject=f"host {name}")
+
+
+def clock_offset_text(ahead_s: float) -> str:
+    """Describe the offset of a clock; the name of the other clock must follow."""
+    return f"{duration_text(abs(ahead_s))} {'ahead of' if ahead_s > 0 else 'behind'}"

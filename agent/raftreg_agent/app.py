@@ -55,6 +55,7 @@ from raftreg_agent.catalog.dns_backends import (
     backends_elsewhere,
 )
 from raftreg_agent.cluster.joining import check_server, http_address
+from raftreg_agent.cluster.problem_reports import report_problems
 from raftreg_agent.cluster.server_tls import server_tls
 from raftreg_agent.cluster.trust import Trust
 from raftreg_agent.datacenters.copy_client import OwnServers
@@ -345,6 +346,7 @@ class AgentApp:
             ("DNS token", partial(self._dns_identity.keep_fresh, self._dns_view)),
             ("denials", partial(self._rights.report, self._sync_client, self._rng)),
             ("token uses", partial(self._rights.report_uses, self._sync_client)),
+            ("problems", self._report_problems),
             ("view", self._follow_view),
             ("current server", self._current.run),
             ("servers", self.servers.run),
@@ -367,6 +369,9 @@ class AgentApp:
         if settings.tls.outgoing and settings.tls.ca_file and settings.data_dir:
             trust = Trust(settings, self._sync_client, self.local.problems)
             self._keep_running(tasks, "CA", partial(trust.run, self._count_hosts))
+
+    async def _report_problems(self) -> None:
+        await report_problems(self.local.problems, self._sync_client, self._count_hosts, self._rng)
 
     async def _follow_view(self) -> None:
         """Restore the saved view, and follow the catalog from there."""

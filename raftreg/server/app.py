@@ -39,6 +39,7 @@ from raftreg.http.reads.discovery import discovery_routes
 from raftreg.http.reads.service_pages import service_pages_routes
 from raftreg.http.reads.watch import WatchHub
 from raftreg.http.ui.routes import page_routes
+from raftreg.problems import Problems
 from raftreg.raft.api import ReplicaAPI
 from raftreg.raft.metrics import Distribution
 from raftreg.server.access.authority import AuthorityRoutes
@@ -48,17 +49,20 @@ from raftreg.server.access.reports import AccessReports
 from raftreg.server.access.routes import AccessControl
 from raftreg.server.access.upkeep import AccessUpkeep
 from raftreg.server.catalog.agent_routes import Internal
+from raftreg.server.catalog.problems import catalog_problems
 from raftreg.server.catalog.routes import Catalog
 from raftreg.server.catalog.usage import Usage
 from raftreg.server.chaos.dates import DateKeeper
 from raftreg.server.chaos.findings import Findings
 from raftreg.server.chaos.leader import ChaosLeader
 from raftreg.server.chaos.routes import ChaosExperiments
-from raftreg.server.cluster.autopilot import Autopilot
+from raftreg.server.cluster.autopilot import Autopilot, leaders_members
 from raftreg.server.cluster.disks import Disks
 from raftreg.server.cluster.keyring import Keyring
 from raftreg.server.cluster.leader_channel import LeaderChannel
 from raftreg.server.cluster.leadership import Leadership
+from raftreg.server.cluster.members import Member
+from raftreg.server.cluster.problems import server_problems
 from raftreg.server.cluster.status import Operator, why_not_ready
 from raftreg.server.config.bootstrap_entries import BootstrapEntries
 from raftreg.server.config.chain import DiscoveryChains
@@ -70,9 +74,10 @@ from raftreg.server.coordinates.updates import CoordinateQueue, NearSorter
 from raftreg.server.datacenters.agent_routes import RemoteRowRoutes
 from raftreg.server.datacenters.guests import Guests
 from raftreg.server.datacenters.joining import DatacenterJoins
+from raftreg.server.datacenters.outages import outages
 from raftreg.server.datacenters.remotes import Remotes
 from raftreg.server.datacenters.router import ServerRouter
-from raftreg.server.datacenters.routes import DatacenterRoutes
+from raftreg.server.datacenters.routes import DatacenterRoutes, datacenter_json
 from raftreg.server.events.routes import Events
 from raftreg.server.expiry.early_renewals import EXTEND, extend_permitted
 from raftreg.server.expiry.external_ttl import ExternalTtls
@@ -115,6 +120,9 @@ from raftreg.server.migration.shared_keys import SharedStore
 from raftreg.server.openapi import OpenApi
 from raftreg.server.prepared_queries.execution import QueryRunner
 from raftreg.server.prepared_queries.routes import PreparedQueries
+from raftreg.server.problems.keeper import ProblemKeeper
+from raftreg.server.problems.routes import ProblemRoutes
+from raftreg.server.problems.rule import Rule
 from raftreg.server.reads import Reads
 from raftreg.server.rollout.leader import RolloutLeader
 from raftreg.server.rollout.routes import Rollouts
@@ -151,6 +159,7 @@ class RegistryServer:
         recovery: Returns the principal of the recovery token of this process; None for others.
         history_dir: Directory for the history of changes; None for no history.
         copies_dir: Directory for the catalogs of other datacenters; None keeps them in memory.
+        own_problems: The problems of this process, which its other parts add to.
 
     Attributes:
         authorizer: Finds the rights of callers.
@@ -160,6 +169,7 @@ class RegistryServer:
         hub: Wakes blocking queries.
         metrics: Registry for the metrics of the whole process.
         overload: Signs that this server is overloaded.
+        problems: The problems of the cluster.
         queries: Executes prepared queries.
         quota: Quota of the store.
         readiness: Answers readiness probes.
@@ -183,8 +193,9 @@ class RegistryServer:
         recovery: Callable[[str], Principal | None] = lambda _: None,
         history_dir: Path | None = None,
         copies_dir: Path | None = None,
+        own_problems: Problems | None = None,
     ) -> None:
-        self.settings = settings
+        self.settings, self.own_problems = settings, own_problems or Problems()
         self.hub = WatchHub(settings.http.watchers_max)
         self.metrics = CollectorRegistry()
         self.port = settings.http_port
@@ -332,12 +343,31 @@ class RegistryServer:
         self._extra_routes, self._extra_endpoints = list(extra_routes), tuple(extra_endpoints)
         self._work: asyncio.Task[None] | None = None
         self._http: HttpListener | None = None
+        self.problems = ProblemKeeper(self._context, self.own_problems, self._rules())
         self._collect_metrics()
+
+    def _rules(self) -> Sequence[Rule]:
+        """Return the rules of problems, in the order of the list."""
+        remotes = self.datacenters.nearest_first
+
+        def members() -> Sequence[Member]:
+            status = self._context.replica.status()
+            return leaders_members(status, self._disks, self.leases.silence.present())
+
+        return (
+            Rule("servers", lambda _: server_problems(members(), self.settings.node)),
+            Rule("hosts", lambda now: catalog_problems(now.state, members(), now.wall_s)),
+            Rule(
+                "datacenters",
+                lambda now: outages([datacenter_json(each, now.state.acl) for each in remotes()]),
+            ),
+        )
 
     def _collect_metrics(self) -> None:
         settings, replica, machine = self.settings, self._context.replica, self._context.machine
         for collector in (
             self.datacenters,
+            self.problems,
             self.meter,
             self._views,
             QuotaCollector(self.quota),
@@ -419,6 +449,7 @@ class RegistryServer:
             "history exchange": self._exchange.run,
             "datacenters": self.datacenters.run,
             "disks": self._disks.run,
+            "problems": self.problems.run,
             "backups": self.backups.run,
             "access reports": self.access_reports.run,
             "issuers": self._issuers.run,
@@ -468,6 +499,7 @@ class RegistryServer:
             Operator(context),
             self.readiness,
             Autopilot(context, self._disks),
+            ProblemRoutes(context, self.problems),
             Usage(context),
             Keyring(context),
             AccessModes(context, self.access_reports),

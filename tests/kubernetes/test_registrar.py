@@ -11,8 +11,8 @@ import pytest
 
 from raftreg.client.cluster import kv_op
 from raftreg.client.failures import LockLost
+from raftreg.model import CLUSTER_META
 from raftreg_cli.kubernetes.exporter import Exporter
-from raftreg_cli.kubernetes.names import CLUSTER_META
 from raftreg_cli.kubernetes.writer import Writer
 from raftreg_cli.mistakes import MistakeLog
 from tests.cli.kubernetes import objects

@@ -9,10 +9,10 @@ import click
 from raftreg.client.options import Read, segment
 from raftreg.core.coordinates.vivaldi import round_trip_s
 from raftreg.errors import Conflict, NotFound
-from raftreg.model import KUBERNETES_TIMES, SERF_HEALTH, Coordinate, NodeCoordinate
+from raftreg.model import CLUSTER_META, KUBERNETES_TIMES, SERF_HEALTH, Coordinate, NodeCoordinate
 from raftreg.schema.access.joining import HOSTS_PATH
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
-from raftreg_cli.kubernetes.names import CLUSTER_META, LOCKS, NODE_PREFIX
+from raftreg_cli.kubernetes.names import LOCKS, NODE_PREFIX
 from raftreg_cli.output import columns
 
 #: Consul's codes for the status of a member.

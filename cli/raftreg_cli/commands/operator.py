@@ -10,11 +10,11 @@ import click
 from raftreg.client.cluster import RaftServer
 from raftreg.config import RAFT_PORT_DEFAULT, join_host_port, split_host_port
 from raftreg.errors import Conflict, NotFound
+from raftreg.server.cluster.members import Member, state
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
 from raftreg_cli.status.command import servers
-from raftreg_cli.status.observation import Member, state
 
 
 @click.group(

@@ -24,6 +24,7 @@ from raftreg.schema.datacenters import (
     DatacenterJson,
     DatacentersJson,
 )
+from raftreg.server.datacenters.outages import outage
 from raftreg_cli.call import Call, F, with_client
 from raftreg_cli.datacenters import text
 from raftreg_cli.lazy import LazyGroup
@@ -173,7 +174,7 @@ async def list_(call: Call) -> None:
     call.show(found, text.table(found.datacenters))
     for other in found.datacenters:
         if call.output is Output.TABLE and other.state == "down" and other.reason:
-            click.echo(f"Warning: {text.outage(other)}.", err=True)
+            click.echo(f"Warning: {printable(outage(other))}.", err=True)
 
 
 @datacenter.command()

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from raftreg.server.datacenters.outages import state
 from raftreg.wording import duration_text
-from raftreg_cli.output import Columns, columns, printable
+from raftreg_cli.output import Columns, columns
 
 if TYPE_CHECKING:
     from raftreg.schema.datacenters import DatacenterJson
@@ -32,13 +33,6 @@ def table(others: Sequence[DatacenterJson]) -> Columns:
     return columns(headers[:end], rows, empty)
 
 
-def state(other: DatacenterJson) -> str:
-    """Return "up", "down for 2m10s", or "down" if there is no copy of the catalog."""
-    if other.state == "up" or other.age_s is None:
-        return other.state
-    return f"down for {duration_text(other.age_s)}"
-
-
 def age(age_s: float) -> str:
     """Format the age of a copy."""
     return f"{age_s:.1f} s" if age_s < 10 else duration_text(age_s)
@@ -48,9 +42,3 @@ def summary(other: DatacenterJson) -> str:
     """Return the state of a datacenter, and the age of its copy."""
     copy = "no copy yet" if other.age_s is None else f"copy {age(other.age_s)} old"
     return f"datacenter {other.name}: {other.state}, {copy}"
-
-
-def outage(other: DatacenterJson) -> str:
-    """Describe a datacenter that is down, with the last error."""
-    reason = other.reason and f" ({other.reason})"
-    return printable(f"datacenter {other.name} is {state(other)}{reason}")

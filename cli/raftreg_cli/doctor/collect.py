@@ -16,12 +16,14 @@ from raftreg.config import AgentSettings, ServerSettings, is_loopback, reachable
 from raftreg.errors import RaftregError, Unreachable
 from raftreg.model import SERVER_SERVICE
 from raftreg.schema.servers import HTTP_META
+from raftreg.server.cluster.members import Member
 from raftreg_cli.call import CONNECT_S_MAX, Call
 from raftreg_cli.config.by_call import passed_as_tcp
 from raftreg_cli.doctor import host, remote
 from raftreg_cli.doctor.acl import access_of
 from raftreg_cli.doctor.datacenters import other_datacenters
 from raftreg_cli.doctor.facts import (
+    NO_LIST,
     Access,
     Clock,
     Disk,
@@ -40,7 +42,7 @@ from raftreg_cli.listener import check_listener
 from raftreg_cli.setup import systemd
 from raftreg_cli.status.command import servers
 from raftreg_cli.status.host import HostProblem, HostReport, host_report
-from raftreg_cli.status.observation import Member
+from raftreg_cli.status.listing import cluster_problems
 
 _NO_SETTINGS: Final = Unknown("name the settings file with --config")
 _NO_SERVER: Final = Unknown("no server can check the token")
@@ -78,6 +80,7 @@ async def collect(call: Call, settings: SettingsFile | None, tls: ClientTls) -> 
         now_s=call.client.clock.wall(),
         process=report.process,
         problems=_problems(own, report),
+        listing=NO_LIST if is_cut_off else await cluster_problems(call.client) or NO_LIST,
         settings=settings or _NO_SETTINGS,
         access=_NO_SERVER if is_cut_off else await access_of(call.client),
         wide_rules=_NO_SERVER if is_cut_off else await wide_rules(call.client),
@@ -117,6 +120,7 @@ def _offline(settings: SettingsFile, missing: Unknown, now_s: float) -> Facts:
         now_s=now_s,
         process=missing if found is None else _process_of(found),
         problems=missing,
+        listing=missing,
         settings=settings,
         access=_access_of(found) or missing,
         wide_rules=missing,

@@ -11,8 +11,9 @@ import msgspec
 from raftreg.config import AgentSettings, ServerSettings, is_loopback
 from raftreg.config.addresses import join_host_port
 from raftreg.schema.datacenters import DatacenterJson
+from raftreg.schema.problems import ProblemListJson
+from raftreg.server.cluster.members import Member
 from raftreg_cli.status.host import HostProblem
-from raftreg_cli.status.observation import Member
 
 
 class Unknown(msgspec.Struct, frozen=True):
@@ -186,12 +187,16 @@ class RemoteService(msgspec.Struct, frozen=True):
     unreachable: tuple[str, ...]
 
 
+NO_LIST = Unknown("no leader lists the problems of the cluster")
+
+
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """All facts. Each one may be `Unknown`.
 
     Attributes:
         now_s: Seconds since the Unix epoch.
         problems: Those that the process reports about its host.
+        listing: The problems of the cluster.
         servers: The members of the cluster.
         others: The other servers that are alive.
         clocks: Clocks of the servers and of the host in question.
@@ -208,6 +213,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     now_s: float
     process: Process | Unknown
     problems: tuple[HostProblem, ...] | Unknown
+    listing: ProblemListJson | Unknown = NO_LIST
     settings: SettingsFile | Unknown
     access: Access | Unknown
     wide_rules: tuple[str, ...] | Unknown = ()

@@ -6,7 +6,5 @@ from typing import Final
 
 #: The name of the cluster follows in the name of a registrar's node.
 NODE_PREFIX: Final = "k8s-"
-#: Metadata of that node: the id of its cluster, which is the UID of `kube-system`.
-CLUSTER_META: Final = "raftreg-kubernetes-cluster"
 #: The name of the node follows in the key of its lock.
 LOCKS: Final = "raftreg/kubernetes/lock/"

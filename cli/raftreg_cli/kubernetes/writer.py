@@ -13,7 +13,8 @@ from raftreg.client.cluster import kv_op
 from raftreg.client.failures import LockLost
 from raftreg.client.lock import Lock, LockOptions
 from raftreg.errors import Conflict, InvalidRequest, RaftregError, Rejected, StoreFull, TooLarge
-from raftreg_cli.kubernetes.names import CLUSTER_META, LOCKS
+from raftreg.model import CLUSTER_META
+from raftreg_cli.kubernetes.names import LOCKS
 
 #: Nodes need an address. Each instance has its own, so this invalid name (RFC 2606) is not called.
 _ADDRESS: Final = "kubernetes.invalid"

@@ -220,6 +220,7 @@ async def _start(
         recovery=agent.tokens.own_principal,
         history_dir=parts.history_dir,
         copies_dir=parts.copies_dir,
+        own_problems=agent.problems,
     )
     server.renew_certificates = parts.renew_certificates or server.renew_certificates
     agent.problems.add_source(parts.problems)

@@ -18,32 +18,24 @@ from raftreg.client.http import Response
 from raftreg.client.options import flag
 from raftreg.comparisons import ages_s
 from raftreg.config.addresses import is_loopback
-from raftreg.durations import parse_duration
-from raftreg.errors import InvalidRequest, NoLeader, RaftregError
-from raftreg.model import KUBERNETES_TIMES, SERF_HEALTH
-from raftreg.quota import StoreUsage
+from raftreg.errors import NoLeader, RaftregError
+from raftreg.model import CLUSTER_META, KUBERNETES_TIMES, SERF_HEALTH
+from raftreg.schema.problems import ProblemListJson
+from raftreg.server.catalog.problems import MAINTENANCE, FailingCheck, short_output
+from raftreg.server.cluster.members import Member, members_of
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.history.reading import status_text
-from raftreg_cli.kubernetes.names import CLUSTER_META
 from raftreg_cli.output import coloured, printable
 from raftreg_cli.status import report as status_report
 from raftreg_cli.status.host import HostReport, host_report, problems_in_stats
-from raftreg_cli.status.observation import (
-    SILENT_S,
-    Backup,
-    ExpiryHold,
-    FailingCheck,
-    Member,
-    Observation,
-)
+from raftreg_cli.status.listing import read_problems
+from raftreg_cli.status.observation import Observation
 from raftreg_cli.status.problems import exit_code
 
 if TYPE_CHECKING:
     from raftreg.schema.datacenters import DatacenterJson
 
 _HEALTH: Final = "/v1/operator/autopilot/health"
-_OUTPUT_CHARS_MAX: Final = 100
-_MAINTENANCE: Final = ("_node_maintenance", "_service_maintenance")
 #: Time limit for one part of the output, so that the others are still shown.
 _PART_S_MAX: Final = 3.0
 _HEAD_START_S: Final = 0.05
@@ -55,11 +47,10 @@ _T = TypeVar("_T")
 @click.command()
 @with_client
 async def status(call: Call) -> int:
-    """Show the state of the registry: leader, servers, hosts, failing checks, clock, disk.
+    """Show the problems of the cluster with their remedies, then leader, servers and hosts.
 
-    Works with a server or an agent, also without a leader. Anything that keeps that host or its
-    services out of discovery counts as a problem. Exit code 0 without problems, 1 with problems, 6
-    without a leader.
+    Works with a server or an agent, also without a leader. Exit code 0 without problems, 1 with
+    problems or until a restart has settled, 6 without a leader.
     """
     seen = await _observe(call)
     code = exit_code(seen)
@@ -128,6 +119,8 @@ async def _observe_all(
         own_host = await _begun(group, _host(call))
         history = await _begun(group, _history(call))
         datacenters = await _begun(group, _datacenters(call))
+        problems = await _begun(group, _listing(call))
+    listing, is_answered = problems.result()
     leader, nodes, names, critical, warning = (task.result() for task in tasks)
     host, here_s = own_host.result()
     rows = [*_json(critical, []), *_json(warning, [])]
@@ -142,13 +135,15 @@ async def _observe_all(
         servers=tuple(_with_lease(server, silent) for server in members.result()),
         leader_address=_json(leader, ""),
         own_problems=problems_in_stats(own) if report is None else report.problems,
-        lacks_lists=None in (nodes, names, critical, warning),
+        lacks_lists=None in (nodes, names, critical, warning) or not is_answered,
+        listing=listing,
+        has_old_leader=is_answered and listing is None,
         hosts=len(hosts),
         silent_hosts=silent,
         loopback_hosts=tuple(row["Node"] for row in hosts if is_loopback(row["Address"])),
         services=len(_json(names, {})),
         checks=_failing(rows),
-        maintenance=tuple(_subject(row) for row in rows if row["CheckID"].startswith(_MAINTENANCE)),
+        maintenance=tuple(_subject(row) for row in rows if row["CheckID"].startswith(MAINTENANCE)),
         registrars=await _registrars(call, hosts),
         age_s=0.0 if nodes is None else nodes.age_s,
         disk_free=_disk_free(host),
@@ -158,6 +153,14 @@ async def _observe_all(
         history_text=status_text(history.result()),
         datacenters=datacenters.result(),
     )
+
+
+async def _listing(call: Call) -> tuple[ProblemListJson | None, bool]:
+    """Return the list of problems if there is one, and whether the request was answered."""
+    try:
+        return await read_problems(call.client), True
+    except RaftregError:
+        return None, False
 
 
 async def _history(call: Call) -> HistoryStatus | None:
@@ -209,10 +212,7 @@ async def servers(call: Call) -> tuple[Member, ...]:
         health = await _get(call, _HEALTH, stale=True)
     if health is None:  # agents of version 0.1 don't forward the health of an unhealthy cluster
         health = await _get(call, "/v1/operator/raft/configuration", stale=True)
-    cluster = _json(health, {})
-    hold = _hold(cluster.get("ExpiryHold"))
-    members = (_member(server, hold) for server in cluster.get("Servers") or ())
-    return tuple(sorted(members, key=lambda member: member.name))
+    return members_of(_json(health, {}))
 
 
 async def _get(call: Call, path: str, *, stale: bool = False, **params: str) -> Response | None:
@@ -241,70 +241,11 @@ def _json(response: Response | None, otherwise: Any) -> Any:
     return otherwise if response is None else response.json() or otherwise
 
 
-def _member(server: Mapping[str, Any], hold: ExpiryHold | None) -> Member:
-    """Convert a server of any of the endpoints that list servers. Some fields may be missing."""
-    contact_s = _contact_s(str(server.get("LastContact", "")))
-    connected = server.get("SerfStatus", "alive") == "alive"
-    disk_bytes, backup = server.get("DiskTotalBytes"), server.get("Backup")
-    return Member(
-        id=str(server.get("ID", "")),
-        name=str(server.get("Name") or server.get("Node", "")),
-        address=str(server.get("Address", "")),
-        leader=bool(server.get("Leader")),
-        voter=bool(server.get("Voter", True)),
-        alive=connected and (contact_s or 0.0) < SILENT_S,
-        contact_s=contact_s,
-        disk_free=server["DiskFreeBytes"] / disk_bytes if disk_bytes else None,
-        store=_store(server),
-        backup=Backup(age_s=backup["AgeSeconds"], problem=backup["Problem"]) if backup else None,
-        history_problem=server.get("HistoryProblem", ""),
-        copies_at=tuple(server.get("CopiesAt") or ()),
-        replacement_at=str(server.get("ReplacementAt", "")),
-        overload=str(server.get("Overload", "")),
-        sync_s=server.get("SyncMs", 0) / 1000,
-        round_trip_s=server.get("RoundTripMs", 0) / 1000,
-        reached_through=str(server.get("ReachedThrough", "")),
-        holds_level=server.get("FeatureLevelHeld"),
-        hold=hold if server.get("Leader") else None,
-    )
-
-
-def _hold(hold: Mapping[str, Any] | None) -> ExpiryHold | None:
-    if hold is None:
-        return None
-    return ExpiryHold(
-        reason=hold["Reason"],
-        hosts=hold["Hosts"],
-        silent=hold["SilentHosts"],
-        left_s=hold["LeftSeconds"],
-    )
-
-
-def _store(server: Mapping[str, Any]) -> StoreUsage | None:
-    """Return size and quota of a server's store; None if the server does not report them."""
-    if "QuotaBytes" not in server:
-        return None
-    return StoreUsage(
-        size_bytes=server["StoreBytes"],
-        quota_bytes=server["QuotaBytes"],
-        by_disk=server["QuotaByDisk"],
-        by_memory=server.get("QuotaByMemory", False),
-    )
-
-
 def _with_lease(server: Member, silent_hosts: Collection[str]) -> Member:
     """Return the server, marked as dead if its contact is unknown and its lease has ended."""
     if server.contact_s is not None or server.name not in silent_hosts:
         return server
     return msgspec.structs.replace(server, alive=False)
-
-
-def _contact_s(text: str) -> float | None:
-    """Return the seconds of a duration; None for "never"."""
-    try:
-        return parse_duration(text)
-    except InvalidRequest:
-        return None
 
 
 def _failing(rows: list[dict[str, Any]]) -> tuple[FailingCheck, ...]:
@@ -316,10 +257,10 @@ def _failing(rows: list[dict[str, Any]]) -> tuple[FailingCheck, ...]:
             instance=row["ServiceID"],
             service=row.get("ServiceName", ""),
             name=row["Name"] or row["CheckID"],
-            output=" ".join(row["Output"].split())[:_OUTPUT_CHARS_MAX],
+            output=short_output(row["Output"]),
         )
         for row in rows
-        if row["CheckID"] != SERF_HEALTH and not row["CheckID"].startswith(_MAINTENANCE)
+        if row["CheckID"] != SERF_HEALTH and not row["CheckID"].startswith(MAINTENANCE)
     ]
     return tuple(sorted(found, key=lambda check: (_WORST_FIRST.get(check.status, 2), check.host)))
 

@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from datetime import datetime
 from typing import Any, Final
 
 import msgspec
 
+from raftreg.problems import CLOCK_OFF_S, clock_offset_text
+from raftreg.schema.problems import ListedProblemJson
+from raftreg.server.cluster.members import newest_backup, state
 from raftreg.wording import counted, duration_text
 from raftreg_cli.datacenters.text import summary
-from raftreg_cli.status.observation import Observation, newest_backup, state
-from raftreg_cli.status.problems import (
-    CLOCK_OFF_S,
-    check_lines,
-    clock_offset_text,
-    exit_code,
-    problems,
-    warnings,
-)
+from raftreg_cli.status.observation import Observation
+from raftreg_cli.status.problems import exit_code, problems, rows, warnings
 
 PROBLEMS_MAX: Final = 15
 _LABEL_CHARS: Final = 10
@@ -25,15 +23,9 @@ _LABEL_CHARS: Final = 10
 
 def lines(seen: Observation) -> Iterator[str]:
     """Yield the lines of the whole output."""
-    found = problems(seen)
-    warned = len(warnings(seen))
-    well = f"No problem, {counted(warned, 'warning')}." if warned else "All is well."
-    yield f"{counted(len(found), 'problem')}:" if found else well
-    for problem in found[:PROBLEMS_MAX]:
-        yield f"  - {problem}"
-    if len(found) > PROBLEMS_MAX:
-        more = len(found) - PROBLEMS_MAX
-        yield f"  … and {more} more; `raftreg health --state critical` lists checks"
+    found = [each for each in rows(seen) if not each.warning]
+    yield _verdict(seen, found)
+    yield from (f"  - {text}" for text in _first(found))
     yield ""
     yield _line("Leader", seen.leader or "none")
     if seen.failure_code:
@@ -41,6 +33,43 @@ def lines(seen: Observation) -> Iterator[str]:
     else:
         yield from _parts(seen)
     yield _line("Asked", ", ".join(_asked(seen)))
+
+
+def _verdict(seen: Observation, found: Sequence[ListedProblemJson]) -> str:
+    if found and all(each.settling for each in found):
+        return "Not settled yet, as during a restart or a deployment:"
+    if found:
+        return f"{counted(len(found), 'problem')}:"
+    warned = f", {counted(count, 'warning')}" if (count := len(warnings(seen))) else ""
+    if _unseen(seen):
+        return f"No problem found{warned}, but not all could be checked."
+    return f"No problem{warned}." if warned else "All is well."
+
+
+def _unseen(seen: Observation) -> list[str]:
+    """Return the text about problems that the list could lack; none if it has all."""
+    if seen.listing is None:
+        is_old = seen.has_old_leader and seen.leader is not None
+        return ["problems of calls and other hosts: the leader lists none"] if is_old else []
+    if not seen.listing.complete:
+        return ["problems of the servers, hosts and services that this token may not read"]
+    omitted = seen.listing.omitted
+    return [f"{omitted} more problems or warnings, beyond the list's length"] if omitted else []
+
+
+def _first(found: Sequence[ListedProblemJson]) -> Iterator[str]:
+    """Yield the texts of the first problems. A frequent code hides no other one."""
+    counts, turns = Counter[str](), []
+    for at, each in enumerate(found):
+        counts[each.code] += 1
+        turns.append((counts[each.code], at))
+    for at in sorted(at for _, at in sorted(turns)[:PROBLEMS_MAX]):
+        each, since = found[at], ""
+        if each.since:
+            since = f" since {datetime.fromisoformat(each.since).astimezone():%b %d %H:%M}"
+        yield f"{each} [{each.code}{since}]"
+    if len(found) > PROBLEMS_MAX:
+        yield f"… and {len(found) - PROBLEMS_MAX} more; `raftreg status --json` lists them"
 
 
 def _parts(seen: Observation) -> Iterator[str]:
@@ -59,16 +88,16 @@ def _parts(seen: Observation) -> Iterator[str]:
     else:
         for label, count in (("Hosts", seen.hosts), ("Services", seen.services)):
             yield _line(label, f"unknown; {count} in old data" if count else "unknown")
-    warned = [*warnings(seen), *check_lines(seen, "warning")]
     for label, texts in (
         ("Backup", _backup(seen)),
         ("History", [seen.history_text] if seen.history_text else []),
         ("Registrar", [_registrar(*each) for each in seen.registrars.items()]),
         ("Joined", [summary(other) for other in seen.datacenters]),
-        ("Warnings", warned),
-        ("Paused", seen.maintenance),
+        ("Warnings", _first([each for each in rows(seen) if each.warning])),
+        ("Paused", seen.maintenance[:PROBLEMS_MAX]),
+        ("Unknown", _unseen(seen)),
     ):
-        for number, text in enumerate(texts[:PROBLEMS_MAX]):
+        for number, text in enumerate(texts):
             yield _line("" if number else label, text)
 
 
@@ -111,6 +140,8 @@ def shape(seen: Observation) -> dict[str, Any]:
         "ok": exit_code(seen) == 0,
         "problems": problems(seen),
         "warnings": warnings(seen),
+        "list": [msgspec.structs.asdict(each) for each in rows(seen)],
+        "complete": seen.listing is not None and seen.listing.complete,
         "host_problems": [msgspec.structs.asdict(problem) for problem in seen.own_problems],
         "leader": seen.leader,
         "servers": msgspec.to_builtins(list(seen.servers)),

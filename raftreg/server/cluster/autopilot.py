@@ -34,6 +34,7 @@ from raftreg.schema.fields import Fields
 from raftreg.schema.json import dumps
 from raftreg.server.cluster.disks import DiskReport, Disks
 from raftreg.server.cluster.json import ClusterHealthJson, ServerHealthJson
+from raftreg.server.cluster.members import Member, members_of
 from raftreg.server.cluster.status import READ_PARAMS, contact_age_s, last_contact, leaders_status
 from raftreg.server.expiry.silence import SILENCE, SilenceReport
 from raftreg.server.handlers import Context, Endpoints
@@ -292,6 +293,17 @@ def health_json(
         "FailureTolerance": max(healthy - quorum, 0),
         "Servers": servers,
     }
+
+
+def leaders_members(
+    status: ReplicaStatus, disks: Disks, silence: SilenceReport
+) -> tuple[Member, ...]:
+    """Return all that the leader knows about the servers."""
+    health, reports = health_json(status), disks.at_leader()
+    for server in health["Servers"]:
+        _add_disk(server, reports.get(server["ID"]))
+    _add_silence(health, silence)
+    return members_of(health)
 
 
 def _health_of(

@@ -22,7 +22,7 @@ import structlog
 from raftreg.clock import Clock
 from raftreg.errors import RaftregError
 from raftreg.quota import StoreUsage
-from raftreg.raft.api import ReplicaAPI
+from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.raft.metrics import Distribution
 from raftreg.raft.snapshots.compaction import STATE_SHARE
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
@@ -130,6 +130,13 @@ class Disks:
                 reports = (await self._leader.send(_REPORT, reports[0])).reports
         return {report.server: report for report in reports}
 
+    def at_leader(self) -> Mapping[str, DiskReport]:
+        """Return the same as `known`, while this server leads."""
+        since_s = self._clock.monotonic() - SILENT_S
+        reports = [each for at_s, each in self._reports.values() if at_s >= since_s]
+        reports += [self._completed(self._own)] if self._own else []
+        return {report.server: report for report in reports}
+
     async def run(self) -> None:
         """Measure and report regularly, until cancelled."""
         reports: tuple[DiskReport, ...] = ()
@@ -141,9 +148,15 @@ class Disks:
             try:
                 reports = (await self._leader.send(_REPORT, self._completed(self._own))).reports
                 self._limit_store(reports)
+                self._inherit(reports)
             except RaftregError as error:
                 _log.debug("disk_not_reported", reason=error.message)
             await asyncio.sleep(PERIOD_S)
+
+    def _inherit(self, reports: Sequence[DiskReport]) -> None:
+        """Keep the leader's reports on a follower, so that an election interrupts no problem."""
+        if self._replica.status().role is not Role.LEADER:
+            self._reports = {each.server: (self._clock.monotonic(), each) for each in reports}
 
     def _completed(self, report: DiskReport) -> DiskReport:
         """Add what needs no measurement, as it is now."""

@@ -62,7 +62,7 @@ class DatacenterRoutes(AclEndpoints):
         del request
         await self._context.reads.ready(ReadOptions(consistency=Consistency.STALE))
         name = directory_of(self._context.machine.state.config).name or self._datacenter
-        others = tuple(map(self._json, self._remotes.nearest_first()))
+        others = tuple(datacenter_json(each, self.table) for each in self._remotes.nearest_first())
         return Reply(msgspec.json.encode(DatacentersJson(name=name, datacenters=others)))
 
     @operation(
@@ -82,7 +82,7 @@ class DatacenterRoutes(AclEndpoints):
         await self._context.writes.run(request, command)
         if (remote := await self._remotes.find(name)) is None:
             raise self._remotes.unknown(name)
-        return Reply(msgspec.json.encode(self._json(remote)))
+        return Reply(msgspec.json.encode(datacenter_json(remote, self.table)))
 
     @operation(
         "Removes another datacenter, without contact to it",
@@ -97,21 +97,23 @@ class DatacenterRoutes(AclEndpoints):
         await self._context.writes.run(request, command)
         return Reply(TRUE)
 
-    def _json(self, remote: Remote) -> DatacenterJson:
-        copy, terms = remote.copy, remote.row.terms
-        policies = filter(None, map(self.table.policies.get, terms.policies))
-        return DatacenterJson(
-            name=remote.name,
-            state="down" if copy.is_down else "up",
-            reason=remote.reason if copy.is_down else "",
-            rtt_s=remote.rtt_s,
-            age_s=copy.age_s,
-            instances=copy.catalog.instance_count,
-            services=terms.services,
-            policies=tuple(policy.name for policy in policies),
-            addresses=remote.row.profile.addresses,
-            insecure=terms.insecure,
-        )
+
+def datacenter_json(remote: Remote, table: AclTable) -> DatacenterJson:
+    """Return the state of another datacenter, as this server sees it."""
+    copy, terms = remote.copy, remote.row.terms
+    policies = filter(None, map(table.policies.get, terms.policies))
+    return DatacenterJson(
+        name=remote.name,
+        state="down" if copy.is_down else "up",
+        reason=remote.reason if copy.is_down else "",
+        rtt_s=remote.rtt_s,
+        age_s=copy.age_s,
+        instances=copy.catalog.instance_count,
+        services=terms.services,
+        policies=tuple(policy.name for policy in policies),
+        addresses=remote.row.profile.addresses,
+        insecure=terms.insecure,
+    )
 
 
 def policy_ids(table: AclTable, names: Iterable[str]) -> tuple[str, ...]:

@@ -130,6 +130,10 @@ class SilenceWatch:
 
     async def report(self, _request: None = None) -> SilenceReport:
         """Answer a request of the kind `SILENCE`."""
+        return self.present()
+
+    def present(self) -> SilenceReport:
+        """Return the hold and the overloaded servers, as the leader knows them."""
         now_s, hold = self._clock.monotonic(), None
         if self.hold.delay_s and self.census.silent:
             hold = HoldReport(

@@ -12,10 +12,13 @@ import pytest
 from raftreg.config import AgentSettings, HttpLimits, ServerSettings
 from raftreg.core import levels
 from raftreg.quota import StoreUsage
+from raftreg.schema.problems import ProblemListJson
+from raftreg.server.cluster.members import Member
 from raftreg.version import build
 from raftreg_cli.doctor.checks import ALL
 from raftreg_cli.doctor.diagnosis import Result, Severity, diagnose
 from raftreg_cli.doctor.facts import (
+    NO_LIST,
     Access,
     Answer,
     Certificate,
@@ -31,7 +34,6 @@ from raftreg_cli.doctor.facts import (
 )
 from raftreg_cli.doctor.report import exit_code, lines, shape
 from raftreg_cli.status.host import HostProblem
-from raftreg_cli.status.observation import Member
 
 _DAY_S = 86_400.0
 _NOW_S = 1_000 * _DAY_S
@@ -66,6 +68,7 @@ _WELL = Facts(
     now_s=_NOW_S,
     process=_process("s1", "a"),
     problems=(),
+    listing=ProblemListJson(True, 0, ()),
     settings=SettingsFile(path="/etc/server.toml", settings=_SETTINGS),
     access=Access(mode="enforce"),
     servers=(_member(1, leader=True), _member(2), _member(3)),
@@ -93,7 +96,10 @@ _WELL = Facts(
 
 
 def _with(**changed: Any) -> Facts:
-    return msgspec.structs.replace(_WELL, **changed)
+    """Other servers come without a list, so that their rules run in the command."""
+    return msgspec.structs.replace(
+        _WELL, **({"listing": NO_LIST} if "servers" in changed else {}) | changed
+    )
 
 
 def _asked(**changed: Any) -> Facts:
@@ -185,7 +191,7 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
             _with(servers=(_member(1), *_MEMBERS[1:])),
             "servers-alive",
             Severity.PROBLEM,
-            "There is no leader.",
+            "s1 knows no leader",
         ),
         (
             _with(servers=(*_MEMBERS[:2], _member(3, overload="its event loop is late"))),

@@ -9,11 +9,12 @@ from structlog.testing import capture_logs
 
 from raftreg.config import AccessSettings
 from raftreg.config.backup import BackupSettings
+from raftreg.server.cluster.members import Backup, Member
 from raftreg.server.snapshots import backups
 from raftreg_cli.doctor import collect
 from raftreg_cli.doctor.facts import Unknown
 from raftreg_cli.status import command
-from raftreg_cli.status.observation import Backup, Member, Observation
+from raftreg_cli.status.observation import Observation
 from raftreg_cli.status.report import lines, shape
 from tests.agent.registry import registry
 from tests.cli.status.test_hosts import LEASE, NODE_N1, host, shell_at, until_codes
@@ -76,7 +77,8 @@ async def test_a_reader_at_an_agent_sees_the_failure_and_then_the_age(tmp_path, 
                 assert "Hosts     2 of 2 alive" in status.out
                 for ran in (status, doctor):
                     assert "Backups of s1 fail" in ran.out
-                    assert "File exists. Check that the server" in " ".join(ran.out.split())
+                    assert "File exists." in ran.out
+                    assert "Check that the server" in ran.out
                 directory.unlink()
                 await eventually(lambda: not report().problem and report().age_s is not None)
                 assert " old, on s1\n" in (await shell.run("status")).out

@@ -1,5 +1,5 @@
 from raftreg.clock import ManualClock
-from raftreg_cli.status import command
+from raftreg.server.cluster.members import members_of
 from raftreg_cli.status.observation import Observation
 from raftreg_cli.status.report import lines
 from tests.server.conftest import running
@@ -11,7 +11,7 @@ async def test_a_failing_history_is_a_warning_with_the_name_of_its_server(tmp_pa
     async with running(ManualClock(), tmp_path / "history") as api:
         await eventually(lambda: api.server.recorder.coverage().problem and api.server._disks._own)
         health = await api.json("GET", "/v1/operator/autopilot/health")
-    member = command._member(health["Servers"][0], None)
+    (member,) = members_of(health)
     page = "\n".join(lines(Observation(asked="other", is_server=False, servers=(member,))))
     assert page.startswith("No problem, 1 warning.")
     assert f"History of {member.name}: the history's files can't be used" in page

@@ -28,7 +28,7 @@ _SUBJECTS: Final = {
     "Events": ("event",),
     "Network coordinates": ("coordinate",),
     "Agent administration": ("agent",),
-    "Cluster administration": ("status", "operator", "snapshot", "openapi.json"),
+    "Cluster administration": ("status", "problems", "operator", "snapshot", "openapi.json"),
     "Datacenters": ("datacenters", "datacenter"),
     "Access control": ("acl", "internal/acl"),
     "Configuration entries": ("config", "discovery-chain", "mesh/config", "mesh/rollback"),

@@ -8,10 +8,6 @@ from itertools import combinations
 import pytest
 from structlog.testing import capture_logs
 
-from raftreg_cli.status.command import _member
-from raftreg_cli.status.observation import Observation
-from raftreg_cli.status.problems import problems
-
 
 def slow_disks(sync_s):
     def make_slow(world, servers=None):
@@ -152,9 +148,8 @@ def test_the_age_of_a_follower_includes_the_queue_on_its_line(make_world):
 
 
 def status_problems(world):
-    health = json.loads(world.request(world.leader(), "GET", "operator/autopilot/health").body)
-    servers = tuple(_member(server, None) for server in health["Servers"])
-    return " ".join(problems(Observation(asked="n1", is_server=True, servers=servers)))
+    found = json.loads(world.request(world.leader(), "GET", "problems").body)
+    return " ".join(each["Fact"] for each in found["Problems"])
 
 
 def test_status_names_slow_disks_and_paths_while_they_last(make_world):

@@ -4,34 +4,31 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from statistics import median_low
 from typing import Final
 
 from raftreg.config import is_loopback, split_host_port
 from raftreg.core import levels
-from raftreg.quota import WARNING_SHARE
+from raftreg.problems import clock_problems
+from raftreg.server.cluster.members import Member, fullest_store, newest_backup
 from raftreg.version import build
 from raftreg.wording import duration_text, with_and
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
 from raftreg_cli.doctor.facts import Facts, Process, Skip, Unknown, known
-from raftreg_cli.status.observation import Member, fullest_store, newest_backup, state
-from raftreg_cli.status.problems import (
-    CLOCK_OFF_S,
-    COPY_REMEDY,
-    EMPTY_SERVER,
-    EMPTY_SERVER_REMEDY,
-    HOLD_REMEDY,
-    LEVEL_REMEDY,
-    OVERLOAD_REMEDY,
-    RECOVERY_REMEDY,
-    held_level,
-    slow_parts,
-)
+from raftreg_cli.doctor.listed import listed, others
 
 #: Uptime after which servers should have been asked for a backup.
 BACKUP_AFTER_S: Final = 2 * 86_400.0
 _WHY_BACKUPS: Final = "After the loss of most disks, or a mistaken deletion, only a backup helps."
 _ALONE: Final = "there is no other server to compare with"
+
+_of_servers = partial(listed, needs_list=False)
+_absent = _of_servers("no_leader", "servers_missing", "server_silent", "server_cloned")
+_slow = _of_servers("expiries_held", "disk_slow", "path_cut", "path_slow", "server_overloaded")
+_held = _of_servers("feature_level_held")
+_failing_backups = _of_servers("backups_failing")
+_full = _of_servers("store_nearly_full", severity=Severity.WARNING)
 
 
 def _voters(facts: Facts) -> list[Member]:
@@ -66,53 +63,13 @@ def _number(facts: Facts) -> Iterator[Finding]:
 
 def _missing(facts: Facts) -> Iterator[Finding]:
     """Look for servers that do not answer the leader, their copies, and a missing leader."""
-    servers = known(facts.servers)
-    has_leader = any(server.leader for server in servers)
-    if not has_leader:
-        yield Finding(
-            what="There is no leader.",
-            why="All changes are refused.",
-            fix=f"Start the missing servers: `raftreg status` names them. {RECOVERY_REMEDY}",
-        )
-    for server in servers:
-        for address in server.copies_at:
-            yield Finding(
-                what=f"A copy of server {server.name} runs at {address}, and is refused.",
-                why="Two processes with one vote could lose acknowledged changes.",
-                fix=COPY_REMEDY,
-            )
-        if not server.alive and server.replacement_at and not has_leader:
-            yield Finding(
-                what=f"Server {server.name} {EMPTY_SERVER}",
-                why="Only a leader can take it into the cluster.",
-                fix=EMPTY_SERVER_REMEDY,
-            )
-        elif not server.alive:
-            yield Finding(
-                what=f"Server {server.name} is {state(server)}.",
-                why="The cluster tolerates fewer failures than it could.",
-                fix=f"Start it again. If it will not return, remove it with `raftreg operator raft "
-                f"remove {server.name}`, and add another one.",
-            )
+    known(facts.servers)
+    return _absent(facts)
 
 
 def _load(facts: Facts) -> Iterator[Finding]:
     """Look for overloaded or slow servers, and for a hold on the expiry of hosts."""
-    for server in known(facts.servers):
-        if server.hold is not None:
-            yield Finding(
-                what=str(server.hold),
-                why="Callers may get addresses of dead hosts, and locks of those stay taken.",
-                fix=HOLD_REMEDY,
-            )
-        for what, fix in slow_parts(server):
-            yield Finding(what=what, why="Writes and elections may have to wait for it.", fix=fix)
-        if server.overload:
-            yield Finding(
-                what=f"Server {server.name} is overloaded: {server.overload}.",
-                why="It answers late or refuses requests, and may miss renewals of leases.",
-                fix=OVERLOAD_REMEDY,
-            )
+    yield from _slow(facts)
     _require_alive(facts)
 
 
@@ -165,28 +122,15 @@ def _clocks(facts: Facts) -> Iterator[Finding]:
         raise Skip(_ALONE)
     usual_s = median_low([clock.ahead_s for clock in clocks])
     for clock in clocks:
-        off_s = clock.ahead_s - usual_s
-        if abs(off_s) > CLOCK_OFF_S:
-            side = "ahead of" if off_s > 0 else "behind"
-            yield Finding(
-                what=f"The clock of {clock.host} is {duration_text(abs(off_s))} {side} the clocks "
-                "of the other hosts.",
-                why="Certificates count as expired or not yet valid, so that calls in the mesh "
-                "fail, and tokens expire at the wrong time.",
-                fix=f"Set the clock of {clock.host}, and check that NTP runs there: `chronyc "
-                "tracking` or `timedatectl`.",
-            )
+        for each in clock_problems(clock.host, clock.ahead_s - usual_s, "the other hosts'"):
+            why = "Certificates count as expired or not yet valid, and tokens expire out of time."
+            yield Finding(each.fact, why, each.remedy)
 
 
 def _level(facts: Facts) -> Iterator[Finding]:
     """Look for a cluster that can't use the features of its newest version."""
-    if not isinstance(facts.servers, Unknown) and (held := held_level(facts.servers)):
-        yield Finding(
-            what=held,
-            why="Meanwhile every server can go back to the older version.",
-            fix=LEVEL_REMEDY,
-            severity=Severity.WARNING,
-        )
+    if held := list(_held(facts)):
+        yield from held
         return
     process = known(facts.process)
     if process.feature_level is None:
@@ -224,23 +168,10 @@ def _versions(facts: Facts) -> Iterator[Finding]:
 def _backups(facts: Facts) -> Iterator[Finding]:
     """Look for scheduled backups that fail. Without a schedule, look for saved snapshots."""
     servers = () if isinstance(facts.servers, Unknown) else facts.servers
-    scheduled = {each.name: each.backup for each in servers if each.backup is not None}
-    failing = {name: backup for name, backup in scheduled.items() if backup.problem}
-    for name, backup in failing.items():
-        newest = (
-            "it has none"
-            if backup.age_s is None
-            else f"its newest is {duration_text(backup.age_s)} old"
-        )
-        yield Finding(
-            what=f"Backups of {name} fail, and {newest}.",
-            why=_WHY_BACKUPS,
-            fix=f"On {name}, {backup.problem}",
-            severity=Severity.WARNING,
-        )
-    if not scheduled:
+    yield from _failing_backups(facts)
+    if all(each.backup is None for each in servers):
         yield from _saved_snapshots(facts)
-    elif not failing and newest_backup(servers) is None:
+    elif newest_backup(servers) is None:
         raise Skip("the first backup is not written yet")
 
 
@@ -268,17 +199,9 @@ def _saved_snapshots(facts: Facts) -> Iterator[Finding]:
 
 def _quota(facts: Facts) -> Iterator[Finding]:
     """Look for a store that is near its quota."""
-    store = fullest_store(known(facts.servers))
-    if store is None:
+    if fullest_store(known(facts.servers)) is None:
         raise Skip
-    if store.share >= WARNING_SHARE:
-        yield Finding(
-            what=f"The store holds {store} ({store.share:.0%}).",
-            why="Writes that would exceed the quota are refused, such as new keys, services and "
-            "sessions.",
-            fix=f"To get more room, {store.remedy}.",
-            severity=Severity.WARNING,
-        )
+    return _full(facts)
 
 
 def _processes(facts: Facts) -> list[Process]:
@@ -308,6 +231,7 @@ def _require_alive(facts: Facts) -> None:
 
 CHECKS: Final = (
     Check("servers-alive", "All servers are alive.", _missing),
+    Check("problems", "The servers list no other problem.", others),
     Check("servers-load", "The servers keep up with the hosts.", _load),
     Check("servers-number", "The number of servers is odd, and more than one.", _number),
     Check("servers-hosts", "Each server has a host of its own.", _same_host),

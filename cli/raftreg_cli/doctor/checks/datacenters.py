@@ -6,9 +6,11 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftreg.schema.datacenters import DatacenterJson
-from raftreg_cli.datacenters.text import outage
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
 from raftreg_cli.doctor.facts import Facts, RemoteService, Skip, known
+from raftreg_cli.doctor.listed import listed
+
+_outages = listed("datacenter_down", needs_list=False)
 
 
 def _joined(facts: Facts) -> tuple[DatacenterJson, ...]:
@@ -18,16 +20,8 @@ def _joined(facts: Facts) -> tuple[DatacenterJson, ...]:
 
 
 def _down(facts: Facts) -> Iterator[Finding]:
-    for other in _joined(facts):
-        if other.state == "down":
-            lookups = "fail" if other.age_s is None else "get old data"
-            yield Finding(
-                f"The {outage(other)}.",
-                f"Lookups there {lookups}, and other requests to it fail.",
-                f"Check that the servers here reach {', '.join(other.addresses)}. If it is gone "
-                f"for good, run `raftreg datacenter remove {other.name}`.",
-                Severity.WARNING,
-            )
+    _joined(facts)
+    return _outages(facts)
 
 
 def _insecure(facts: Facts) -> Iterator[Finding]:

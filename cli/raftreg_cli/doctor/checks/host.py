@@ -10,6 +10,7 @@ from typing import Final
 
 from raftreg.config import AgentSettings
 from raftreg.config.acl import AclTokens
+from raftreg.problems import DISK_FREE_MIN
 from raftreg.wording import duration_text
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
 from raftreg_cli.doctor.facts import (
@@ -22,7 +23,6 @@ from raftreg_cli.doctor.facts import (
     Unknown,
     known,
 )
-from raftreg_cli.status.problems import DISK_FREE_MIN
 
 #: File systems whose content is lost at a restart.
 _VOLATILE: Final = frozenset({"tmpfs", "ramfs", "devtmpfs"})

@@ -1,0 +1,107 @@
+"""JSON of the list of problems, and of the report in which a host adds its own."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Annotated, Final
+
+import msgspec
+
+from raftreg.problems import Problem
+
+PROBLEMS_PATH: Final = "/v1/problems"
+REPORT_PATH: Final = "/v1/internal/problems"
+REPORTED_MAX: Final = 20
+TEXT_CHARS_MAX: Final = 600
+_Text = Annotated[str, msgspec.Meta(max_length=TEXT_CHARS_MAX)]
+
+
+class ListedProblemJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """A problem of the cluster.
+
+    `Subject` is a kind and a name, such as `service web`, or `cluster`. `Host` has reported it, and
+    is empty if the leader has found it. A `Warning` does no harm yet. While it is `Settling`, a
+    restart or a deployment may explain it, so it should raise no alarm.
+    """
+
+    code: str
+    subject: str
+    host: str = ""
+    since: str = ""
+    fact: str
+    remedy: str = ""
+    warning: bool = False
+    settling: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.told_fact} {self.remedy}".rstrip()
+
+    @property
+    def told_fact(self) -> str:
+        """The fact for a reader on another host."""
+        return f"On {self.host}: {self.fact}" if self.host else self.fact
+
+
+class ProblemListJson(msgspec.Struct, frozen=True, rename="pascal"):
+    """The problems of the cluster, warnings last.
+
+    `Complete` is false if the caller's rights could hide some. `Omitted` counts those that exceed
+    the length of a complete list.
+    """
+
+    complete: bool
+    omitted: int
+    problems: tuple[ListedProblemJson, ...]
+
+
+def problem_json(
+    problem: Problem, *, host: str = "", since: str = "", settling: bool = False
+) -> ListedProblemJson:
+    """Convert a problem to a row of the list."""
+    return ListedProblemJson(
+        code=problem.code,
+        subject=problem.subject or "cluster",
+        host=host,
+        since=since,
+        fact=problem.fact,
+        remedy=problem.remedy,
+        warning=problem.warning,
+        settling=settling,
+    )
+
+
+class Reported(msgspec.Struct, frozen=True):
+    """A problem in the report of a host; see `Problem`."""
+
+    code: Annotated[str, msgspec.Meta(pattern=r"\A[a-z0-9_]{1,64}\Z")]
+    fact: _Text
+    remedy: _Text = ""
+    subject: _Text = ""
+    warning: bool = False
+    settles: bool = False
+
+
+Report = Annotated[tuple[Reported, ...], msgspec.Meta(max_length=REPORTED_MAX)]
+
+
+def report_of(problems: Iterable[Problem]) -> Report:
+    """Return the first problems of a host, cut to the limits of a report.
+
+    Public problems say that the host is cut off, as it is for a moment in each election.
+    """
+    return tuple(
+        Reported(
+            each.code,
+            _cut(each.fact),
+            _cut(each.remedy),
+            _cut(each.subject),
+            each.warning,
+            each.settles or each.public,
+        )
+        for each in problems
+    )[:REPORTED_MAX]
+
+
+def _cut(text: str) -> str:
+    text = text.encode(errors="replace").decode()  # the name of a file may not be UTF-8
+    return text if len(text) <= TEXT_CHARS_MAX else text[: TEXT_CHARS_MAX - 1] + "…"

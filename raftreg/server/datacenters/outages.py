@@ -1,0 +1,41 @@
+"""Problems of other datacenters that are down. These are warnings: each works alone. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
+
+from raftreg.problems import Problem
+from raftreg.wording import duration_text
+
+if TYPE_CHECKING:
+    from raftreg.schema.datacenters import DatacenterJson
+
+
+def state(other: DatacenterJson) -> str:
+    """Return "up", "down for 2m10s", or "down" if there is no copy of the catalog."""
+    if other.state == "up" or other.age_s is None:
+        return other.state
+    return f"down for {duration_text(other.age_s)}"
+
+
+def outage(other: DatacenterJson) -> str:
+    """Describe a datacenter that is down, with the last error."""
+    reason = other.reason and f" ({other.reason})"
+    return f"datacenter {other.name} is {state(other)}{reason}"
+
+
+def outages(others: Iterable[DatacenterJson]) -> Iterator[Problem]:
+    """Yield a warning for each datacenter that is down."""
+    for other in others:
+        if other.state == "down":
+            lookups = "fail" if other.age_s is None else "get old data"
+            yield Problem(
+                "datacenter_down",
+                f"The {outage(other)}. Lookups there {lookups}, and other requests to it fail.",
+                f"Check that the servers here reach {', '.join(other.addresses)}. If it is gone "
+                f"for good, run `raftreg datacenter remove {other.name}`.",
+                warning=True,
+                subject=f"datacenter {other.name}",
+                settles=True,
+            )

@@ -1,0 +1,185 @@
+"""Runs the rules on the leader, collects the reports of hosts, and logs and counts the result."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+import structlog
+from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from raftreg.errors import RaftregError
+from raftreg.problems import LOOK_EVERY_S, Problem, Problems
+from raftreg.raft.api import Role
+from raftreg.schema.problems import Report, report_of
+from raftreg.server.cluster.leader_channel import LeaderRequest
+from raftreg.server.handlers import Context, frozen_state
+from raftreg.server.problems.ledger import Entry, Ledger, Listing, first_of
+from raftreg.server.problems.rule import Moment, Rule
+from raftreg.slices import Steps, finish
+
+#: Rate of repeated reports if all hosts have a problem.
+REPORTS_PER_S: Final = 50
+#: A report, or a follower's copy of the list, ends when this many repetitions are missing.
+MISSED_MAX: Final = 3
+#: After a pass, the next one waits for this multiple of its time, up to `_REST_S_MAX`.
+_REST_FACTOR: Final = 10
+_REST_S_MAX: Final = 0.5
+
+_log = structlog.get_logger("raftreg.server.problems")
+
+
+class _HostReport(msgspec.Struct, frozen=True):
+    host: str
+    problems: Report
+
+
+class _Query(msgspec.Struct, frozen=True):
+    """Request of a server for the list. `fresh` asks for a pass that begins after the request."""
+
+    own: _HostReport
+    subject: str
+    fresh: bool
+
+
+_REPORT: Final = LeaderRequest(b"problem-report\n", _HostReport, bool)
+_LIST: Final = LeaderRequest(b"problem-list\n", _Query, Listing)
+
+
+class ProblemKeeper(Collector):
+    """The list of problems, as each server takes part in it.
+
+    Args:
+        context: The parts of the server.
+        own: The problems of this process.
+        rules: Rules for the cluster, in the order of the list.
+    """
+
+    def __init__(self, context: Context, own: Problems, rules: Sequence[Rule]) -> None:
+        self._context, self._own, self._rules = context, own, rules
+        self._now = context.clock.monotonic
+        self._leads = False
+        self._ledger = Ledger((), 0.0, 0.0)
+        #: Result of the last pass; None unless this server leads, and has made one.
+        self._entries: list[Entry] | None = None
+        #: The last list of any leader, and the time at which it is outdated.
+        self._copy, self._copy_end_s = Listing(), -math.inf
+        self._lock = asyncio.Lock()
+        self._begun = self._finished = 0
+        self._rest_s, self._finished_s = 0.0, 0.0
+        context.leader.handle(_REPORT, self._take)
+        context.leader.handle(_LIST, self._answer)
+        context.replica.on_role_change(self._role_changed)
+
+    @property
+    def repeat_s(self) -> float:
+        """Time after which a host must repeat its report."""
+        return max(2 * LOOK_EVERY_S, len(self._context.machine.state.catalog.nodes) / REPORTS_PER_S)
+
+    async def run(self) -> None:
+        """Make passes as the leader, or else report and copy the list, until cancelled."""
+        while True:
+            await asyncio.sleep(LOOK_EVERY_S)
+            with suppress(RaftregError):  # no leader, or one of an earlier version
+                self._keep(await self.listing(fresh=self._leads))
+
+    async def listing(self, subject: str = "", *, fresh: bool) -> Listing:
+        """Return the leader's list; see `LeaderChannel.send` for the errors."""
+        return await self._context.leader.send(_LIST, _Query(self._own_report(), subject, fresh))
+
+    async def report(self, host: str, problems: Report) -> None:
+        """Pass the report of an agent on to the leader."""
+        await self._context.leader.send(_REPORT, _HostReport(host, problems))
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the numbers of lasting problems."""
+        about = "Lasting problems of the cluster, as `raftreg status` lists them"
+        gauge = GaugeMetricFamily("raftreg_problems", about, labels=("code", "severity"))
+        found = (each.problem for each in self._known() if each.is_lasting)
+        counts = Counter((each.code, "warning" if each.warning else "problem") for each in found)
+        for labels, count in sorted(counts.items()):
+            gauge.add_metric(labels, count)
+        yield gauge
+
+    def _own_report(self) -> _HostReport:
+        return _HostReport(self._context.settings.node, report_of(self._own.all()))
+
+    def _known(self) -> tuple[Entry, ...]:
+        return self._copy.entries if self._now() < self._copy_end_s else ()
+
+    def _keep(self, listing: Listing) -> None:
+        if self._leads:
+            _log_changes(self._copy.entries, listing.entries)
+        self._copy, self._copy_end_s = listing, self._now() + MISSED_MAX * 2 * LOOK_EVERY_S
+
+    def _role_changed(self, role: Role, _term: int) -> None:
+        self._leads, self._entries = role is Role.LEADER, None
+        self._ledger = Ledger(self._known(), self._now(), MISSED_MAX * self.repeat_s)
+
+    async def _take(self, report: _HostReport) -> bool:
+        self._ledger.take(report.host, report.problems, self._now() + MISSED_MAX * self.repeat_s)
+        return True
+
+    async def _answer(self, query: _Query) -> Listing:
+        """Return the list on the leader. Requests that wait together share one pass."""
+        await self._take(query.own)
+        wanted = self._begun + 1 if query.fresh else 0
+        async with self._lock:
+            if self._entries is None or self._finished < wanted:
+                await asyncio.sleep(self._rest_s - (self._now() - self._finished_s))
+                self._begun, began_s = self._begun + 1, self._now()
+                await self._take(self._own_report())
+                self._entries = await finish(self._pass())
+                self._finished, self._finished_s = self._begun, self._now()
+                self._rest_s = min(_REST_FACTOR * (self._finished_s - began_s), _REST_S_MAX)
+        return await finish(first_of(self._entries, query.subject))
+
+    def _pass(self) -> Steps[list[Entry]]:
+        """Run all rules. A rule that raises becomes a problem itself, and stops no other one."""
+        context = self._context
+        state = frozen_state(context.machine.state)
+        moment = Moment(state, context.clock.wall(), context.replica.cluster_time_ms())
+        found = []
+        for rule in self._rules:
+            yield
+            try:
+                for problem in rule.find(moment):
+                    if problem is not None:
+                        found.append(Entry(problem, from_memory=rule.from_memory))
+                    yield
+            except Exception:  # noqa: BLE001 - see the docstring
+                found.append(Entry(_failed(rule)))
+                if all(each.key != found[-1].key for each in self._entries or ()):
+                    _log.exception("problem_rule_failed", rule=rule.name)
+        return (yield from self._ledger.update(found, self._now(), moment.wall_s))
+
+
+def _failed(rule: Rule) -> Problem:
+    return Problem(
+        "rule_failed",
+        f"The leader can't check {rule.name}, so this list may lack problems.",
+        "Report this as a bug, with the line `problem_rule_failed` of the leader's log.",
+        part=rule.name,
+    )
+
+
+def _log_changes(before: Sequence[Entry], after: Sequence[Entry]) -> None:
+    """Log the start and the end of lasting problems, without texts: these quote users' data."""
+    old, new = (
+        {(each.key, each.problem.warning): each for each in entries if each.is_lasting}
+        for entries in (before, after)
+    )
+    for key, entry in (old | new).items():
+        problem = entry.problem
+        names = {"subject": problem.subject or "cluster", "part": problem.part, "host": entry.host}
+        fields = {"code": problem.code} | {name: text for name, text in names.items() if text}
+        if key not in new:
+            _log.info("problem_ended", **fields, lasted_s=round(entry.age_s))
+        elif key not in old:
+            _log.warning("problem_began", **fields, warning=problem.warning)

@@ -1,0 +1,129 @@
+"""/v1/problems: what is wrong in the cluster now. Not in Consul."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+from aiohttp import web
+
+from raftreg.core.access.rights import Level, Resource, Rights
+from raftreg.decoding import JsonDecoder
+from raftreg.durations import timestamp
+from raftreg.errors import InvalidRequest, NotFound, NotProposed
+from raftreg.http.access.permissions import BY_HANDLER, authorization_of
+from raftreg.http.operation import DATACENTER, Flag, Param, operation, undocumented
+from raftreg.http.params import Consistency
+from raftreg.http.reply import Reply
+from raftreg.http.request_options import query_of
+from raftreg.http.request_origin import agent_of
+from raftreg.problems import OPERATOR, Problem, Read
+from raftreg.raft.network.leader_requests import RemoteError
+from raftreg.schema.problems import (
+    PROBLEMS_PATH,
+    REPORT_PATH,
+    ListedProblemJson,
+    ProblemListJson,
+    Report,
+    problem_json,
+)
+from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
+from raftreg.server.problems.keeper import ProblemKeeper
+from raftreg.server.problems.ledger import Listing
+
+_REPORT_BYTES_MAX: Final = 128 << 10
+_HOST_CHARS_MAX: Final = 256
+_reports: Final = JsonDecoder[Report](Report)
+
+
+class ProblemRoutes(Endpoints):
+    """Endpoints of the list of problems."""
+
+    def __init__(self, context: Context, keeper: ProblemKeeper) -> None:
+        super().__init__(context)
+        self._keeper = keeper
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        return [web.get(PROBLEMS_PATH, self.problems), web.put(REPORT_PATH, self.report)]
+
+    @operation(
+        "Lists the current problems of the cluster, with remedies",
+        tag="status",
+        about="Not in Consul. Needs a leader. A caller gets the problems of the objects that it "
+        "may read. With `operator` read and the whole catalog, it also gets the codes of all "
+        "others.",
+        needs=BY_HANDLER,
+        query=(
+            DATACENTER,
+            Param("subject", "only those of this subject, such as `service web`"),
+            Param("stale", "the leader's last result, up to 5 s old", Flag),
+        ),
+        answer=ProblemListJson,
+        also={404: "the leader runs a version without this list"},
+    )
+    async def problems(self, request: web.Request) -> Reply:
+        """Return the problems that the caller may read."""
+        reading = ReadRequest(self._context, request, cacheable=False)
+        index = await reading.ready()
+        fresh = reading.options.consistency is not Consistency.STALE
+        try:
+            listing = await self._keeper.listing(query_of(request).get("subject", ""), fresh=fresh)
+        except RemoteError as error:
+            if error.remote_code != NotProposed.code:
+                raise
+            raise NotFound("the leader runs a version without a list of problems") from error
+        reading.check()
+        return reading.reply(index, msgspec.to_builtins(shown(listing, reading.access.rights)))
+
+    @undocumented(BY_HANDLER)
+    async def report(self, request: web.Request) -> Reply:
+        """Take the problems of an agent; return the seconds after which it must repeat them."""
+        host = agent_of(request)
+        authorization_of(request).require(Resource.NODE, host, Level.WRITE)
+        if not 0 < len(host) <= _HOST_CHARS_MAX:
+            raise InvalidRequest("only an agent reports problems, with the name of its host")
+        try:
+            problems = _reports.decode(await read_body(request, _REPORT_BYTES_MAX, "report"))
+        except msgspec.DecodeError as error:
+            raise InvalidRequest(f"Request decode failed: {error}") from error
+        await self._keeper.report(host, problems)
+        return Reply(msgspec.json.encode(self._keeper.repeat_s))
+
+
+def may_read(rights: Rights, read: Read) -> bool:
+    """Return whether some rights have a permission that a problem needs."""
+    resource, name = read
+    return (rights.allows if name else rights.allows_below)(Resource(resource), name, Level.READ)
+
+
+def shown(listing: Listing, rights: Rights) -> ProblemListJson:
+    """Return the list for a reader. Whether it is complete depends on the rights alone."""
+    is_complete = rights.reads_catalog and may_read(rights, OPERATOR)
+    rows = tuple(_rows(listing, rights, is_complete=is_complete))
+    return ProblemListJson(is_complete, listing.omitted if is_complete else 0, rows)
+
+
+def _rows(listing: Listing, rights: Rights, *, is_complete: bool) -> Iterator[ListedProblemJson]:
+    for entry in listing.entries:
+        lacking = [read for read in entry.problem.reads if not may_read(rights, read)]
+        if entry.is_listed and (is_complete or not lacking):
+            yield problem_json(
+                _without_texts(entry.problem, lacking[0][0]) if lacking else entry.problem,
+                host=entry.host,
+                since=timestamp(entry.since_ms),
+                settling=not entry.is_lasting,
+            )
+
+
+def _without_texts(problem: Problem, resource: str) -> Problem:
+    """Return what a reader of catalog and servers may know of any problem."""
+    is_known = problem.subject.startswith(("service ", "host ", "server ", "datacenter "))
+    subject = problem.subject if is_known else ""
+    return msgspec.structs.replace(
+        problem,
+        subject=subject,
+        fact=f"The {subject or 'cluster'} has the problem {problem.code}.",
+        remedy=f"The details need {resource}:read: run `sudo raftreg status` on a server.",
+    )
