@@ -41,7 +41,8 @@ each query.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any, Literal
 
 import msgspec
@@ -83,8 +84,33 @@ class DeletedTree(msgspec.Struct, frozen=True):
     entries: Iterable[KVEntry]
 
 
+class Cause(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
+    """The reason for a change that its actor has not asked for.
+
+    Attributes:
+        text: For every reader of the changed row.
+        detailed: Replaces `text` for a reader with all `reads`, which are resources and names.
+    """
+
+    text: str
+    detailed: str = ""
+    reads: tuple[tuple[str, str], ...] = ()
+
+    def leading_to(self, effect: str) -> Cause:
+        """Return an effect of this cause as the cause of further changes."""
+        detailed = self.detailed and f"{effect}: {self.detailed}"
+        return Cause(f"{effect}: {self.text}", detailed, self.reads)
+
+
+class Caused(msgspec.Struct, frozen=True):
+    """Changes with a common cause, unless an inner `Caused` names another one."""
+
+    cause: Cause
+    replaced: list[Replaced]
+
+
 #: A pair is the old and the new row of a key, node, instance, check or session; None if missing.
-Replaced = tuple[Any, Any] | DeletedTree | Note
+Replaced = tuple[Any, Any] | DeletedTree | Note | Caused
 
 
 class Changes:
@@ -110,6 +136,14 @@ class Changes:
         self.replaced: list[Replaced] = []
         self.swept: set[tuple[str, str]] = set()
         self.undo: list[Callable[[], object]] | None = [] if reversible else None
+
+    @contextmanager
+    def because(self, cause: Cause) -> Iterator[None]:
+        """Give the changes in a block their cause, for the history. The state is not affected."""
+        start = len(self.replaced)
+        yield
+        if caused := self.replaced[start:]:
+            self.replaced[start:] = [Caused(cause, caused)]
 
     def roll_back(self) -> None:
         """Revert all changes so far and forget them.

@@ -10,6 +10,8 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from raftreg.client import RegistryClient
+from raftreg.clock import ManualClock
 from raftreg.config import HttpLimits
 from raftreg.config.acl import AccessSettings, AclTokens
 from raftreg.core.access.records import MANAGEMENT_ID
@@ -86,6 +88,27 @@ async def test_the_agent_names_its_own_causes(
                 assert await causes(index) == {"request"}
             index = state.index
         assert await causes(index) == {"shutdown"}
+
+
+async def test_a_removal_after_a_timeout_names_the_check(tmp_path: Path) -> None:
+    clock = ManualClock()
+    check = {"Name": "db", "CheckID": "db", "TTL": "1h", "DeregisterCriticalServiceAfter": "1m"}
+    async with (
+        registry(history_dir=tmp_path) as found,
+        running(agent_of(found), clock=clock) as app,
+        RegistryClient(app.http_address, timeout_s=60) as client,
+    ):
+        catalog = found.machine.state.catalog
+        await client.agent.register_service({"Name": "web", "Check": check | {"Status": "passing"}})
+        await client.request("PUT", "/v1/agent/check/fail/db", params={"note": "no database"})
+        await eventually(lambda: (row := catalog.check("n1", "db")) and row.output)
+        clock.advance(61)
+        await app.local.clean_up_once()
+        await eventually(lambda: not catalog.service("n1", "web"))
+        while (why := await client.history.why("web")).problem:
+            assert "retry later" in why.problem
+    cause = 'DeregisterCriticalServiceAfter passed: check "db" failed: no database'
+    assert why.instances[0].reasons[0].cause == cause
 
 
 @pytest.mark.usefixtures("virtual_time")

@@ -9,7 +9,7 @@ import click
 import msgspec
 
 from raftreg.client.access.remedies import with_sudo
-from raftreg.client.history.records import Reason, Why
+from raftreg.client.history.records import Actor, InstanceState, Why
 from raftreg.client.options import Consistency, Read
 from raftreg.errors import NotFound
 from raftreg.wording import counted
@@ -66,19 +66,23 @@ def _lines(found: Why) -> Iterator[str]:
     verb = "is" if 1 in (count, len(states)) else "are"
     share = f"{count} of {counted(len(states), 'instance')} {verb} in discovery."
     yield share if states else "No instance is registered."
-    rows = [
-        (f"{each.id} on {each.node}", *_cells(each.state, reason))
-        for each in found.instances
-        for reason in each.reasons
-    ]
+    rows = [(f"{each.id} on {each.node}", *row) for each in found.instances for row in _rows(each)]
     yield from filter(None, plain_lines(columns(("", "", ""), rows)))
     if found.more_removed:
         yield "More instances were removed: see `raftreg history --service SERVICE`."
     yield from (meaning for state, meaning in _MEANINGS.items() if state in states)
+    if any(each.replaced for each in found.instances):
+        yield "replaced: its id was registered again. Programs that run together need distinct ids."
 
 
-def _cells(state: str, reason: Reason) -> tuple[str, str]:
-    word = "at" if state == "removed" else "since"
-    when = f" {word} {reading.shown(reason.time)}" if reason.time else ""
-    by = f", by {reason.by.text}" if reason.by and reason.by.text else ""
-    return state + when, " ".join(reason.text.split()) + by
+def _rows(instance: InstanceState) -> Iterator[tuple[str, str]]:
+    word = "at" if instance.state == "removed" else "since"
+    for reason in instance.reasons:
+        when = f" {word} {reading.shown(reason.time)}" if reason.time else ""
+        yield instance.state + when, " ".join(reason.text.split()) + _by(reason.by)
+    for each in instance.replaced:
+        yield f"replaced at {reading.shown(each.time)}", f"address {each.address}{_by(each.by)}"
+
+
+def _by(actor: Actor | None) -> str:
+    return f", by {actor.text}" if actor and actor.text else ""

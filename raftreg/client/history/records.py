@@ -41,7 +41,10 @@ class Gap(_Json, frozen=True):
 
 
 class Record(_Json, frozen=True):
-    """A change in the timeline. `by` is None if the token lacks `acl` read."""
+    """A change in the timeline. `by` is None if the token lacks `acl` read.
+
+    `cause` is the reason for a side effect or an automatic change, or "". `text` includes it.
+    """
 
     index: int
     time: datetime
@@ -53,6 +56,7 @@ class Record(_Json, frozen=True):
     count: int = 0
     text: str = ""
     by: Actor | None = None
+    cause: str = ""
 
 
 class Page(_Json, frozen=True):
@@ -72,6 +76,16 @@ class Reason(_Json, frozen=True):
     index: int | None = None
     time: datetime | None = None
     by: Actor | None = None
+    cause: str = ""
+
+
+class ReplacedAddress(_Json, frozen=True):
+    """An address with its port, which a registration with the same id replaced in the last day."""
+
+    address: str
+    index: int
+    time: datetime
+    by: Actor | None = None
 
 
 class InstanceState(_Json, frozen=True):
@@ -81,6 +95,7 @@ class InstanceState(_Json, frozen=True):
     id: str = msgspec.field(name="ID")
     state: str
     reasons: tuple[Reason, ...] = ()
+    replaced: tuple[ReplacedAddress, ...] = ()
 
 
 class Why(_Json, frozen=True):

@@ -11,7 +11,7 @@ from raftreg.core.access.commands import AclTokenDelete, AclTokenSet
 from raftreg.core.access.host_tokens import accessors_of
 from raftreg.core.access.invitations import GrantSet, HostForget
 from raftreg.core.access.records import MANAGEMENT_ID
-from raftreg.core.changes import Changes
+from raftreg.core.changes import Cause, Changes
 from raftreg.core.expiry.lease import forget_after_s
 from raftreg.core.results import Refused
 from raftreg.core.state import State
@@ -52,7 +52,8 @@ def before_removal(state: State, name: str, changes: Changes) -> None:
         return
     after_s = forget_after_s(state.catalog.nodes[name], 0.0)
     if after_s and lease.status is Status.CRITICAL:
-        writes.delete_tokens(state, AclTokenDelete(accessors=accessors_of(name)), changes)
+        with changes.because(Cause("its dead host, which had forget_after_s, was removed")):
+            writes.delete_tokens(state, AclTokenDelete(accessors=accessors_of(name)), changes)
     elif after_s != token.origin.forget_after_s:
         origin = replace(token.origin, holder=name, forget_after_s=after_s)
         writes.put_token(state, replace(token, origin=origin), changes)
@@ -70,6 +71,7 @@ def forget(state: State, command: HostForget, changes: Changes) -> bool | Refuse
     """Delete the tokens of a stopped host, unless it has returned or was replaced."""
     if not absence_s_max(state, command.node):
         return False
-    return writes.delete_tokens(
-        state, AclTokenDelete(accessors=accessors_of(command.node)), changes
-    )
+    with changes.because(Cause("its host was stopped for longer than forget_after_s")):
+        return writes.delete_tokens(
+            state, AclTokenDelete(accessors=accessors_of(command.node)), changes
+        )

@@ -19,7 +19,7 @@ from raftreg.core.access.invitations import (
     Standing,
     invitation_id,
 )
-from raftreg.core.changes import Changes, Note
+from raftreg.core.changes import Cause, Changes, Note
 from raftreg.core.results import Refused, quoted
 from raftreg.core.state import State
 from raftreg.model import SERF_HEALTH, Status
@@ -61,9 +61,10 @@ def revoke(state: State, command: InvitationRevoke, changes: Changes) -> bool:
         state.invitations[row.id] = replace(row, revoked=True)
         changes.replaced.append(Note("invitation", "deleted", row.id, "revoked"))
         if row.user:
-            writes.delete_tokens(
-                state, AclTokenDelete(accessors=(person_accessor(row.id),)), changes
-            )
+            with changes.because(Cause("its invitation was revoked")):
+                writes.delete_tokens(
+                    state, AclTokenDelete(accessors=(person_accessor(row.id),)), changes
+                )
     return row is not None
 
 
@@ -91,7 +92,8 @@ def admit(state: State, command: HostAdmit, changes: Changes) -> bool | Refused:
                 return written
     tokens = (command.token, command.lookup_token)
     former = AclTokenDelete(accessors=tuple(token.accessor for token in tokens))
-    writes.delete_tokens(state, former, changes)
+    with changes.because(Cause("a host with the same name joined")):
+        writes.delete_tokens(state, former, changes)
     for token in tokens:
         writes.write_token(state, AclTokenSet(token=token), changes, is_limited=False)
     count_use(state, command.secret_hash, changes)

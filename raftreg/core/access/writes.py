@@ -30,7 +30,7 @@ from raftreg.core.access.records import (
     AclToken,
     row_topic,
 )
-from raftreg.core.changes import ACL, Changes, Note, action_of
+from raftreg.core.changes import ACL, Cause, Changes, Note, action_of
 from raftreg.core.login.records import AuthMethod, BindingRule
 from raftreg.core.results import Refused, quoted
 from raftreg.core.state import State
@@ -140,13 +140,19 @@ def delete_tokens(state: State, command: AclTokenDelete, changes: Changes) -> bo
     if ANONYMOUS_ID in command.accessors:
         return invalid("Delete operation not permitted on the anonymous token")
     found = [accessor for accessor in command.accessors if accessor in state.acl.tokens]
-    found += [child.accessor for accessor in found for child in state.acl.children(accessor)]
-    for accessor in dict.fromkeys(found):
-        token = state.acl.tokens[accessor]
-        state.logins.remove_token(token)
-        state.acl.remove_token(accessor)
-        _publish(Note("token", "deleted", accessor, token.label), changes)
+    children = [child.accessor for accessor in found for child in state.acl.children(accessor)]
+    _remove_tokens(state, found, changes)
+    with changes.because(Cause("the token of its host was deleted")):
+        _remove_tokens(state, children, changes)
     return bool(found)
+
+
+def _remove_tokens(state: State, accessors: Iterable[str], changes: Changes) -> None:
+    for accessor in accessors:
+        if (token := state.acl.tokens.get(accessor)) is not None:
+            state.logins.remove_token(token)
+            state.acl.remove_token(accessor)
+            _publish(Note("token", "deleted", accessor, token.label), changes)
 
 
 def write_policy(state: State, command: AclPolicySet, changes: Changes) -> str | Refused:

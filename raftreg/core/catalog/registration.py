@@ -13,7 +13,7 @@ import msgspec
 from raftreg.core import levels
 from raftreg.core.access import host_writes
 from raftreg.core.catalog.table import Catalog
-from raftreg.core.changes import Changes
+from raftreg.core.changes import Cause, Changes
 from raftreg.core.commands import Deregister, NodeSync, Register, SetLiveness
 from raftreg.core.results import Refused
 from raftreg.core.sessions import writes as sessions
@@ -97,7 +97,7 @@ def node_sync(state: State, command: NodeSync, changes: Changes) -> bool | Refus
         return refused
     catalog, index = state.catalog, state.index
     if _is_another_host(catalog.nodes.get(name), command.node):
-        sessions.end_of_node(state, name, changes)
+        sessions.end_of_node(state, name, Cause("another host took the name of its host"), changes)
     catalog.put_node(command.node, index, changes)
     # Checks first: a check that moves from a deleted instance to another is written again below.
     for check_id in sorted(removed_checks(catalog, command, checks)):

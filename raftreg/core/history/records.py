@@ -1,7 +1,7 @@
 """Records of the history: one for each row that a command has replaced.
 
 All servers derive the same records from a command, in the same order. So an index and a position
-name a record on every server.
+name a record on every server. New fields of a record come last, where older versions ignore them.
 """
 
 from __future__ import annotations
@@ -14,9 +14,10 @@ from msgspec.structs import asdict, replace
 
 from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.catalog.rows import mesh_service
-from raftreg.core.changes import Action, DeletedTree, Note, Replaced, action_of
+from raftreg.core.changes import Action, Cause, Caused, DeletedTree, Note, Replaced, action_of
+from raftreg.core.history.causes import Removals
 from raftreg.core.history.origin import Actor, Origin
-from raftreg.core.history.why import check_text
+from raftreg.core.history.why import address_of, check_text
 from raftreg.core.kv.reserved_keys import is_reserved
 from raftreg.core.limits.sizes import without_tags
 from raftreg.model import Check, KVEntry, Node, ServiceInstance, Session, Status
@@ -30,6 +31,10 @@ Place = tuple[int, int]
 END: Final = 1 << 40
 
 _Pair = tuple[Any, Any]
+#: The first and the last entry of a key, and the cause of its last change.
+_KeyChange = tuple[KVEntry | None, KVEntry | None, Cause | None]
+#: A change that is not about a key, with its cause.
+_Other = tuple[_Pair | Note, Cause | None]
 _Row = Node | ServiceInstance | Check | Session
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -46,6 +51,8 @@ class Record(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
         detail: For a key "locked", "unlocked", "held", "ttl" or ""; else a part of the summary.
         tree: For a key of a deleted tree: length of the prefix, first position, number of keys.
         fails: The check got a new status, which is not passing.
+        cause: None if there is none, or if it follows from `actor` or `tree`.
+        former_address: Host and port of an instance, if the change has replaced them.
     """
 
     index: int
@@ -61,6 +68,8 @@ class Record(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     service: str = ""
     node: str = ""
     fails: bool = False
+    cause: Cause | None = None
+    former_address: str = ""
 
     @property
     def place(self) -> Place:
@@ -89,8 +98,10 @@ def _records(
     index: int, origin: Origin, replaced: Sequence[Replaced], keeps_values: bool
 ) -> Iterator[tuple[Part, Record, bytes]]:
     keys, trees, others = _net_changes(replaced)
+    actors = {key: replace(origin.actor, reported=by) for by, rows in origin.rows for key in rows}
+    origin = replace(origin, actor=actors.get("", origin.actor))
     position = 0
-    for part, record, former in _other_records(origin, others) if others else ():
+    for part, record, former in _other_records(origin.actor, actors, others) if others else ():
         record.index, record.position, record.time_ms = index, position, origin.time_ms
         yield part, record, former
         position += 1
@@ -101,36 +112,47 @@ def _records(
             record.tree = tree
             yield "keys", record, _encode(entry) if keeps_values else b""
             position += 1
-    for key, (old, new) in keys.items():
+    for key, (old, new, cause) in keys.items():
         if old is not new:
-            former = _encode(old) if keeps_values and old else b""
-            yield "keys", _key_record(index, position, origin, key, old, new), former
+            record = _key_record(index, position, origin, key, old, new)
+            record.cause = cause
+            yield "keys", record, _encode(old) if keeps_values and old else b""
             position += 1
 
 
 def _net_changes(
     replaced: Sequence[Replaced],
-) -> tuple[dict[str, _Pair], dict[str, dict[str, KVEntry]], list[_Pair | Note]]:
-    """Return the first and last entry of each key, deleted trees by prefix, and other changes.
+) -> tuple[dict[str, _KeyChange], dict[str, dict[str, KVEntry]], list[_Other]]:
+    """Return the change of each key, deleted trees by prefix, and other changes.
 
     A key occurs once, however often a transaction has written it.
     """
-    keys: dict[str, _Pair] = {}
+    keys: dict[str, _KeyChange] = {}
     trees: dict[str, dict[str, KVEntry]] = {}
-    others: list[_Pair | Note] = []
-    for each in replaced:
+    others: list[_Other] = []
+    for each, cause in _with_causes(replaced):
         if isinstance(each, DeletedTree):
             entries = {row.key: row for row in each.entries if not is_reserved(row.key)}
-            keys |= {key: (old, None) for key, (old, _) in keys.items() if entries.pop(key, None)}
+            keys |= {key: (keys[key][0], None, cause) for key in keys if entries.pop(key, None)}
             trees.setdefault(each.prefix, entries)  # a second deletion finds only written keys
         elif isinstance(each, Note) or not isinstance(row := each[0] or each[1], KVEntry):
-            others.append(each)
+            others.append((each, cause))
         elif not is_reserved(row.key):
             first = keys.get(row.key, each)[0]
             for entries in trees.values():
                 first = entries.pop(row.key, first)
-            keys[row.key] = (first, each[1])
+            keys[row.key] = (first, each[1], cause)
     return keys, trees, others
+
+
+def _with_causes(
+    replaced: Sequence[Replaced], cause: Cause | None = None
+) -> Iterator[tuple[_Pair | DeletedTree | Note, Cause | None]]:
+    for each in replaced:
+        if isinstance(each, Caused):
+            yield from _with_causes(each.replaced, each.cause)
+        else:
+            yield each, cause
 
 
 def _key_record(
@@ -146,16 +168,35 @@ def _key_record(
 
 
 def _other_records(
-    origin: Origin, changes: list[_Pair | Note]
+    actor: Actor, actors: dict[str, Actor], changes: list[_Other]
 ) -> Iterator[tuple[Part, Record, bytes]]:
     """Yield the records that are not about keys, without place and time."""
-    actors = {key: replace(origin.actor, reported=by) for by, keys in origin.rows for key in keys}
-    for each in changes:
+    removals = Removals(each[0] for each, _ in changes if isinstance(each, tuple) and not each[1])
+    for each, cause in changes:
         if isinstance(each, Note):
-            yield "other", Record(0, 0, 0, origin.actor, **asdict(each)), b""
+            yield "other", Record(0, 0, 0, actor, **asdict(each), cause=cause), b""
         else:
-            for record, former in _catalog_records(origin.actor, actors, *each):
+            for record, former in _catalog_records(actor, actors, *each):
+                record.cause = cause
+                if record.kind in ("instance", "check") and record.action != "created":
+                    _explain(record, removals, *each)
                 yield "catalog", record, former
+
+
+def _explain(
+    record: Record, removals: Removals, old: ServiceInstance | Check, new: _Row | None
+) -> None:
+    """Set the cause of a record of a deleted or replaced row."""
+    if new is None:
+        record.cause = removals.cause_of(old, record.actor)
+    elif record.action == "deleted":
+        owner = "instance or host" if isinstance(old, Check) else "service"
+        record.cause = Cause(f"another {owner} took its id")
+    elif isinstance(old, ServiceInstance) and isinstance(new, ServiceInstance):
+        before, after = address_of(old), address_of(new)
+        if before != after:
+            record.former_address = before
+            record.cause = Cause(f"its id was registered again: {after} replaced {before}")
 
 
 def _catalog_records(
@@ -170,7 +211,7 @@ def _catalog_records(
         old = None
     row, action = new or old, action_of(old, new)
     assert row is not None
-    record = Record(0, 0, 0, actors.get("", actor), "", action, "", old.modify_index if old else 0)
+    record = Record(0, 0, 0, actor, "", action, "", old.modify_index if old else 0)
     match row:
         case Session():
             record.kind, record.name, record.node = "session", row.id, row.node

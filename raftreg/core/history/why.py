@@ -6,7 +6,7 @@ from typing import Final, Literal
 
 from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.reads import ServiceEntry
-from raftreg.model import SERF_HEALTH, Check, Status
+from raftreg.model import SERF_HEALTH, Check, ServiceInstance, Status
 
 #: "warning": in DNS and the mesh, but not among the passing instances. "no-mesh": only a sidecar
 #: is critical, so the instance gets no calls of the mesh.
@@ -43,6 +43,12 @@ def check_text(check: Check, verb: str) -> str:
         return f'maintenance "{_line(check.notes)}"'
     output = _line(check.output)
     return f'check "{check.name or check.check_id}"{verb}{output and ": "}{output}'
+
+
+def address_of(row: ServiceInstance) -> str:
+    """Return host and port of an instance; with its node's name if it has no own address."""
+    host = row.address or row.node
+    return f"[{host}]:{row.port}" if ":" in host else f"{host}:{row.port}"
 
 
 def _is_of_sidecar(entry: ServiceEntry, check: Check) -> bool:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from raftreg.core.access import writes
 from raftreg.core.access.commands import AclTokenDelete, AclTokenSet
 from raftreg.core.access.rule_limits import rules_refusal
-from raftreg.core.changes import Changes, Note, action_of
+from raftreg.core.changes import Cause, Changes, Note, action_of
 from raftreg.core.login.records import (
     ANY_TOKEN,
     AuthMethodDelete,
@@ -49,11 +49,12 @@ def delete_method(state: State, command: AuthMethodDelete, changes: Changes) -> 
     """Delete the rules of an auth method and a batch of its tokens; with the last, the method."""
     if (method := state.logins.method(command.name)) is None:
         return True
-    for rule in state.logins.rules_of(method.name):
-        delete_rule(state, BindingRuleDelete(id=rule.id), changes)
     own = (row.accessor for row in state.acl.tokens.values() if row.origin.method == method.name)
     batch = tuple(islice(own, writes.DELETED_TOGETHER_MAX))
-    writes.delete_tokens(state, AclTokenDelete(accessors=batch), changes)
+    with changes.because(Cause("its auth method was deleted")):
+        for rule in state.logins.rules_of(method.name):
+            delete_rule(state, BindingRuleDelete(id=rule.id), changes)
+        writes.delete_tokens(state, AclTokenDelete(accessors=batch), changes)
     if len(batch) == writes.DELETED_TOGETHER_MAX:
         return False
     state.logins.remove_method(method.name)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from raftreg.core.catalog.table import Catalog
-from raftreg.core.changes import Changes, Note, Topic, action_of, fold
+from raftreg.core.changes import Cause, Changes, Note, Topic, action_of, fold
 from raftreg.core.commands import QueryDelete, QuerySet
 from raftreg.core.prepared_queries.table import PreparedQueryTable
 from raftreg.core.reads import Found, ServiceEntry, has_meta, has_tags
@@ -69,7 +69,8 @@ def delete(state: State, command: QueryDelete, changes: Changes) -> bool | Refus
 def delete_of_session(state: State, session_id: str, changes: Changes) -> None:
     """Delete the queries that belong to a session."""
     for query_id in state.queries.of_session(session_id):
-        _delete(state, query_id, changes)
+        with changes.because(Cause("its session ended")):
+            _delete(state, query_id, changes)
 
 
 def missing_query(query_id: str) -> Refused:

@@ -7,8 +7,9 @@ from functools import partial
 
 import msgspec
 
-from raftreg.core.changes import Changes, fold
+from raftreg.core.changes import Cause, Caused, Changes, fold
 from raftreg.core.commands import SessionCreate, SessionDestroy
+from raftreg.core.history import causes
 from raftreg.core.results import Refused, quoted
 from raftreg.core.sessions import permits
 from raftreg.core.state import State
@@ -42,11 +43,12 @@ def destroy(state: State, command: SessionDestroy, changes: Changes) -> bool:
     """End a session. A missing one is no error."""
     session = state.sessions.get(command.id)
     if session is not None:
-        end(state, session, changes)
+        cause = Cause("its TTL expired" if command.expired else "it was destroyed")
+        end(state, session, cause, changes)
     return True
 
 
-def end(state: State, session: Session, changes: Changes) -> None:
+def end(state: State, session: Session, cause: Cause, changes: Changes) -> None:
     """End a session and release its locks, or delete the locked keys, as its behavior says.
 
     Each of these keys gets a lock delay.
@@ -58,16 +60,18 @@ def end(state: State, session: Session, changes: Changes) -> None:
     state.sessions.remove(session, len(state.kv.held.get(session.id, ())))
     state.sessions_changed = state.sessions_ended = state.index
     _publish(session, changes)
-    changes.replaced.append((session, None))
+    changes.replaced.append(Caused(cause, [(session, None)]))
     # Sorted, because the order of tombstones is part of the replicated state.
-    for key in sorted(state.kv.held.get(session.id, ())):
-        _free_key(state, session, key, changes)
+    if keys := sorted(state.kv.held.get(session.id, ())):
+        with changes.because(cause.leading_to("its session ended")):
+            for key in keys:
+                _free_key(state, session, key, changes)
 
 
-def end_of_node(state: State, node: str, changes: Changes) -> None:
+def end_of_node(state: State, node: str, cause: Cause, changes: Changes) -> None:
     """End all sessions of a node."""
     for session_id in sorted(state.sessions_of.get(node, ())):
-        end(state, state.sessions[session_id], changes)
+        end(state, state.sessions[session_id], cause, changes)
 
 
 def end_orphaned(state: State, changes: Changes, since: int = 0) -> None:
@@ -82,8 +86,20 @@ def end_orphaned(state: State, changes: Changes, since: int = 0) -> None:
     if not state.sessions:
         return
     for delta in changes.deltas[since:]:
-        for session_id in sorted(_orphans(state, delta)):
-            end(state, state.sessions[session_id], changes)
+        if orphans := sorted(_orphans(state, delta)):
+            cause = _loss(state, delta)
+            for session_id in orphans:
+                end(state, state.sessions[session_id], cause, changes)
+
+
+def _loss(state: State, delta: CatalogDelta) -> Cause:
+    """Return the cause for which a changed row ends its sessions."""
+    if delta.node not in state.catalog.nodes:
+        return causes.HOST_REMOVED
+    if (check := state.catalog.check(delta.node, delta.id)) is not None:
+        return causes.of_failed_check(check)
+    named = f'check "{delta.id}" was removed'  # a session shows the ids of its checks
+    return Cause("a check was removed", named, (("session", delta.node),))
 
 
 def _orphans(state: State, delta: CatalogDelta) -> Iterable[str]:

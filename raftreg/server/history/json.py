@@ -7,6 +7,7 @@ from typing import Final, TypedDict
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import Action
+from raftreg.core.history.causes import of_actor
 from raftreg.core.history.origin import Actor
 from raftreg.core.history.records import Part, Record
 from raftreg.core.history.spans import Span
@@ -41,7 +42,10 @@ class GapJson(TypedDict):
 
 
 class HistoryChangeJson(TypedDict):
-    """A change. For the `Kind` "tree", `Name` is a prefix. `By` is null without `acl` read."""
+    """A change. For the `Kind` "tree", `Name` is a prefix. `By` is null without `acl` read.
+
+    `Cause` is the reason for a side effect or an automatic change, or "". `Text` includes it.
+    """
 
     Index: int
     Time: str
@@ -52,6 +56,7 @@ class HistoryChangeJson(TypedDict):
     Node: str
     Count: int
     Text: str
+    Cause: str
     By: ActorJson | None
 
 
@@ -64,12 +69,25 @@ class TimelineJson(TypedDict):
 
 
 class WhyReasonJson(TypedDict):
-    """A reason, and the change since which it holds; null if that is unknown."""
+    """A reason, and the change since which it holds; null if that is unknown.
+
+    `Cause` is the cause of a removal, or "". `Text` includes it.
+    """
 
     CheckID: str
     Text: str
+    Cause: str
     Index: int | None
     Time: str | None
+    By: ActorJson | None
+
+
+class WhyReplacedJson(TypedDict):
+    """An address with its port, which a registration with the same id replaced in the last day."""
+
+    Address: str
+    Index: int
+    Time: str
     By: ActorJson | None
 
 
@@ -80,6 +98,7 @@ class WhyInstanceJson(TypedDict):
     ID: str
     State: Standing
     Reasons: list[WhyReasonJson]
+    Replaced: list[WhyReplacedJson]
 
 
 class WhyJson(TypedDict):
@@ -144,6 +163,7 @@ def gaps_json(gaps: Iterable[tuple[Part, Span]]) -> list[GapJson]:
 
 def change_json(record: Record, access: Authorization) -> HistoryChangeJson:
     """Return a record of `Scan.found`."""
+    text, cause = with_cause(_summary(record), record, access)
     return {
         "Index": record.index,
         "Time": timestamp(record.time_ms),
@@ -153,9 +173,20 @@ def change_json(record: Record, access: Authorization) -> HistoryChangeJson:
         "Service": record.service,
         "Node": record.node,
         "Count": record.tree[2] if record.tree else 1,
-        "Text": _summary(record),
+        "Text": text,
+        "Cause": cause,
         "By": by_json(record.actor, access),
     }
+
+
+def with_cause(text: str, record: Record, access: Authorization) -> tuple[str, str]:
+    """Return a text with the cause of its record, and that cause, as a caller may read them."""
+    cause = record.cause or of_actor(record.actor, record.kind, record.action)
+    if cause is None:
+        return text, ""
+    may_read = all(access.rights.allows(Resource(of), name, Level.READ) for of, name in cause.reads)
+    shown = cause.detailed if may_read and cause.detailed else cause.text
+    return f"{text} ({shown})", shown
 
 
 def by_json(actor: Actor, access: Authorization) -> ActorJson | None:

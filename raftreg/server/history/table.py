@@ -118,6 +118,11 @@ def mark_of(*names: str) -> int:
     return int.from_bytes(blake2b(_encode(names), 7))
 
 
+def replacements_mark(service: str) -> int:
+    """Return the mark of the records of a service that have a `former_address`."""
+    return mark_of(fold(service), "", "address")
+
+
 def _search_columns(record: Record) -> tuple[str, int, int]:
     """Return the columns name, node and mark of a record that is not about a key."""
     name, mark = fold(record.service), 0
@@ -125,6 +130,8 @@ def _search_columns(record: Record) -> tuple[str, int, int]:
         mark = mark_of(record.node, record.name)
     elif record.kind == "instance" and record.action == "deleted":
         mark = mark_of(name)
+    elif record.former_address:
+        mark = replacements_mark(name)
     elif not name and record.kind not in ("node", "check", "erasure", "restore"):
         name = "\0"
     return name, crc32(fold(record.node).encode()), mark

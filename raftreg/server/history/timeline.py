@@ -11,7 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftreg.core.access.rights import Level, Resource
-from raftreg.core.changes import fold
+from raftreg.core.changes import Cause, fold
 from raftreg.core.history.records import PARTS, Part, Place, Record
 from raftreg.core.kv.key_ranges import KeyRange, key_range, prefix_range
 from raftreg.http.access.permissions import Authorization
@@ -146,7 +146,7 @@ class Scan:
             if trees[key] or is_shown(record, access):
                 if len(self.found) == self.limit:
                     return False
-                self.found.append(trees[key] or replace(record, tree=None))
+                self.found.append(trees[key] or _single(record, access))
                 self._advance(self.found[-1].place)
         self._advance(reached)
         return not self.is_done
@@ -168,6 +168,21 @@ class Scan:
             self.low = max(self.low, place)
         else:
             self.high = min(self.high, place)
+
+
+def _single(record: Record, access: Authorization) -> Record:
+    """Return a record for itself, with its deleted tree as its cause.
+
+    The number of keys is only for a caller who may read them all.
+    """
+    if record.tree is None:
+        return record
+    length, _, count = record.tree
+    prefix = record.name[:length]
+    is_counted = count > 1 and access.rights.allows_below(Resource.KEY, prefix, Level.READ)
+    keys = f"{count:,} keys" if is_counted else "all keys"
+    cause = Cause(f"deleted with {keys}{prefix and ' below '}{prefix}")
+    return replace(record, tree=None, cause=cause)
 
 
 def is_shown(record: Record, access: Authorization) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 from typing import Final
 
 from aiohttp import web
@@ -14,20 +15,28 @@ from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.changes import fold
 from raftreg.core.history.records import Record
 from raftreg.core.history.spans import Span
-from raftreg.core.history.why import reasons_of, standing_of
+from raftreg.core.history.why import address_of, reasons_of, standing_of
 from raftreg.core.reads import ServiceEntry
 from raftreg.durations import timestamp
 from raftreg.errors import Gone, InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, Authorization
 from raftreg.http.operation import operation
 from raftreg.http.reply import Reply
-from raftreg.model import Status
+from raftreg.model import ServiceInstance, Status
 from raftreg.server.handlers import ReadRequest
 from raftreg.server.history.endpoints import HistoryEndpoints
 from raftreg.server.history.folder import Folder
-from raftreg.server.history.json import WhyInstanceJson, WhyJson, WhyReasonJson, by_json, gaps_json
+from raftreg.server.history.json import (
+    WhyInstanceJson,
+    WhyJson,
+    WhyReasonJson,
+    WhyReplacedJson,
+    by_json,
+    gaps_json,
+    with_cause,
+)
 from raftreg.server.history.moments import Present
-from raftreg.server.history.table import Where, mark_of
+from raftreg.server.history.table import Where, mark_of, replacements_mark
 from raftreg.server.history.timeline import is_shown
 from raftreg.server.kv.routes import split_target
 from raftreg.slices import Busy, finish, listed
@@ -35,7 +44,8 @@ from raftreg.slices import Busy, finish, listed
 REMOVED_MAX: Final = 100
 _PREFIX: Final = "/v1/history/why/"
 _DAY_MS: Final = 86_400_000
-_REMOVALS_READ_MAX: Final = 1000
+_RECORDS_READ_MAX: Final = 1000
+_REPLACED_MAX: Final = 10
 
 
 @dataclass
@@ -46,12 +56,14 @@ class _Recorded:
         failures: By node and id of a check, the change that has given it its present status.
         removals, gaps: Removals, the newest first, and gaps of the last day.
         has_more: There may be further removals.
+        replacements: By node and id, the last day's changes of an address, the newest first.
     """
 
     failures: dict[tuple[str, str], Record] = field(default_factory=dict)
     removals: list[Record] = field(default_factory=list)
     gaps: list[Span] = field(default_factory=list)
     has_more: bool = False
+    replacements: dict[tuple[str, str], list[Record]] = field(default_factory=dict)
 
 
 class WhyRoutes(HistoryEndpoints):
@@ -106,11 +118,19 @@ def _recorded(name: str, entries: list[ServiceEntry], now: Present, folder: Fold
         if each.index > now.restored
         and not file.gaps(each.index, failing[each.node, each.name].modify_index, 0)
     }
-    where = Where("mark > 0 AND mark = ? AND idx <= ?", (mark_of(fold(name)), newest))
-    rows, is_cut = file.table.select(where, "by_mark", "idx DESC", _REMOVALS_READ_MAX)
-    removals = [record for record, _ in rows if record.time_ms >= day_ms]
+
+    def of_last_day(mark: int) -> tuple[list[Record], bool]:
+        where = Where("mark > 0 AND mark = ? AND idx <= ?", (mark, newest))
+        rows, is_cut = file.table.select(where, "by_mark", "idx DESC", _RECORDS_READ_MAX)
+        records = [record for record, _ in rows if record.time_ms >= day_ms]
+        return records, is_cut and len(records) == len(rows)
+
+    removals, has_more = of_last_day(mark_of(fold(name)))
+    replacements: dict[tuple[str, str], list[Record]] = {}
+    for each in of_last_day(replacements_mark(name))[0]:
+        replacements.setdefault((each.node, each.name), []).append(each)
     gaps = [gap for part, gap in folder.gaps(newest) if part == "catalog" and gap.to_ms >= day_ms]
-    return _Recorded(failures, removals, gaps, is_cut and len(removals) == len(rows))
+    return _Recorded(failures, removals, gaps, has_more, replacements)
 
 
 def _instance(entry: ServiceEntry, recorded: _Recorded, access: Authorization) -> WhyInstanceJson:
@@ -119,7 +139,29 @@ def _instance(entry: ServiceEntry, recorded: _Recorded, access: Authorization) -
         for check, text in reasons_of(entry)
     ]
     row = entry.service
-    return {"Node": row.node, "ID": row.id, "State": standing_of(entry), "Reasons": reasons}
+    replaced = _replaced(row, recorded.replacements.get((row.node, row.id), ()), access)
+    return WhyInstanceJson(
+        Node=row.node, ID=row.id, State=standing_of(entry), Reasons=reasons, Replaced=replaced
+    )
+
+
+def _replaced(
+    row: ServiceInstance, records: Iterable[Record], access: Authorization
+) -> list[WhyReplacedJson]:
+    """Return the last other addresses of an instance since its creation, each once."""
+    last: dict[str, Record] = {}
+    for each in records:
+        if each.index > row.create_index and each.former_address != address_of(row):
+            last.setdefault(each.former_address, each)
+    return [
+        {
+            "Address": address,
+            "Index": each.index,
+            "Time": timestamp(each.time_ms),
+            "By": by_json(each.actor, access),
+        }
+        for address, each in islice(last.items(), _REPLACED_MAX)
+    ]
 
 
 def _removed(
@@ -131,14 +173,19 @@ def _removed(
     for each in removals:
         if (each.node, each.name) not in seen and len(found) <= REMOVED_MAX:
             seen.add((each.node, each.name))
-            why = [_reason("", "deregistered", each, access)]
-            found.append({"Node": each.node, "ID": each.name, "State": "removed", "Reasons": why})
+            why = _reason("", "deregistered", each, access)
+            why["Text"], why["Cause"] = with_cause(why["Text"], each, access)
+            found.append(
+                WhyInstanceJson(
+                    Node=each.node, ID=each.name, State="removed", Reasons=[why], Replaced=[]
+                )
+            )
     return found
 
 
 def _reason(check_id: str, text: str, since: Record | None, access: Authorization) -> WhyReasonJson:
     """Return a reason. The agent or server that has only observed a failure is not its actor."""
-    found = WhyReasonJson(CheckID=check_id, Text=text, Index=None, Time=None, By=None)
+    found = WhyReasonJson(CheckID=check_id, Text=text, Cause="", Index=None, Time=None, By=None)
     if since is not None:
         found["Index"], found["Time"] = since.index, timestamp(since.time_ms)
         reported = since.actor.reported

@@ -36,6 +36,16 @@ async def test_why(shell, client):
     assert (ran.code, "did you mean 'web'?" in ran.err) == (4, True)
 
 
+async def test_why_names_the_addresses_that_one_id_replaced(shell, client):
+    for host in (1, 2, 3):
+        service = {"Service": "cart", "ID": "cart-8080", "Address": f"10.0.0.{host}", "Port": 8080}
+        body = {"Node": "h1", "Address": "127.0.0.1", "Service": service}
+        await client.request("PUT", "/v1/catalog/register", json=body)
+    assert "10.0.0.3:8080 replaced 10.0.0.2:8080" in (await shell.run("history")).out
+    out = (await shell.run("why", "cart")).out
+    assert re.findall("replaced at .* address (.*):8080", out) == ["10.0.0.2", "10.0.0.1"]
+
+
 async def test_lookup_at(shell, client):
     good, bad = await register(client, "h1", "passing"), await register(client, "h1", "critical")
     assert "\ufffd[2J[bold]x (details: `raftreg why web`)" in (await shell.run("lookup", "web")).err

@@ -58,6 +58,13 @@ def test_no_token_follows_from_former_rules(registry, change):
     assert "job" not in registry.state.acl.tokens
 
 
+def test_rules_and_tokens_that_go_with_their_method_have_that_cause(registry):
+    registry.run(login(registry))
+    caused, method = registry.apply(AuthMethodDelete(name="ci")).replaced
+    assert (caused.cause.text, method.name) == ("its auth method was deleted", "ci")
+    assert [note.name for note in caused.replaced] == ["r", "job"]
+
+
 def test_limits_and_fixed_fields(registry, monkeypatch):
     monkeypatch.setattr(writes, "METHODS_MAX", 2)
     monkeypatch.setattr(writes, "METHOD_RULES_MAX", 1)

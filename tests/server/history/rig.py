@@ -7,8 +7,12 @@ import threading
 from contextlib import asynccontextmanager
 from random import Random
 
+import msgspec
+
 from raftreg.core.commands import Deregister, KVOp, KVVerb, Register, Txn
+from raftreg.durations import timestamp
 from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.schema.catalog.node_sync import NodeSyncRequest
 from tests.support.waiting import eventually
 
 KEYS = ("a", "a/", "a/b", "a/b/c", "a/\0'", "b", "b/é")
@@ -48,6 +52,20 @@ def catalog_command(rng: Random, nodes=("n1", "n2"), services=SERVICES, prefix="
     check = Check(node=node, check_id=prefix + one("cde"), status=one([*Status]), service_id=owner)
     host = Node(name=node, address=one(("10.0.0.1", "10.0.0.2")))
     return Register(node=host, service=row, checks=(check,), skip_node_update=bool(prefix))
+
+
+async def sync(api, node, *checks, services=None, **fields):
+    """Report a host with an instance of web a second later, and return that time."""
+    api.advance(1)
+    web = ServiceInstance(node=node, id="web", name="web")
+    request = NodeSyncRequest(
+        node=Node(name=node, address="10.0.0.1"),
+        services=(web,) if services is None else services,
+        checks=tuple(Check(node=node, **{"service_id": "web", **each}) for each in checks),
+        **fields,
+    )
+    await api.json("PUT", "/v1/internal/node-sync", data=msgspec.json.encode(request))
+    return timestamp(int(api.clock.wall() * 1000))
 
 
 async def changes(api, query="", **options):

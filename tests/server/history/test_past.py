@@ -106,7 +106,7 @@ async def test_a_value_that_has_ended_is_in_no_file(api, tmp_path, end):
     assert status == 410
     assert ("has expired" if end == "expire" else "was erased") in text
     assert b"hunter2" not in on_disk(tmp_path / "history")
-    assert "deleted key password" in await texts(api, "key=password")
+    assert (await texts(api, "key=password"))[1].startswith("deleted key password")
 
 
 async def test_the_past_ends_at_a_restore_and_the_timeline_remains(api):

@@ -77,10 +77,12 @@ async def test_a_tree_is_one_change_unless_the_caller_sees_only_a_part(api):
     since = f"since={api.machine.state.index}"
     await api.json("DELETE", "/v1/kv/c/?recurse")
     assert await texts(api, since) == ["deleted 1,200 keys below c/"]
-    assert await texts(api, f"{since}&prefix=c/999") == ["deleted key c/999"]
+    assert await texts(api, f"{since}&prefix=c/999") == [
+        "deleted key c/999 (deleted with 1,200 keys below c/)"
+    ]
     await turn_on(api)
     narrow = by(await token(api, 'key "c/7" { policy = "read" }'))
-    assert await texts(api, since, **narrow) == ["deleted key c/7"]
+    assert await texts(api, since, **narrow) == ["deleted key c/7 (deleted with all keys below c/)"]
 
 
 @pytest.mark.parametrize("query", ["", "?flags=1"], ids=["fast path", "aiohttp"])
@@ -120,7 +122,7 @@ async def test_other_objects_are_named_and_writes_without_effect_are_not(api):
         "created key a",
         'created session "job" on n1',
         'created query "near"',
-        "deleted key a",
+        "deleted key a (its TTL expired)",
     ]
     assert (await changes(api))[0]["By"]["Text"] == "the servers (TTL expired)"
 

@@ -1,23 +1,7 @@
-import msgspec
-
 from raftreg.core.commands import SetLiveness
-from raftreg.durations import timestamp
-from raftreg.model import Check, Node, ServiceInstance, Status
-from raftreg.schema.catalog.node_sync import NodeSyncRequest, RowCause
-
-
-async def sync(api, node, *checks, services=None, **fields):
-    """Report a host with an instance of web a second later, and return that time."""
-    api.advance(1)
-    web = ServiceInstance(node=node, id="web", name="web")
-    request = NodeSyncRequest(
-        node=Node(name=node, address="10.0.0.1"),
-        services=(web,) if services is None else services,
-        checks=tuple(Check(node=node, **{"service_id": "web", **each}) for each in checks),
-        **fields,
-    )
-    await api.json("PUT", "/v1/internal/node-sync", data=msgspec.json.encode(request))
-    return timestamp(int(api.clock.wall() * 1000))
+from raftreg.model import ServiceInstance, Status
+from raftreg.schema.catalog.node_sync import RowCause
+from tests.server.history.rig import sync
 
 
 async def why(api):
@@ -50,7 +34,7 @@ async def test_each_reason_has_its_time_and_actor(api):
         "n2": ("out", ('check "http": connection refused', failed, None)),
         "n3": ("out", ('maintenance "kernel"', began, "token abc (reported by n3)")),
         "n4": ("out", ("the host's lease expired", died, None)),
-        "n5": ("removed", ("deregistered", left, "shutdown (reported by n5)")),
+        "n5": ("removed", ("deregistered (the agent stopped)", left, "shutdown (reported by n5)")),
     }
     api.advance(86_401)
     assert "n5" not in await why(api)

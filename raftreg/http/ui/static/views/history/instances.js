@@ -9,15 +9,22 @@ import { Gaps, Time, readPast, useRead } from "./reads.js";
 /** Status and word of the states that need a reason, in the order of the table. */
 const STATES = {
   out: ["critical", "out"], "no-mesh": ["warning", "no mesh calls"], warning: ["warning", "warning"], removed: ["unknown", "removed"],
+  replaced: ["unknown", "replaced"],
 };
+
+/** Return the row for the addresses that an instance has replaced, if there are any. */
+const replacedBy = ({ Node, ID, Replaced }) => (Replaced?.length
+  ? { Node, ID, State: "replaced", Reasons: Replaced.map((each) => ({ ...each, Text: `${each.Address}: its id was registered again` })) }
+  : []);
 
 /** `why` is the answer of /v1/history/why. */
 export function Reasons({ why: { Instances, MoreRemoved, Gaps: gaps, Problem } }) {
-  const rows = Object.keys(STATES).flatMap((state) => Instances.filter((row) => row.State === state));
+  const all = [...Instances, ...Instances.flatMap(replacedBy)];
+  const rows = Object.keys(STATES).flatMap((state) => all.filter((row) => row.State === state));
   return rows.length > 0 && html`<section class="reasons"><h2>Why instances are out or degraded</h2>
     <${Some} rows=${rows} step=${10}>${(shown) => html`<table class="cards">
       <thead><tr><th>Instance</th><th>Discovery</th><th>Reason</th></tr></thead>
-      <tbody>${shown.map(({ Node, ID, State: state, Reasons: reasons }) => html`<tr key="${Node}/${ID}">
+      <tbody>${shown.map(({ Node, ID, State: state, Reasons: reasons }) => html`<tr key="${state}/${Node}/${ID}">
         <th scope="row">${ID} <span class="quiet">on ${Node}</span></th>
         <td><${State} status=${STATES[state][0]} word=${STATES[state][1]} /></td>
         <td>${reasons.map(({ Text, Time: since, By }) => html`<p>${Text}</p>
