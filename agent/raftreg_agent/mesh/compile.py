@@ -31,32 +31,34 @@ from raftreg.mesh.proxy_config import (
     SettingsBody,
     UpstreamBody,
 )
-from raftreg.mesh.route import compile_routes
-from raftreg.mesh.settings_reader import merged, service_settings, with_upstream_config
-from raftreg.model import Node, ServiceInstance
-from raftreg.slices import Steps
-from raftreg_agent.datacenters.remote_names import RemoteRows
-from raftreg_agent.mesh.endpoints import (
-    STRICT,
+from raftreg.mesh.reach.endpoints import (
     Endpoints,
     Instances,
+    instances_of,
     is_withdrawn,
     topics_endpoints,
     zone_of,
 )
-from raftreg_agent.mesh.inbound import inbound_of
-from raftreg_agent.mesh.parts import Part, PartCache, digest_of, encode, part_of
-from raftreg_agent.mesh.remote_endpoints import remote_endpoints
-from raftreg_agent.mesh.upstreams import (
+from raftreg.mesh.reach.upstreams import (
     Upstream,
     chain_of,
     fallbacks,
+    overrides_of,
     proxy_protocol,
     registered_settings,
     registered_upstreams,
     settings_blocks,
     upstream_named,
+    without_datacenter,
 )
+from raftreg.mesh.route import compile_routes
+from raftreg.mesh.settings_reader import service_settings, with_upstream_config
+from raftreg.model import Node, ServiceInstance
+from raftreg.slices import Steps
+from raftreg_agent.datacenters.remote_names import RemoteRows
+from raftreg_agent.mesh.inbound import inbound_of
+from raftreg_agent.mesh.parts import Part, PartCache, digest_of, encode, part_of
+from raftreg_agent.mesh.remote_endpoints import remote_endpoints
 
 TOPICS_CONFIG: Final[tuple[Topic, ...]] = tuple(("config", kind) for kind in OF_THE_MESH)
 _NOTHING: Final = SettingsBody()
@@ -280,9 +282,8 @@ class _Compilation:
 
     def _named(self, name: str, protocol: str = "") -> Upstream:
         """Return the upstream for a name: `api`, `v2.api`, or either with `.service.east`."""
-        service, _, datacenter = name.partition(".service.")
-        known = (fold(self._context.datacenter), self._directory.name, *self._directory.peers)
-        if service and datacenter and fold(datacenter) in known:
+        service, datacenter = without_datacenter(name, self._directory, self._context.datacenter)
+        if datacenter:
             found = self._named(service, protocol)
             return msgspec.structs.replace(found, key=name, datacenter=datacenter)
         entries = self._entries_of(name.partition(".")[2]) if "." in name else self._entries
@@ -331,16 +332,9 @@ class _Compilation:
 
     def _endpoints_of(self, target: ChainTarget) -> Steps[Part[tuple[Endpoint, ...]]]:
         """Return the instances of a target."""
-        subset, catalog = target["Subset"], self._context.catalog
+        catalog = self._context.catalog
         self._add_settings(target["Service"])
-        block = merged(self._settings[target["Service"]].value.blocks)
-        wanted = Instances(
-            service=target["Service"],
-            filter=subset.get("Filter", ""),
-            only_passing=subset.get("OnlyPassing", False),
-            strict=self._entries.mutual_tls(target["Service"]) == STRICT,
-            panics=bool(block.get("Balance", {}).get("PanicThreshold")),
-        )
+        wanted = instances_of(target, self._entries, self._settings[target["Service"]].value.blocks)
         if target["Datacenter"] != self._context.datacenter:
             return (yield from self._remote_endpoints(target, wanted))
         readable = self._context.readable
@@ -417,11 +411,9 @@ class _Compilation:
 
     def _overrides(self, service: str) -> list[UpstreamConfig]:
         """Return the caller's settings for an upstream. Later ones override earlier ones."""
-        given = self._entries.defaults(self._request.service).get("UpstreamConfig", {})
-        shared = given.get("Defaults")
-        own = [each for each in given.get("Overrides", ()) if each.get("Name") == service]
+        found = overrides_of(self._entries, self._request.service, service)
         registered = self._registered.get(service)
-        return [each for each in (shared, *own, registered) if each]
+        return [*found, registered] if registered else found
 
     # -- inbound -------------------------------------------------------------------------------
 

@@ -28,13 +28,13 @@ from raftreg.errors import InvalidRequest, NoLeader, NotFound, NotProposed, Raft
 from raftreg.http.access.permissions import UNCHECKED, Authorization
 from raftreg.http.reads.watch import WatchHub
 from raftreg.mesh.proxy_config import ERROR_CHARS_MAX, ConfigRequest, ProxyConfig
+from raftreg.mesh.reach.endpoints import CoverageJson, coverage
 from raftreg.model import Node, ServiceInstance
 from raftreg.schema.catalog.proxies import CONNECT_PROXY
 from raftreg.slices import finish
 from raftreg_agent.datacenters.remote_names import RemoteRows
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.compile import Compiled, Compiler, ProxyContext
-from raftreg_agent.mesh.endpoints import CoverageJson, coverage
 from raftreg_agent.mesh.ignored_settings import ignored_settings
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
 from raftreg_agent.mesh.roster import TEXT_CHARS_MAX, KnownProxy, Roster

@@ -12,9 +12,9 @@ from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.proxy_config import ExposedPath, InboundBody
+from raftreg.mesh.reach.upstreams import proxy_protocol, text_of, whole_number
 from raftreg.model import Node, ServiceInstance
 from raftreg.schema.catalog.proxies import LOCAL_ADDRESS
-from raftreg_agent.mesh.upstreams import proxy_protocol, text_of, whole_number
 
 PERMISSIVE = "permissive"
 #: Names of a limit in `InboundBody`, in `Proxy.Config` and in the service-defaults entry.

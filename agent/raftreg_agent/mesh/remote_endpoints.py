@@ -11,18 +11,15 @@ import heapq
 import ipaddress
 from typing import Final
 
-from msgspec.structs import replace
-
 from raftreg.config.addresses import is_loopback_ip
 from raftreg.core.catalog.table import Catalog
 from raftreg.digests import blake2b
 from raftreg.mesh.proxy_config import Endpoint, Health
+from raftreg.mesh.reach.endpoints import Endpoints, Instances, remote_rows
 from raftreg.mesh.types import REMOTE_KEY
 from raftreg.model import Node, ServiceInstance
-from raftreg.schema.catalog.proxies import CONNECT_PROXY
 from raftreg.schema.fields import WEIGHT_MAX
 from raftreg.slices import Steps
-from raftreg_agent.mesh.endpoints import Endpoints, Instances, checks_of
 
 #: Healthy endpoints of a target; there may be as many failing ones.
 ENDPOINTS_MAX: Final = 256
@@ -46,7 +43,8 @@ def remote_endpoints(
     healthy: dict[str, Endpoint] = {}
     failing: dict[str, Endpoint] = {}
     for _ in range(min(len(ranked), EXAMINED_MAX)):
-        found = _endpoint(catalog, endpoints, heapq.heappop(ranked)[2])
+        rows = remote_rows(catalog, heapq.heappop(ranked)[2])
+        found = None if rows is None else endpoints.endpoint(*rows)
         if found is not None and (found := _checked(found, datacenter, host)) is not None:
             kept = healthy if found.weight and found.health is not Health.CRITICAL else failing
             if len(kept) < ENDPOINTS_MAX:
@@ -55,17 +53,6 @@ def remote_endpoints(
             break
         yield
     return tuple(each for _, each in sorted((failing | healthy).items()))
-
-
-def _endpoint(catalog: Catalog, endpoints: Endpoints, row: ServiceInstance) -> Endpoint | None:
-    """Return the endpoint of a row, without reading fields that may hold values of any type."""
-    node, named = catalog.nodes.get(row.node), row.proxy.get("DestinationServiceID")
-    if node is None:
-        return None
-    named = named if isinstance(named, str) and row.kind == CONNECT_PROXY else ""
-    other = catalog.service(row.node, named) if named else None
-    row = replace(row, proxy={"DestinationServiceID": named}, connect={})
-    return endpoints.endpoint(node, row, other, checks_of(catalog, row, other))
 
 
 def _checked(found: Endpoint, datacenter: str, host: Node) -> Endpoint | None:

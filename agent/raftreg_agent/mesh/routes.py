@@ -20,6 +20,7 @@ from raftreg.http.operation import PLAIN, Param, operation
 from raftreg.http.params import read_options
 from raftreg.http.request_options import query_of
 from raftreg.mesh.proxy_config import UPSTREAMS_MAX, ConfigRequest, ProxyConfig, read_request
+from raftreg.mesh.reach.endpoints import CoverageJson
 from raftreg.mesh.stats.own_rows import own_rows
 from raftreg.mesh.stats.report import (
     PROXY_REPORT_BYTES_MAX,
@@ -32,7 +33,6 @@ from raftreg.schema.fields import Duration, name_of
 from raftreg_agent.access.permissions import READ_AGENT
 from raftreg_agent.api.common import HandlerTable, json_response
 from raftreg_agent.mesh.config_service import ProxyConfigService
-from raftreg_agent.mesh.endpoints import CoverageJson
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
 from raftreg_agent.mesh.proxy_metrics import ProxyMetrics
 from raftreg_agent.mesh.reports import ReportForwarder

@@ -9,8 +9,8 @@ import pytest
 
 from raftreg.core.commands import Deregister, SetLiveness
 from raftreg.mesh.proxy_config import Endpoint, Health
+from raftreg.mesh.reach.endpoints import coverage
 from raftreg.model import Check, Status, Weights
-from raftreg_agent.mesh.endpoints import coverage
 from tests.agent.mesh.test_compile import API, Mesh, instance, sidecar_of
 
 THROUGH_1, THROUGH_2 = "n1/api-1-sidecar-proxy", "n2/api-2-sidecar-proxy"

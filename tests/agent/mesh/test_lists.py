@@ -6,8 +6,8 @@ import aiohttp
 
 from raftreg import slices
 from raftreg.core.commands import Register
+from raftreg.mesh.reach import endpoints
 from raftreg.model import Node, ServiceInstance
-from raftreg_agent.mesh import endpoints
 from tests.agent.registry import registry
 from tests.server.access_rig import MANAGEMENT, by, token, turn_on
 

@@ -21,8 +21,8 @@ This module decides for all proxies which instances get calls (ADR 44):
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final, TypedDict
+from collections.abc import Generator, Iterable, Iterator, Mapping
+from typing import Any, Final, TypedDict
 
 import msgspec
 
@@ -31,8 +31,10 @@ from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.catalog.rows import mesh_service
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic
+from raftreg.core.config.chain_graph import ChainTarget
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.mesh.proxy_config import Endpoint, Health
+from raftreg.mesh.settings_reader import merged
 from raftreg.model import (
     SERF_HEALTH,
     SERVER_SERVICE,
@@ -48,7 +50,6 @@ from raftreg.schema.catalog.proxies import CONNECT_PROXY, steps_aside
 from raftreg.schema.catalog.zones import ZONE, sidecar_meta
 from raftreg.schema.filter import stored_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
-from raftreg.slices import Steps
 
 #: `MutualTLSMode` of a service that is only called over TLS.
 STRICT: Final = "strict"
@@ -85,6 +86,19 @@ class Instances(msgspec.Struct, frozen=True):
     panics: bool = False
 
 
+def instances_of(
+    target: ChainTarget, entries: ConfigTable, blocks: Iterable[Mapping[str, Any]]
+) -> Instances:
+    """Return the selection for a target whose service has these `settings_blocks`."""
+    return Instances(
+        service=target["Service"],
+        filter=target["Subset"].get("Filter", ""),
+        only_passing=target["Subset"].get("OnlyPassing", False),
+        strict=entries.mutual_tls(target["Service"]) == STRICT,
+        panics=bool(merged(blocks).get("Balance", {}).get("PanicThreshold")),
+    )
+
+
 class Endpoints:
     """The endpoints of a target.
 
@@ -98,17 +112,17 @@ class Endpoints:
         self._wanted = wanted
         expression = wanted.filter
         self._admits = stored_filter(expression, HEALTH_ENTRY) if expression else None
-        self._known: dict[tuple[str, str], tuple[_Rows, Endpoint | None]] = {}
+        self._known: dict[tuple[str, str], tuple[Rows, Endpoint | None]] = {}
 
-    def read(self, catalog: Catalog) -> Steps[tuple[Endpoint, ...]]:
+    def read(self, catalog: Catalog) -> Generator[None, None, tuple[Endpoint, ...]]:
         """Return the endpoints at the time of one step, sorted by node and id."""
         if not self._known:
             yield from catalog.prefetch(self._wanted.service)
         before, after = self._known, {}
         live: list[Endpoint] = []
         dead: list[Endpoint] = []
-        for rows in list(_called(catalog, self._wanted)):
-            key = (rows[1].node, rows[1].id)
+        for rows in sorted(called_rows(catalog, self._wanted), key=_place):
+            key = _place(rows)
             known = before.get(key)
             if known is None or known[0] != rows:
                 known = (rows, self.endpoint(*rows))
@@ -156,17 +170,33 @@ class Endpoints:
 #: instance.
 Pair = tuple[ServiceInstance, ServiceInstance | None]
 #: Node, row that is called, its counterpart, and the checks that determine its health.
-_Rows = tuple[Node, ServiceInstance, ServiceInstance | None, tuple[Check, ...]]
+Rows = tuple[Node, ServiceInstance, ServiceInstance | None, tuple[Check, ...]]
 
 
-def _called(catalog: Catalog, wanted: Instances) -> Iterator[_Rows]:
-    """Yield the instances that calls to a service reach, sorted by node and id."""
-    for row, other in sorted(
-        callable_instances(catalog, wanted), key=lambda each: (each[0].node, each[0].id)
-    ):
+def _place(rows: Rows) -> tuple[str, str]:
+    return rows[1].node, rows[1].id
+
+
+def called_rows(catalog: Catalog, wanted: Instances) -> Iterator[Rows]:
+    """Yield the instances that calls to a service reach, those with TLS first."""
+    for row, other in callable_instances(catalog, wanted):
         node = catalog.nodes.get(row.node)
         if node is not None and row.port:
             yield node, row, other, checks_of(catalog, row, other)
+
+
+def remote_rows(catalog: Catalog, row: ServiceInstance) -> Rows | None:
+    """Return the rows of a mesh endpoint in another datacenter; None if its node is missing.
+
+    They are untrusted, so fields that may hold values of any type are dropped.
+    """
+    node, named = catalog.nodes.get(row.node), row.proxy.get("DestinationServiceID")
+    if node is None:
+        return None
+    named = named if isinstance(named, str) and row.kind == CONNECT_PROXY else ""
+    other = catalog.service(row.node, named) if named else None
+    row = msgspec.structs.replace(row, proxy={"DestinationServiceID": named}, connect={})
+    return node, row, other, checks_of(catalog, row, other)
 
 
 def checks_of(
@@ -208,28 +238,26 @@ def speaks_tls(row: ServiceInstance) -> bool:
     return row.kind == CONNECT_PROXY or row.connect.get("Native") is True
 
 
-def callable_instances(catalog: Catalog, wanted: Instances) -> list[Pair]:
-    """Return the sidecars of a service with their instances, and instances without a sidecar."""
+def callable_instances(catalog: Catalog, wanted: Instances) -> Iterator[Pair]:
+    """Yield the sidecars of a service with their instances, and instances without a sidecar."""
     plain = {(row.node, row.id): row for row in catalog.instances(wanted.service)}
-    found: list[Pair] = []
     stopped: dict[tuple[str, str], ServiceInstance] = {}
     connected = catalog.connected(wanted.service)
     named = sidecars.named_instances(connected)
     for row in connected:
         if row.kind != CONNECT_PROXY:
-            found.append((row, None))
+            yield row, None
             plain.pop((row.node, row.id), None)
             continue
         represented = sidecars.represented(catalog, row, wanted.service, named)
         if steps_aside(row) and not wanted.strict:
             stopped |= {(each.node, each.id): row for each in represented}
             continue
-        found.append((row, represented[0] if len(represented) == 1 else None))
+        yield row, represented[0] if len(represented) == 1 else None
         for each in represented:
             plain.pop((each.node, each.id), None)
     if not wanted.strict:
-        found += [(row, stopped.get(key)) for key, row in plain.items()]
-    return found
+        yield from ((row, stopped.get(key)) for key, row in plain.items())
 
 
 def _with_defaults(row: ServiceInstance, represented: ServiceInstance) -> ServiceInstance:

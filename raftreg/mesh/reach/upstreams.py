@@ -11,6 +11,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
+from raftreg.core.changes import fold
 from raftreg.core.config.chain import Overrides, compile_chain, is_http
 from raftreg.core.config.chain_graph import Chain
 from raftreg.core.config.entries import SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER
@@ -115,6 +116,20 @@ def upstream_named(name: str, entries: ConfigTable, *, protocol: str = "") -> Up
     if resolver is not None and subset in resolver.get("Subsets", {}):
         return Upstream(key=name, service=service, subset=subset, protocol=protocol)
     return Upstream(key=name, service=name, protocol=protocol)
+
+
+def without_datacenter(name: str, directory: Directory, own: str) -> tuple[str, str]:
+    """Split `api.service.east` into `api` and `east`. Without a known datacenter, that is ""."""
+    service, _, datacenter = name.partition(".service.")
+    is_known = directory.is_own(datacenter, own) or fold(datacenter) in directory.peers
+    return (service, datacenter) if service and datacenter and is_known else (name, "")
+
+
+def overrides_of(entries: ConfigTable, caller: str, service: str) -> list[UpstreamConfig]:
+    """Return the settings for an upstream in the caller's defaults, the most general first."""
+    given = entries.defaults(caller).get("UpstreamConfig", {})
+    own = [each for each in given.get("Overrides", ()) if each.get("Name") == service]
+    return [each for each in (given.get("Defaults"), *own) if each]
 
 
 def fallbacks(blocks: Iterable[Mapping[str, Any]]) -> list[str]:

@@ -1,0 +1,1 @@
+"""Which instances the calls of a service reach: for its proxies, and for the list of problems."""
