@@ -10,9 +10,9 @@ from typing import Final
 
 from raftreg import resolver
 from raftreg.client.transport.dead_peers import probing
-from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates
+from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates, WrongPeer
 from raftreg.mesh.route import Target
-from raftreg.mesh.types import Instance
+from raftreg.mesh.types import Cause, Instance
 from raftreg.tls.transport import TlsChannel, TlsTransport
 
 HANDSHAKE_S: Final = 10.0
@@ -81,6 +81,15 @@ async def connect(
     except BaseException:
         secured.abort()
         raise
+
+
+def cause_of(error: BaseException | None) -> Cause | None:
+    """Return `Cause.TLS` if TLS or a certificate has caused an error; otherwise None."""
+    while error is not None:
+        if isinstance(error, ssl.SSLError | NoCertificate | WrongPeer):
+            return Cause.TLS
+        error = error.__cause__
+    return None
 
 
 async def _connect(protocol: asyncio.Protocol, instance: Instance) -> None:

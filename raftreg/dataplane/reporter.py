@@ -122,5 +122,6 @@ class Reporter:
         """Add the calls since the last time to the next report. Return the breakers' states."""
         window = self._statistics.take()
         self._unsent.add(window.traffic, window.recoveries.items(), window.legs, window.instances)
+        self._unsent.causes.merge(window.causes)
         instance = self._instance()[:NAME_CHARS_MAX]
         return tuple(replace(row, instance=instance) for row in window.breakers)

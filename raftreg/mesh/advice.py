@@ -75,7 +75,8 @@ def _services(refusal: Refusal) -> str:
 
 _FAILURES: Final[Mapping[str, str]] = {
     Failure.CONNECT.value: (
-        "no connection could be made; does the service run, and listen where it is registered?"
+        "no connection could be made; does the service listen where it is registered, and does the "
+        "firewall of its host allow that port?"
     ),
     Failure.RESET.value: "the connection broke before the answer came",
     Failure.TIMEOUT.value: "the time limit of a try was over",

@@ -48,6 +48,7 @@ from raftreg.mesh.resilience.last_good import Answer, LastGood
 from raftreg.mesh.resilience.retry import Again, GiveUp, Settled, Tries
 from raftreg.mesh.resilience.retry_on import NOT_BEGUN, UNBEGUN_HEADER
 from raftreg.mesh.route import Routed
+from raftreg.mesh.stats import causes
 from raftreg.mesh.steps import STATUSES, Done, Refusal, Send, Step, Substitute, Wait, WaitFor
 from raftreg.mesh.target import Assignment, TargetState
 from raftreg.mesh.types import BLOCKING, Call, Failure, Instance, Outcome, Reason
@@ -240,7 +241,7 @@ class CallMachine:
         state, assignment, tries = self._state, self._assignment, self._tries
         if self._stage is not _SENT or state is None or assignment is None or tries is None:
             raise Misuse(f"finished: the call is {self._stage.value}")
-        if outcome.status >= 400 and UNBEGUN_HEADER in headers and assignment.instance.secure:
+        if outcome.status >= 400 and assignment.instance.secure:
             outcome = _of_sidecar(outcome, headers)
         state.learn(assignment, outcome, now_s)
         self._report_attempt(state, assignment, outcome)
@@ -659,12 +660,16 @@ class CallMachine:
 
 
 def _of_sidecar(outcome: Outcome, headers: Mapping[str, str]) -> Outcome:
-    """Mark the result of a request that the called sidecar did not pass on.
+    """Add what the called sidecar says of an error, such as that it did not pass the request on.
 
     The reason alone would prove nothing: a service may forward it from a call of its own.
     """
+    unbegun = UNBEGUN_HEADER in headers
     if outcome.status >= 500:
-        return msgspec.structs.replace(outcome, unbegun=True)
+        cause = causes.of_sidecar(headers, unbegun=unbegun)
+        return msgspec.structs.replace(outcome, unbegun=unbegun or outcome.unbegun, cause=cause)
+    if not unbegun:
+        return outcome
     return msgspec.structs.replace(outcome, blocked=BLOCKING.get(headers.get("x-raftreg-reason")))
 
 

@@ -36,6 +36,7 @@ from raftreg.core.config.entries.settings import (
     json_name,
     plain_type,
 )
+from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.resilience_rules import BLOCK, FALLBACK_KINDS, FAULT_KINDS, until_unix_s
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
@@ -75,6 +76,15 @@ def service_settings(*blocks: Block | None) -> ServiceSettings:
         return _settings(merged(blocks))
     except (AttributeError, TypeError) as error:  # a value of the wrong type
         raise MeshConfigError(f"{BLOCK}: {error}") from error
+
+
+def stored_settings(entries: ConfigTable, service: str) -> ServiceSettings:
+    """Return the settings of a service; the defaults if its entries can't be read."""
+    shared, own = entries.proxy_defaults(), entries.defaults(service)
+    try:
+        return service_settings(shared.get("Raftreg"), own.get("Raftreg"))
+    except MeshConfigError:  # possible after the restore of an old snapshot
+        return DEFAULTS
 
 
 def merged(blocks: Sequence[Block | None]) -> Block:

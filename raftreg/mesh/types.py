@@ -65,6 +65,25 @@ class Failure(enum.Enum):
     REFUSED_STREAM = "refused-stream"  #: the peer said that it did not begin
 
 
+class Cause(enum.Enum):
+    """Causes of failed attempts and refused calls, for the list of problems."""
+
+    STATUS = "status"  #: a 5xx response of the program
+    CONNECT = "connect"
+    NOT_LISTENING = "not-listening"  #: the called sidecar can't connect to its program
+    TLS = "tls"
+    PROTOCOL = "protocol"  #: the response is not HTTP
+    RESET = "reset"
+    TIMEOUT = "timeout"
+    ABANDONED = "abandoned"  #: the caller left before the response
+    NO_INSTANCE = "no-instance"
+    BREAKER = "breaker"
+    BULKHEAD = "bulkhead"
+    RATE_LIMIT = "rate-limit"
+    DENIED = "denied"
+    FAULT = "fault"
+
+
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     """Result of one attempt.
 
@@ -74,6 +93,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
         duration_s: Seconds until the head of the response, or until the failure.
         unbegun: Whether the responding sidecar did not pass the request on.
         blocked: `DENIED` or `RATE_LIMIT` if that sidecar refused the request for this reason.
+        cause: Cause of a failure, if more is known than `failure` and `status` say.
     """
 
     status: int = 0
@@ -81,6 +101,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     duration_s: float = 0.0
     unbegun: bool = False
     blocked: Reason | None = None
+    cause: Cause | None = None
 
     @property
     def failed(self) -> bool:

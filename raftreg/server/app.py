@@ -356,6 +356,7 @@ class RegistryServer:
 
         return (
             Rule("servers", lambda _: server_problems(members(), self.settings.node)),
+            Rule("calls", self.records.problems, from_memory=True),
             Rule("hosts", lambda now: catalog_problems(now.state, members(), now.wall_s)),
             Rule(
                 "datacenters",

@@ -289,6 +289,7 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
             self._raw.write(self._channel.outgoing())
         if self.ready.done():  # with TLS 1.3 a server refuses a client after the client's handshake
             self._error = OSError(self._explain(error))
+            self._error.__cause__ = error
         self._fail_handshake(error)
         self._closing = True
         self._raw.close()

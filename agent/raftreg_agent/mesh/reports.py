@@ -90,6 +90,9 @@ class ReportForwarder:
         sequence, last = report.traffic.sequence, self._last.get(sender, -1)
         if sequence > last:
             self._unsent.add(report.traffic.sums(), report.learned(), report.legs, report.instances)
+            self._unsent.causes.merge(
+                msgspec.structs.replace(row, caller=report.service) for row in report.causes
+            )
             self._breakers.put(
                 sender,
                 [msgspec.structs.replace(row, caller=report.service) for row in report.breakers],

@@ -21,16 +21,24 @@ from raftreg.mesh.events import VersionCalled
 from raftreg.mesh.histogram import Histogram
 from raftreg.mesh.resilience.retry_planner import Plan
 from raftreg.mesh.rollout.leg_counts import LegCounts
+from raftreg.mesh.stats.causes import CauseCounts
 from raftreg.mesh.stats.traffic import CodeClass, Key, Sums, Traffic
-from raftreg.mesh.types import BLOCKING
+from raftreg.mesh.types import BLOCKING, Cause
 from raftreg_agent.mesh.xds.resources.messages import STRANGERS
 from raftreg_cli.envoy.version_log import Blocked
 
 _HTTP: Final = rf"http\.(?:outbound/(.+)|{STRANGERS})\.downstream_rq_(time|[2-5]xx)"
 _TCP: Final = r"tcp\.(.+/.+)\.downstream_cx_total"
+_CAUSES: Final = {
+    "cx_connect_fail": Cause.CONNECT,
+    "cx_none_healthy": Cause.NO_INSTANCE,
+    "cx_protocol_error": Cause.PROTOCOL,
+    "rq_timeout": Cause.TIMEOUT,
+    "rq_per_try_timeout": Cause.TIMEOUT,
+    "rq_pending_overflow": Cause.BULKHEAD,
+}
 _CLUSTER: Final = (
-    r"cluster\.(.+/.+)\."
-    r"upstream_(rq_retry|cx_total|cx_connect_fail|cx_none_healthy|cx_length_ms)"
+    rf"cluster\.(.+/.+)\.upstream_(rq_retry|cx_total|cx_length_ms|{'|'.join(_CAUSES)})"
 )
 #: Query for `/stats` that selects the counters used here.
 QUERY: Final[Mapping[str, str]] = {
@@ -149,6 +157,7 @@ class EnvoyCallStatistics:
         self._before: dict[tuple[str, float], int] = {}
         self._tcp: set[str] = set()
         self._calls: defaultdict[tuple[str, str], _Calls] = defaultdict(_Calls)
+        self._causes = CauseCounts()
         self._versions = LegCounts()
         self._blocked: defaultdict[Key, Sums] = defaultdict(Sums)
 
@@ -190,7 +199,7 @@ class EnvoyCallStatistics:
             rows = [(Key(source, destination, "", code), sums) for code, sums in calls.take()]
             traffic.merge(rows)
         versions, self._versions = self._versions, LegCounts()
-        return Window(traffic, {}, versions.rows())
+        return Window(traffic, {}, versions.rows(), causes=self._causes.take())
 
     def services(self) -> list[str]:
         """Return no services: Envoy does not use learned retry delays."""
@@ -214,8 +223,11 @@ class EnvoyCallStatistics:
             self._add_of_cluster(found[1], found[2], duration_s, count)
 
     def _add_of_cluster(self, cluster: str, what: str, duration_s: float, count: int) -> None:
-        """Add retries; for TCP services also connections, which count as calls."""
-        calls = self._calls[self._service, cluster.partition("/")[0]]
+        """Add retries and causes; for TCP services also connections, which count as calls."""
+        upstream = cluster.partition("/")[0]
+        calls = self._calls[self._service, upstream]
+        if what in _CAUSES:
+            self._causes.count(upstream, "", _CAUSES[what], count)
         if what == "rq_retry":
             calls.retries += count
         elif cluster not in self._tcp:
@@ -224,7 +236,7 @@ class EnvoyCallStatistics:
             calls.durations_s[duration_s] += count
         elif what == "cx_total":
             calls.codes[CodeClass.TCP] += count
-        else:
+        elif what in ("cx_connect_fail", "cx_none_healthy"):
             calls.codes[CodeClass.FAILED] += count
             if what == "cx_connect_fail":
                 calls.codes[CodeClass.TCP] -= count

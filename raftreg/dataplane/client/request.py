@@ -23,13 +23,14 @@ from raftreg.dataplane.client.connection_pools import (
     failure_of,
 )
 from raftreg.dataplane.client.failures import NotInMesh, too_large
+from raftreg.dataplane.connections import cause_of
 from raftreg.errors import InvalidRequest, RaftregError, TooLarge
 from raftreg.mesh.call_machine import CallMachine
 from raftreg.mesh.deadline import deadline_headers
 from raftreg.mesh.decide import Mesh
 from raftreg.mesh.resilience.retry_on import NOT_BEGUN
 from raftreg.mesh.steps import Send
-from raftreg.mesh.types import Call, Failure, Outcome
+from raftreg.mesh.types import Call, Cause, Failure, Outcome
 
 #: DNS domains of the registry, which are allowed after a service name.
 DOMAINS: Final = (".service.consul", ".connect.consul", ".virtual.consul")
@@ -207,7 +208,9 @@ class Request:
         self.may_have_acted = self.may_have_acted or failure not in NOT_BEGUN
         text = (self._pool and self._pool.tls_failure(error)) or _described(error, failure)
         self.last_error = f"{step.instance.address}:{step.instance.port}: {text}"
-        return Outcome(failure=failure, duration_s=self.now_s() - began_s)
+        is_garbled = isinstance(error, aiohttp.ClientResponseError)
+        cause = Cause.PROTOCOL if is_garbled else cause_of(error)
+        return Outcome(failure=failure, cause=cause, duration_s=self.now_s() - began_s)
 
     async def _send_within_limits(self, step: Send, now_s: float) -> int:
         """Send the request within the time limits of the attempt and of the call.

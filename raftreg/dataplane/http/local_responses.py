@@ -15,6 +15,7 @@ from raftreg.dataplane.http.names import HOP_BY_HOP
 from raftreg.mesh.advice import advice
 from raftreg.mesh.resilience.last_good import Answer
 from raftreg.mesh.resilience.retry_on import UNBEGUN_HEADER
+from raftreg.mesh.stats.causes import INVALID_RESPONSE
 from raftreg.mesh.steps import STATUSES, Refusal
 from raftreg.mesh.types import Reason
 
@@ -45,7 +46,7 @@ def refusal_response(
         last_failure: Reason for which the last attempt failed, for the body.
     """
     if rejected and step.reason is Reason.UPSTREAM_FAILED:
-        step = msgspec.structs.replace(step, detail=f"the answer can't be passed on: {rejected}")
+        step = msgspec.structs.replace(step, detail=f"{INVALID_RESPONSE}: {rejected}")
         last_failure = ""
     text = f"{advice(step)} ({last_failure})" if last_failure else advice(step)
     head, body = _text_response(step, text, date)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterator
 
 from raftreg.config import join_host_port
 from raftreg.dataplane.certificates import ServiceCertificates
-from raftreg.dataplane.connections import connect
+from raftreg.dataplane.connections import cause_of, connect
 from raftreg.dataplane.http.limits import Limits
 from raftreg.dataplane.http.parse_cache import ParseCache
 from raftreg.dataplane.http.response_head import ResponseHead
@@ -16,12 +16,12 @@ from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.telemetry.families import PoolUse
 from raftreg.errors import RaftregError
 from raftreg.mesh.route import Target
-from raftreg.mesh.types import Instance
+from raftreg.mesh.types import Cause, Instance
 
 #: Address, port, the service that the certificate must name ("" without TLS), and `Target.peer`.
 PoolKey = tuple[str, int, str, str]
-#: Receives the new connection, or None and the reason.
-OnConnected = Callable[[UpstreamConnection | None, str], None]
+#: Receives the new connection, or None with the reason and its cause.
+OnConnected = Callable[[UpstreamConnection | None, str, Cause | None], None]
 
 _log = get_logger(__name__)
 
@@ -104,9 +104,9 @@ class Pools:
     async def _connect(
         self, instance: Instance, target: Target, pool: Pool, on_connected: OnConnected
     ) -> None:
-        connection, why = await self._try_connect(instance, target, pool)
+        connection, why, cause = await self._try_connect(instance, target, pool)
         try:
-            on_connected(connection, why)
+            on_connected(connection, why, cause)
         except Exception:  # noqa: BLE001 - a fault in one request must not end the task group
             _log.exception("call_failed")
             if connection is not None:
@@ -114,20 +114,24 @@ class Pools:
 
     async def _try_connect(
         self, instance: Instance, target: Target, pool: Pool
-    ) -> tuple[UpstreamConnection | None, str]:
-        """Return a connection, or None and the reason."""
+    ) -> tuple[UpstreamConnection | None, str, Cause | None]:
+        """Return a connection, or None with the reason and its cause."""
         connection = UpstreamConnection(self._parse_head, self._limits.head_bytes_max, pool)
         try:
             async with asyncio.timeout(target.connect_timeout_s):
                 await connect(connection, instance, target, self._identity)
         except TimeoutError:
-            return None, "connecting took too long"
+            return None, "connecting took too long", None
         except (OSError, RaftregError, ValueError) as error:  # ValueError: an invalid host name
-            return None, _explained(error, self._identity)
+            return None, _explained(error, self._identity), cause_of(error)
         pool.opened += 1
         if connection.transport is None:
-            return None, "the instance closed the connection at once"
-        return connection, ""
+            return (
+                None,
+                "the instance closed the connection at once",
+                connection.cause or Cause.RESET,
+            )
+        return connection, "", None
 
 
 def _explained(error: Exception, identity: ServiceCertificates | None) -> str:

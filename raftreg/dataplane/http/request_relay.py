@@ -10,6 +10,7 @@ import enum
 import math
 from typing import Final
 
+from raftreg.config import join_host_port
 from raftreg.dataplane.http.downstream import DownstreamConnection
 from raftreg.dataplane.http.errors import ProtocolError, TooSlow
 from raftreg.dataplane.http.fields import upgrade_lines
@@ -33,7 +34,7 @@ from raftreg.mesh.call_machine import CallMachine
 from raftreg.mesh.decide import UnknownUpstream
 from raftreg.mesh.resilience.retry_on import IDEMPOTENT
 from raftreg.mesh.steps import Done, Refusal, Send, Step, Substitute, Wait
-from raftreg.mesh.types import Call, Failure, Outcome, Reason
+from raftreg.mesh.types import Call, Cause, Failure, Outcome, Reason
 
 
 class Phase(enum.Enum):
@@ -235,7 +236,7 @@ class RequestRelay:
             else:
                 self.resume()
         elif self._phase is _CONNECTING:
-            self._fail_attempt(Failure.CONNECT)
+            self._fail_connecting("connecting took too long")
         elif self._phase is _SENT:
             if self._is_uploading() and not self._upload_paused:
                 self.upload_failed(TooSlow("the body did not arrive in time"))
@@ -270,19 +271,19 @@ class RequestRelay:
         pool = self._pool
         self._phase = _CONNECTING
 
-        def on_connected(upstream: UpstreamConnection | None, why: str) -> None:
+        def on_connected(
+            upstream: UpstreamConnection | None, why: str, cause: Cause | None
+        ) -> None:
             if self._phase is not _CONNECTING or self._send is not send:
                 if upstream is not None:  # too late for this request, but usable for others
                     pool.put(upstream, self._downstream.now())
             elif upstream is None:
-                self._failure = why
-                self._fail_attempt(Failure.CONNECT)
+                self._fail_connecting(why, cause)
             elif self.method == "CONNECT":
                 self._open_tunnel(upstream)
             elif not upstream.reusable:  # it sent data before the request
                 upstream.close()
-                self._failure = "the instance does not speak HTTP"
-                self._fail_attempt(Failure.CONNECT)
+                self._fail_connecting("the instance does not speak HTTP", Cause.PROTOCOL)
             else:
                 self._send_request(send, upstream)
 
@@ -310,11 +311,17 @@ class RequestRelay:
         downstream.set_reading(on=True)
         upstream.send_request(self, head + self._upload.start_attempt())
 
-    def _fail_attempt(self, failure: Failure) -> None:
+    def _fail_connecting(self, why: str, cause: Cause | None = None) -> None:
+        assert self._send is not None
+        instance = self._send.instance
+        self._failure = f"{join_host_port(instance.address, instance.port)}: {why}"
+        self._fail_attempt(Failure.CONNECT, cause)
+
+    def _fail_attempt(self, failure: Failure, cause: Cause | None = None) -> None:
         """Report an attempt without a response, and carry out the next step."""
         assert self._machine is not None
         now_s = self._downstream.now()
-        outcome = Outcome(failure=failure, duration_s=now_s - self._sent_s)
+        outcome = Outcome(failure=failure, cause=cause, duration_s=now_s - self._sent_s)
         step = self._machine.finished(outcome, now_s, replayable=self._is_replayable())
         self._carry_out(step, now_s)
 
@@ -490,7 +497,7 @@ class RequestRelay:
             assert self._send is not None
             self._connect(self._send)
         else:
-            self._fail_attempt(Failure.RESET)
+            self._fail_attempt(Failure.RESET, upstream.cause if upstream else None)
 
     def set_receiving(self, on: bool) -> None:
         """Pause or resume reading from the instance."""

@@ -6,6 +6,7 @@ import asyncio
 import select
 from typing import Final, Protocol, cast
 
+from raftreg.dataplane.connections import cause_of
 from raftreg.dataplane.http.body import UNTIL_CLOSE, BodyDecoder, decoder
 from raftreg.dataplane.http.errors import HeadTooLarge, ProtocolError
 from raftreg.dataplane.http.limits import Limits
@@ -13,6 +14,7 @@ from raftreg.dataplane.http.parse_cache import ParseCache
 from raftreg.dataplane.http.response_head import ResponseHead
 from raftreg.dataplane.http.unread import had_ended, unread_bytes
 from raftreg.dataplane.log import get_logger
+from raftreg.mesh.types import Cause
 from raftreg.tls.transport import TlsTransport
 
 SWITCHED: Final = 101
@@ -103,6 +105,7 @@ class UpstreamConnection(asyncio.Protocol):
         reusable: The connection can carry another request after the current response.
         write_paused: The instance reads more slowly than the proxy writes.
         reading: Responses are read; False while paused.
+        cause: Cause of its failure, if TLS or the response was invalid.
         rejected: Reason for which its response can't be forwarded; "" while all were valid.
         used: The connection has carried an earlier request, so the instance may be closing it.
         expires_s: End of its time in the pool, in monotonic seconds.
@@ -118,6 +121,7 @@ class UpstreamConnection(asyncio.Protocol):
         "_partial",
         "_pool",
         "_response_began",
+        "cause",
         "early",
         "expires_s",
         "idle_s",
@@ -142,6 +146,7 @@ class UpstreamConnection(asyncio.Protocol):
         self._response_began = False
         self.reading = True
         self.rejected = ""
+        self.cause: Cause | None = None
         self.transport: asyncio.Transport | None = None
         self.early = b""
         self.reusable = True
@@ -208,7 +213,7 @@ class UpstreamConnection(asyncio.Protocol):
             else:
                 self._receive_unexpected(data)
         except ProtocolError as error:
-            self.rejected = error.message
+            self.rejected, self.cause = error.message, Cause.PROTOCOL
             self._pool.response_rejected(error.message)
             self._fail(error.message, response_began=True)
 
@@ -230,6 +235,7 @@ class UpstreamConnection(asyncio.Protocol):
                 lowest.eof_received()
         self.reusable = False
         self._pool.lost(self)
+        self.cause = self.cause or cause_of(exc)
         why = str(exc) if exc else "the instance closed the connection"
         self._fail(why, response_began=self._response_began)
 

@@ -14,8 +14,9 @@ from typing import Final
 import msgspec
 
 from raftreg.clock import Clock
+from raftreg.config import join_host_port
 from raftreg.dataplane.certificates import ServiceCertificates
-from raftreg.dataplane.connections import SocketHandler, connect, protocol_handler
+from raftreg.dataplane.connections import SocketHandler, cause_of, connect, protocol_handler
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.long_connections import LongConnection
@@ -266,18 +267,19 @@ class TcpProxy:
         """Connect to an instance, and set `connection.server`."""
         began_s = self._engine.now_s()
         connection.instance = step.instance.key
-        failure = None
+        failure = cause = None
         server = Stream()
         try:
             async with asyncio.timeout(min(step.timeout_s, step.target.connect_timeout_s)):
                 await connect(server, step.instance, step.target, self._identity)
             connection.server = server
-        except TimeoutError:
-            failure = Failure.CONNECT
         except (OSError, RaftregError, ValueError) as error:
-            failure = Failure.CONNECT
-            connection.problem = self._identity.explain(error)
-        return Outcome(failure=failure, duration_s=self._engine.now_s() - began_s)
+            failure, cause = Failure.CONNECT, cause_of(error)
+            is_late = isinstance(error, TimeoutError)
+            why = "connecting took too long" if is_late else self._identity.explain(error)
+            address = join_host_port(step.instance.address, step.instance.port)
+            connection.problem = f"{address}: {why}"
+        return Outcome(failure=failure, cause=cause, duration_s=self._engine.now_s() - began_s)
 
     async def _wait(self, step: Wait, woken: asyncio.Event) -> None:
         left_s = max(step.until_s - self._engine.now_s(), 0.0)
@@ -328,7 +330,7 @@ class TcpProxy:
             direction=connection.direction,
             upstream=connection.upstream,
             reason=refusal.reason.value,
-            remedy=advice(refusal),
+            remedy=advice(refusal) + (f" ({connection.problem})" if connection.problem else ""),
         )
 
     def _log_http(self, upstream: str, first_bytes: bytes) -> None:

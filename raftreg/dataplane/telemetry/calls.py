@@ -29,6 +29,7 @@ from raftreg.mesh.events import (
 from raftreg.mesh.histogram import BUCKETS, GREATEST_S, Histogram, upper_bound_s
 from raftreg.mesh.rollout.leg_counts import LegCounts
 from raftreg.mesh.rollout.legs import LegRow
+from raftreg.mesh.stats.causes import OF_REASON, CauseCounts, of_attempt
 from raftreg.mesh.stats.instance_calls import PROXY_KEYS_MAX, InstanceCalls, InstanceRow
 from raftreg.mesh.stats.traffic import NAME_CHARS_MAX, OTHERS, Key, Sums, code_class
 from raftreg.mesh.types import Failure, Outcome
@@ -154,6 +155,7 @@ class CallMeter:
         transitions: State changes of circuit breakers, by destination, target, scope ("target" or
             "instance"), new state and cause.
         ejections: Ejected instances, by destination, target and cause.
+        causes: Failed attempts, and calls that were refused without one, for the registry.
     """
 
     def __init__(self) -> None:
@@ -165,6 +167,7 @@ class CallMeter:
         self.failures = Tally()
         self.transitions = Tally()
         self.ejections = Tally()
+        self.causes = CauseCounts()
         self._legs = LegCounts()
         self._instances = InstanceCalls(PROXY_KEYS_MAX)
 
@@ -192,8 +195,11 @@ class CallMeter:
             self._count_call(cast(CallEnded, event))
         elif isinstance(event, AttemptEnded):
             self._instances.count(event)
-            if event.outcome is not None and event.outcome.failure is not None:
-                self.failures.add(event.upstream, event.target, event.outcome.failure.value)
+            outcome = event.outcome
+            if outcome is None or outcome.failed:
+                self.causes.count(event.upstream, event.instance, of_attempt(outcome))
+                if outcome is not None and outcome.failure is not None:
+                    self.failures.add(event.upstream, event.target, outcome.failure.value)
         else:
             self._count_rare(event)
 
@@ -214,6 +220,8 @@ class CallMeter:
             tally = self.refusals if event.result is Result.REFUSED else self.fallbacks
             tally.add(event.upstream, event.reason.value)
             cell.fresh.block(event.reason)
+            if not event.attempts and (cause := OF_REASON.get(event.reason.value)):
+                self.causes.count(event.upstream, "", cause)
 
     def _new_cell(self, source: str, destination: str, route: str, code: int) -> Cell:
         """Create a cell; with `CELLS_MAX` cells, return the shared one of the class of statuses."""

@@ -20,6 +20,7 @@ from raftreg.mesh.resilience.recovery import Recoveries
 from raftreg.mesh.resilience.retry_planner import Plan
 from raftreg.mesh.rollout.legs import LegRow
 from raftreg.mesh.stats.breaker_rows import BreakerRow
+from raftreg.mesh.stats.causes import CauseRow
 from raftreg.mesh.stats.instance_calls import InstanceRow
 from raftreg.mesh.stats.traffic import CodeClass, Key, Sums, Traffic
 
@@ -33,6 +34,7 @@ class Window(msgspec.Struct, frozen=True):
         legs: Outbound calls to both versions of services in a rollout.
         breakers: Present states of breakers and bulkheads.
         instances: Outbound calls by instance.
+        causes: Failures of outbound calls by cause.
     """
 
     traffic: Traffic
@@ -40,6 +42,7 @@ class Window(msgspec.Struct, frozen=True):
     legs: tuple[LegRow, ...] = ()
     breakers: tuple[BreakerRow, ...] = ()
     instances: tuple[InstanceRow, ...] = ()
+    causes: tuple[CauseRow, ...] = ()
 
 
 class Telemetry(Collector):
@@ -107,6 +110,7 @@ class Telemetry(Collector):
             self.outbound.take_legs(),
             breakers,
             self.outbound.take_instances(),
+            self.outbound.causes.take(),
         )
 
     def adopt(self, plans: Mapping[str, Plan | None]) -> None:

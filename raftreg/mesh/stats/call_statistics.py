@@ -18,6 +18,7 @@ from raftreg.mesh.rollout.legs import LegRow
 from raftreg.mesh.settings import ServiceSettings
 from raftreg.mesh.stats.breaker_table import BreakerTable
 from raftreg.mesh.stats.breaker_view import BreakersJson, breakers_json
+from raftreg.mesh.stats.failing_calls import FailingCalls
 from raftreg.mesh.stats.history import CallHistory
 from raftreg.mesh.stats.instance_view import InstanceCallsView
 from raftreg.mesh.stats.report import SERVICES_MAX, MeshPlans, MeshReport
@@ -83,6 +84,7 @@ class CallStatistics:
 
     Attributes:
         history: Calls of the last minutes by service.
+        failing: Services whose calls keep failing.
     """
 
     def __init__(
@@ -98,6 +100,7 @@ class CallStatistics:
         self._legs = LegView(TRAFFIC.slot_s, TRAFFIC.slots)
         self._instances = InstanceCallsView(TRAFFIC.slot_s, TRAFFIC.slots)
         self.history = CallHistory(now_s)
+        self.failing = FailingCalls()
         self._breakers = BreakerTable(BREAKERS_MAX)
         self._routine = ReportSchedule(ROUTINE_PER_S)
         self._urgent = ReportSchedule(URGENT_PER_S)
@@ -120,6 +123,7 @@ class CallStatistics:
             for service, seen in report.learned():
                 self._of(service, now_s).planner.merge(seen)
             self.history.add(report.traffic.rows, now_s)
+            self.failing.add(report, node, now_s, self._routine.pause_s(now_s))
             self._instances.add(report.instances, now_s)
             self._breakers.put(node or report.reporter, report.breakers, now_s, node)
             if report.legs:

@@ -23,6 +23,7 @@ from raftreg.mesh.rollout.leg_counts import LegCounts
 from raftreg.mesh.rollout.legs import LegRow
 from raftreg.mesh.stats import traffic
 from raftreg.mesh.stats.breaker_rows import AGENT_ROWS_MAX, BreakerRow
+from raftreg.mesh.stats.causes import CAUSES_MAX, CauseCounts, CauseRow
 from raftreg.mesh.stats.instance_calls import AGENT_KEYS_MAX, ROWS_MAX, InstanceCalls, InstanceRow
 from raftreg.mesh.stats.traffic import NAME_CHARS_MAX, WINDOW_S_MAX, Key, Report, Sums, Traffic
 
@@ -52,6 +53,7 @@ class MeshReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omi
         legs: Calls to both versions of services in a rollout.
         breakers: Present states of breakers and bulkheads.
         instances: Calls by instance.
+        causes: Failures by cause.
     """
 
     reporter: str
@@ -63,6 +65,7 @@ class MeshReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omi
     legs: tuple[LegRow, ...] = ()
     breakers: Annotated[tuple[BreakerRow, ...], Limits(max_length=AGENT_ROWS_MAX)] = ()
     instances: Annotated[tuple[InstanceRow, ...], Limits(max_length=ROWS_MAX)] = ()
+    causes: Annotated[tuple[CauseRow, ...], Limits(max_length=CAUSES_MAX)] = ()
 
     def encode(self) -> bytes:
         """Encode as JSON."""
@@ -112,6 +115,9 @@ class ReportBuffer:
         reporter: Name of the reporting process.
         now_s: Monotonic time in seconds.
         keys_max: Keys of the traffic that are kept separately.
+
+    Attributes:
+        causes: Failures by cause. They are sent only once: a lasting cause comes again.
     """
 
     def __init__(self, reporter: str, now_s: float, keys_max: int = 200) -> None:
@@ -120,6 +126,7 @@ class ReportBuffer:
         self._sequence = 0
         self._window = _Window(now_s, Traffic(keys_max))
         self._sent: _Window | None = None
+        self.causes = CauseCounts()
 
     def __bool__(self) -> bool:
         window = self._window
@@ -185,6 +192,7 @@ class ReportBuffer:
             legs=window.legs.rows(),
             breakers=breakers,
             instances=window.instances.rows(),
+            causes=self.causes.take(),
         )
 
     def failed(self, error: RaftregError, now_s: float) -> None:

@@ -13,19 +13,19 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final, Literal, TypeVar
 
 import msgspec
-import structlog
 
 from raftreg.clock import Clock
-from raftreg.core.config.entries.settings import MeshConfigError
 from raftreg.errors import NoLeader, NotProposed, RaftregError
-from raftreg.mesh.settings import DEFAULTS, ServiceSettings
-from raftreg.mesh.settings_reader import service_settings
+from raftreg.mesh.settings_reader import stored_settings
 from raftreg.mesh.stats.call_statistics import CallStatistics, LegsListener, TrafficListener
 from raftreg.mesh.stats.history import Series
+from raftreg.mesh.stats.problems import failing_calls
 from raftreg.mesh.stats.report import decode_report
+from raftreg.problems import Found
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest, Refusable
 from raftreg.server.machine import RegistryMachine
+from raftreg.server.problems.rule import Moment
 
 #: Jobs that wait for the thread. More are refused; agents repeat their reports.
 WAITING_MAX: Final = 500
@@ -36,7 +36,6 @@ IDLE_S: Final = 1.0
 REST_SHARE: Final = 9
 
 _T = TypeVar("_T")
-_log = structlog.get_logger("raftreg.server.call_records")
 
 
 class _Request(msgspec.Struct, frozen=True):
@@ -179,7 +178,7 @@ class CallRecords:
                 return await self.in_thread(lambda: _json(statistics.breakers(now_s, unix_s)))
             case "retries":
                 service = request.text.decode(errors="replace")
-                settings = self._settings(service)
+                settings = stored_settings(self._machine.state.config, service)
                 return await self.in_thread(lambda: _json(statistics.retries(service, settings)))
 
     async def history(self, service: str, now_s: float) -> Series:
@@ -203,6 +202,12 @@ class CallRecords:
         for row in traffic.get("Instances", []):
             rates[row["Instance"]] = rates.get(row["Instance"], 0.0) + row["PerSecond"]
         return rates
+
+    def problems(self, moment: Moment) -> Found:
+        """Yield the problems of services whose calls fail; nothing unless this server leads."""
+        if self._statistics is not None:
+            failing = self._statistics.failing.present(self._clock.monotonic())
+            yield from failing_calls(failing, moment.state, moment.wall_s)
 
     def _leading(self) -> CallStatistics:
         if self._statistics is None:
@@ -229,16 +234,6 @@ class CallRecords:
             self._waiting -= 1
             self._waiting_bytes -= size_bytes
 
-    def _settings(self, service: str) -> ServiceSettings:
-        """Return the mesh settings of a service; the defaults if its entries can't be read."""
-        config = self._machine.state.config
-        shared, own = config.proxy_defaults(), config.defaults(service)
-        try:
-            return service_settings(shared.get("Raftreg"), own.get("Raftreg"))
-        except MeshConfigError as error:  # possible after the restore of an old snapshot
-            _log.info("settings_not_read", service=service, reason=error.message)
-            return DEFAULTS
-
     async def run(self) -> None:
         """Plan retries from the reports, until cancelled."""
         while True:
@@ -258,6 +253,6 @@ class CallRecords:
             service = await self.in_thread(lambda: statistics.due(now_s))
         if statistics is None or service is None:
             return None
-        learn = self._settings(service).learn
+        learn = stored_settings(self._machine.state.config, service).learn
         await self.in_thread(lambda: statistics.learn(service, learn, now_s))
         return self._clock.monotonic() - now_s

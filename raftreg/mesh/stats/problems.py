@@ -1,0 +1,212 @@
+"""The problem of a service whose calls fail, with the cause that counts and entries show. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from shlex import quote
+from typing import Final
+
+from raftreg.config import join_host_port
+from raftreg.core.changes import fold
+from raftreg.core.config.entries.mesh_settings import Bandwidth
+from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.state import State
+from raftreg.mesh.chaos.gates import unfinished
+from raftreg.mesh.settings_reader import stored_settings
+from raftreg.mesh.stats.failing_calls import Failing
+from raftreg.mesh.types import Cause
+from raftreg.model import ServiceInstance, Status
+from raftreg.problems import Found, Problem
+from raftreg.wording import duration_text, listed
+
+#: Failing services that are listed.
+SERVICES_MAX: Final = 100
+
+_TOP: Final = "`raftreg mesh top --once --instances --service {name}` shows the calls."
+#: Fact and remedy. `at` names an instance, `entry` is the command that shows the setting.
+_TEXTS: Final[Mapping[Cause | None, tuple[str, str]]] = {
+    None: ("They get status 5xx or no response.", f"Read the program's log. {_TOP}"),
+    Cause.STATUS: (
+        "The program itself responds with status 5xx.",
+        f"Read the log of the program at {{at}}. {_TOP}",
+    ),
+    Cause.CONNECT: (
+        "Callers can't connect to {at}, although no check of it fails.",
+        f"Open the port in that host's firewall, and check that the port listens there. {_TOP}",
+    ),
+    Cause.NOT_LISTENING: (
+        "The program does not listen behind the sidecar of {at}, or does not speak HTTP.",
+        "Start it, or correct its port: `raftreg services show {name}` shows the registered one.",
+    ),
+    Cause.TLS: (
+        "The TLS handshake with {at} fails: a certificate is missing or refused, or another "
+        "program has the port.",
+        "Run `raftreg doctor` on the calling and the called host, and compare their clocks.",
+    ),
+    Cause.PROTOCOL: (
+        "Its protocol is wrong: {at} is called by HTTP, and responds with something else.",
+        'Correct its port, or set "Protocol": "tcp" in its service-defaults.',
+    ),
+    Cause.RESET: (
+        "Connections to {at} are closed without a response.",
+        f"Read the program's log: it crashes, or expects another protocol, such as TLS. {_TOP}",
+    ),
+    Cause.TIMEOUT: (
+        "They time out{timeout}.",
+        "Find out why {at} is slow, or raise the timeout{entry}.",
+    ),
+    Cause.ABANDONED: (
+        "Callers time out before {at} responds.",
+        f"See whether the program hangs, or a firewall drops the packets. {_TOP}",
+    ),
+    Cause.NO_INSTANCE: ("Callers find no healthy instance.", "Run `raftreg why {name}`."),
+    Cause.BREAKER: ("Its circuit breaker is open.", "`raftreg mesh breakers` shows where."),
+    Cause.BULKHEAD: (
+        "Its bulkhead is full: too many calls are open at a time.",
+        "Find out why it is slow, or raise the limits of Bulkhead{entry}.",
+    ),
+    Cause.RATE_LIMIT: ("They exceed its rate limit.", "Call it less, or raise RateLimit{entry}."),
+    Cause.DENIED: ("An intention denies them.", "`raftreg intention list` shows the intentions."),
+    Cause.FAULT: ("A fault is injected for a test.", "Remove it from Faults{entry}."),
+}
+#: Groups of the `Raftreg` block.
+_GROUPS: Final[Mapping[Cause | None, str]] = {
+    Cause.TIMEOUT: "Timeouts",
+    Cause.BULKHEAD: "Bulkhead",
+    Cause.RATE_LIMIT: "RateLimit",
+    Cause.FAULT: "Faults",
+}
+
+
+def failing_calls(failing: Iterable[Failing], state: State, wall_s: float) -> Found:
+    """Yield one problem for each service with failing calls."""
+    by_service: dict[str, list[Failing]] = {}
+    for each in failing:
+        scope = each.scope
+        # An instance that is gone or critical gets no more calls.
+        if "".join(scope).isprintable() and (not scope.instance or _healthy(state, scope.instance)):
+            scope = scope._replace(service=_service(state, scope.service))
+            by_service.setdefault(scope.service, []).append(each._replace(scope=scope))
+        yield None
+    experiments = {
+        fold(each.fault.upstream or each.service): number
+        for number, each in (unfinished(state.config) if by_service else {}).items()
+        if each.is_open and each.began_ms
+    }
+    for service in sorted(by_service)[:SERVICES_MAX]:
+        yield _problem(_widest(by_service[service]), state, wall_s, experiments.get(fold(service)))
+
+
+def _service(state: State, upstream: str) -> str:
+    """Return the service of an upstream, whose name may be `subset.service` or `service:port`."""
+    names = (upstream, upstream.rpartition(":")[0], upstream.partition(".")[2])
+    return next((name for name in names if name in state.catalog.service_names()), upstream)
+
+
+def _widest(failing: Sequence[Failing]) -> list[Failing]:
+    """Return the scopes of the widest kind: all calls, callers, instances, calling hosts."""
+
+    def rank(each: Failing) -> tuple[bool, ...]:
+        scope = each.scope
+        return each.is_avoided, bool(scope.host), bool(scope.instance), bool(scope.caller)
+
+    best = min(map(rank, failing))
+    return sorted((each for each in failing if rank(each) == best), key=lambda each: each.scope)
+
+
+def _problem(
+    failing: Sequence[Failing], state: State, wall_s: float, experiment: str | None
+) -> Problem:
+    first, scopes = failing[0], [each.scope for each in failing]
+    service = first.scope.service
+    cause = _cause(first, state.config, wall_s)
+    row = _healthy(state, first.instance) if first.instance else _only_instance(state, service)
+    fact, remedy = _TEXTS[cause]
+    reads = {("service", name) for each in scopes for name in (service, each.caller)}
+    reads |= {("node", each.host or each.instance.partition("/")[0]) for each in scopes}
+    at = "an instance"
+    if row is not None and "{at}" in fact + remedy:
+        address = row.address or state.catalog.nodes[row.node].address
+        at = f"{join_host_port(address, row.port)} on {row.node}"
+        reads.add(("node", row.node))
+    timeout, entry = _setting(cause, state.config, service)
+    words = {"name": quote(service), "at": at, "timeout": timeout, "entry": entry}
+    fact, remedy = fact.format_map(words), remedy.format_map(words)
+    if experiment is not None:
+        fact = f"Chaos experiment {experiment} injects a fault."
+        remedy = f"Wait for its end, or run `raftreg chaos stop {quote(experiment)}`."
+    if first.breaker_open and cause is not Cause.BREAKER:
+        fact += " So its circuit breaker is open."
+    if first.is_avoided:
+        fact += " Callers have ejected it, and will try it again."
+    return Problem(
+        "calls_failing",
+        f"Most calls {_which(failing)} fail. {fact}",
+        remedy,
+        warning=first.is_avoided or bool(experiment and first.scope.instance),
+        subject=f"service {service}",
+        reads=tuple(sorted(each for each in reads if each[1])),
+    )
+
+
+def _which(failing: Sequence[Failing]) -> str:
+    """Describe scopes of one kind."""
+    scopes = [each.scope for each in failing]
+    service = scopes[0].service
+    if scopes[0].instance:
+        hosts = sorted({each.instance.partition("/")[0] for each in scopes})
+        count = "an instance" if len(scopes) == 1 else f"{len(scopes)} instances"
+        return f"to {count} of {service} on {listed(hosts)}"
+    callers = [f"{each.caller} on {each.host}" if each.host else each.caller for each in scopes]
+    return f"from {listed(callers)} to {service}" if scopes[0].caller else f"to {service}"
+
+
+def _cause(failing: Failing, entries: ConfigTable, wall_s: float) -> Cause | None:
+    """Return the cause. Proxies see an injected delay as a timeout, and Envoy reports no faults."""
+    scope = failing.scope
+    is_injected = failing.cause in (None, Cause.TIMEOUT, Cause.ABANDONED) and any(
+        wall_s < rule.until_unix_s
+        and rule.percent >= 50
+        and not isinstance(rule.fault, Bandwidth)
+        and (not scope.caller or rule.covers(scope.caller))
+        for rule in stored_settings(entries, scope.service).faults
+    )
+    return Cause.FAULT if is_injected else failing.cause
+
+
+def _setting(cause: Cause | None, entries: ConfigTable, service: str) -> tuple[str, str]:
+    """Return the words for the timeout of a service, and for the entry behind a cause."""
+    group, name = _GROUPS.get(cause), quote(service)
+    entry = " in its service-defaults"
+    if group in (entries.defaults(service).get("Raftreg") or ()):
+        entry = f": see `raftreg config read service-defaults {name}`"
+    elif group in (entries.proxy_defaults().get("Raftreg") or ()):
+        entry = ": see `raftreg config read proxy-defaults global`"
+    if cause is not Cause.TIMEOUT:
+        return "", entry
+    routes = (entries.of_service("service-router", service) or {}).get("Routes") or ()
+    for kind, field, part in (
+        *(("service-router", "RequestTimeout", each.get("Destination")) for each in routes),
+        ("service-resolver", "RequestTimeout", entries.resolver(service)),
+        ("service-defaults", "LocalRequestTimeoutMs", entries.defaults(service)),
+    ):
+        if value := (part or {}).get(field):
+            return f": its {kind} has {field} {value}", f": see `raftreg config read {kind} {name}`"
+    limits = stored_settings(entries, service).timeouts
+    limit_s = min(filter(None, (limits.request_s, limits.per_try_s)), default=0.0)
+    return (f": its timeout is {duration_text(limit_s)}" if limit_s else ""), entry
+
+
+def _healthy(state: State, key: str) -> ServiceInstance | None:
+    """Return the instance with a key; None if it is critical, or not in this datacenter."""
+    node, _, service_id = key.partition("/")
+    row = state.catalog.service(node, service_id)
+    if row is None or any(c.status is Status.CRITICAL for c in state.catalog.health_checks(row)):
+        return None
+    return row
+
+
+def _only_instance(state: State, service: str) -> ServiceInstance | None:
+    """Return the instance that callers reach, if there is just one: Envoy names none."""
+    rows = state.catalog.connected(service) or state.catalog.instances(service)
+    return _healthy(state, f"{rows[0].node}/{rows[0].id}") if len(rows) == 1 else None

@@ -1,0 +1,166 @@
+"""Calls that keep failing are listed with their cause; short or rare failures are not."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.state import State
+from raftreg.mesh.stats import failing_calls as records
+from raftreg.mesh.stats.call_statistics import CallStatistics
+from raftreg.mesh.stats.causes import CauseRow
+from raftreg.mesh.stats.own_rows import own_rows
+from raftreg.mesh.stats.problems import failing_calls
+from raftreg.mesh.stats.report import ReportBuffer, decode_report
+from raftreg.mesh.steps import Done, Send, Wait
+from raftreg.mesh.types import Call, Cause, Failure, Outcome, Reason
+from raftreg.model import ConfigEntry, Node, ServiceInstance
+from raftreg.slices import at_once
+from tests.dataplane.mesh_stand import OK, Stand
+from tests.mesh.report_stand import Proxy
+
+ERROR = Outcome(status=500)
+REFUSED = Outcome(failure=Failure.CONNECT)
+LATE = Outcome(failure=Failure.TIMEOUT)
+
+
+class Fleet:
+    """Proxies with default settings that call "api" on n1 and n2, and the leader's statistics."""
+
+    def __init__(self, *callers):
+        self.state, self.statistics, self.now_s = State(), CallStatistics(0.0), 0.0
+        self.state.catalog.load(
+            [Node(name=f"n{n}", address=f"10.0.0.{n}") for n in (1, 2)],
+            [ServiceInstance(node=f"n{n}", id="api", name="api", port=80) for n in (1, 2)],
+            [],
+        )
+        self.proxies = {each: (Stand(), ReportBuffer(each, 0.0)) for each in callers or ["web@a"]}
+
+    def run(self, seconds, respond, calls=1):
+        """Make calls every 2 s; `respond` gets caller and instance. Return the problems."""
+        for _ in range(seconds // 2):
+            self.now_s += 2
+            for name, (stand, unsent) in self.proxies.items():
+                caller, host = name.split("@")
+                stand.clock.advance(2)
+                stand.engine.sweep()
+                for _ in range(calls):
+                    self._call(stand, name, respond)
+                window = stand.telemetry.take()
+                unsent.add(window.traffic, (), (), window.instances)
+                unsent.causes.merge(replace(row, caller=caller) for row in window.causes)
+                report = unsent.report(self.now_s, (), breakers=window.breakers)
+                self.statistics.take(decode_report(report.encode()), self.now_s, host)
+        failing = self.statistics.failing.present(self.now_s)
+        return list(filter(None, failing_calls(failing, self.state, 0.0)))
+
+    def _call(self, stand, name, respond):
+        now_s, call = stand.engine.now_s(), Call(method="POST", source=name.split("@")[0])
+        machine = stand.engine.outbound.begin("api", call, now_s)
+        while isinstance(step := machine.step, Send | Wait):
+            if isinstance(step, Wait):
+                machine.resume(now_s := step.until_s)
+            elif outcome := respond(name, step.instance.key):
+                machine.finished(outcome, now_s)
+            else:
+                machine.abandon(now_s)
+                return
+        if isinstance(step, Done):
+            machine.close(now_s)
+
+
+@pytest.mark.parametrize("calls", [1, 40])
+@pytest.mark.parametrize(
+    ("outcome", "words"),
+    [
+        (ERROR, "responds with status 5xx"),
+        (REFUSED, "can't connect to 10.0.0."),
+        (LATE, "its timeout is 15s"),
+        (None, "a firewall drops"),
+        (Outcome(failure=Failure.RESET), "closed without a response"),
+        (replace(REFUSED, cause=Cause.TLS), "TLS handshake"),
+        (Outcome(status=429, blocked=Reason.RATE_LIMIT), "rate limit"),
+        (Outcome(status=403, blocked=Reason.DENIED), "intention"),
+    ],
+)
+def test_a_lasting_failure_is_listed_with_its_cause_until_it_ends(outcome, words, calls):
+    fleet = Fleet()
+    assert fleet.run(10, lambda *_: OK, calls) == []
+    assert fleet.run(16, lambda *_: outcome, calls) == []
+    (problem,) = fleet.run(6, lambda *_: outcome, calls)
+    assert (problem.code, problem.subject) == ("calls_failing", "service api")
+    assert problem.fact.startswith("Most calls to api fail.")
+    assert words in str(problem)
+    assert fleet.run(40, lambda *_: OK, calls) == []
+
+
+def test_an_open_breaker_does_not_hide_the_cause_and_silence_ends_the_problem():
+    fleet = Fleet()
+    (problem,) = fleet.run(90, lambda *_: ERROR, 30)
+    assert problem.fact.endswith("5xx. So its circuit breaker is open.")
+    assert fleet.statistics.failing.present(fleet.now_s + 25) == []
+
+
+@pytest.mark.parametrize(("bad", "named"), [("shop@c", "shop"), ("web@c", "web on c")])
+def test_one_failing_caller_is_named(bad, named):
+    fleet = Fleet("web@a", "web@b", "web@d", "web@e", bad)
+    (problem,) = fleet.run(24, lambda caller, _: ERROR if caller == bad else OK)
+    assert problem.fact.startswith(f"Most calls from {named} to api fail.")
+    assert ("service", named.split()[0]) in problem.reads
+
+
+def test_an_unreachable_instance_is_named_although_retries_hide_it():
+    fleet = Fleet()
+    (problem,) = fleet.run(40, lambda _, key: REFUSED if key == "n2/api" else OK, 20)
+    assert "an instance of api on n2 fail. Callers can't connect to 10.0.0.2:80" in problem.fact
+    assert ("firewall" in problem.remedy, problem.warning) == (True, False)
+    assert problem.reads == (("node", "n2"), ("service", "api"))
+    assert [each.warning for each in fleet.run(30, lambda *_: OK, 20)] == [True]
+    assert fleet.run(40, lambda *_: OK, 20) == []
+
+
+@pytest.mark.parametrize("calls", [1, 20])
+def test_restarts_bad_requests_and_rare_errors_are_no_problem(calls):
+    fleet, rng = Fleet(), Random(1)
+    for rounds, respond in (
+        (5, lambda _, key: REFUSED if key == "n1/api" else OK),
+        (20, lambda *_: OK),
+        (5, lambda _, key: REFUSED if key == "n2/api" else OK),
+        (20, lambda *_: Outcome(status=400)),
+        (100, lambda *_: ERROR if rng.random() < 0.1 else OK),
+    ):
+        assert not any(fleet.run(2, respond, calls) for _ in range(rounds))
+
+
+@pytest.mark.parametrize(
+    ("kind", "body", "words"),
+    [
+        ("service-resolver", {"RequestTimeout": "5ms"}, "RequestTimeout 5ms"),
+        ("service-router", {"Routes": [{"Destination": {"RequestTimeout": "7ms"}}]}, "7ms"),
+        ("service-defaults", {"Raftreg": {"Timeouts": {"Request": "9ms"}}}, "timeout is 9ms"),
+    ],
+)
+def test_a_configured_timeout_is_named(kind, body, words):
+    fleet = Fleet()
+    fleet.state.config = ConfigTable([ConfigEntry(kind=kind, name="api", body=body)])
+    (problem,) = fleet.run(22, lambda *_: LATE)
+    assert words in problem.fact
+    assert f"`raftreg config read {kind} api`" in problem.remedy
+
+
+def test_made_up_names_use_bounded_memory(monkeypatch):
+    monkeypatch.setattr(records, "RECORDS_MAX", 20)
+    found = records.FailingCalls()
+    found.add(Proxy().report({f"s{n}": [ERROR] for n in range(100)}), "a", 0.0, 2.0)
+    assert len(found._records) == 20
+    found.add(Proxy().report(), "a", 30.0, 2.0)
+    assert not found._records
+
+
+def test_an_agent_reports_no_causes_for_other_hosts_services():
+    own, other = (CauseRow(caller, "api", "", "tls", 1) for caller in ("web", "shop"))
+    report, state = replace(Proxy().report(), causes=(own, other)), State()
+    assert at_once(own_rows(report, "web".__eq__, state.catalog, state.config)).causes == (own,)
