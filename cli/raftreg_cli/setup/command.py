@@ -253,7 +253,9 @@ def _show_host(output: Output, summary: Summary, layout: Layout) -> None:
 
 
 def _how_to_run(summary: Summary, layout: Layout) -> list[str]:
-    lines = [f"Start it: {summary.run}"] if summary.run else []
+    ports = f"{', '.join(summary.ports)} (sidecars), and those of your services"
+    lines = [f"In a firewall, open the TCP ports {ports}."] if summary.changed else []
+    lines += [f"Start it: {summary.run}"] if summary.run else []
     if layout.config != client_file.DIRECTORY:
         lines.append(_how_to_find(layout.config))
     return lines

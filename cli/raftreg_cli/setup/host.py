@@ -21,17 +21,26 @@ from raftreg.client.access import client_file
 from raftreg.client.access.client_file import LOOKUP_TOKEN
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import TlsOptions
-from raftreg.config import AgentSettings, ServerSettings, is_wildcard, join_host_port, token_in
+from raftreg.config import (
+    AgentSettings,
+    ServerSettings,
+    is_loopback,
+    is_wildcard,
+    join_host_port,
+    token_in,
+)
 from raftreg.config.acl import AclTokens
 from raftreg.config.addresses import why_not_bound
 from raftreg.config.authority import AUTHORITY_FILES, HTTPS_CA
 from raftreg.config.files import decoded_file
 from raftreg.config.processes import ProcessSettings
 from raftreg.core.access.host_tokens import lookup_secret
+from raftreg.dataplane.sidecar.settings import PUBLIC_PORT_FIRST
 from raftreg.durable import exists
 from raftreg.errors import ConfigurationError, Conflict, RaftregError
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.schema.access.joining import Welcome
+from raftreg.schema.catalog.proxies import SIDECAR_PORT_MAX
 from raftreg_cli.output import printable
 from raftreg_cli.setup import copies, systemd, texts
 from raftreg_cli.setup.layout import KEY_FILE, MACHINE, PRIVATE, PROCESS, PUBLIC, Layout, Role
@@ -51,6 +60,7 @@ class Summary(msgspec.Struct, kw_only=True):
         servers, hosts: Sizes of the cluster; 0 if the process was not started.
         run: Command that starts the process; "" if systemd has started it.
         invitation: An invitation for agents of a new cluster.
+        ports: TCP ports and ranges that other hosts connect to, those of sidecars last.
     """
 
     node: str
@@ -61,6 +71,7 @@ class Summary(msgspec.Struct, kw_only=True):
     hosts: int = 0
     run: str = ""
     invitation: str = ""
+    ports: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -200,7 +211,11 @@ class Host:
         """
         settings = self.settings()
         summary = Summary(
-            node=settings.node, role=self.role, datacenter=settings.datacenter, changed=changed
+            node=settings.node,
+            role=self.role,
+            datacenter=settings.datacenter,
+            changed=changed,
+            ports=_public_ports(settings),
         )
         if not self.layout.has_systemd:
             summary.run = shlex.join(
@@ -269,6 +284,12 @@ def _listeners(settings: ProcessSettings) -> dict[str, tuple[tuple[str, ...], in
 
 def _ports(settings: ProcessSettings) -> list[int]:
     return [port for hosts, port in _listeners(settings).values() if hosts]
+
+
+def _public_ports(settings: ProcessSettings) -> tuple[str, ...]:
+    listeners = _listeners(settings).values()
+    own = sorted(port for hosts, port in listeners if not all(map(is_loopback, hosts)))
+    return *map(str, own), f"{PUBLIC_PORT_FIRST}-{SIDECAR_PORT_MAX}"
 
 
 def _check_ports(settings: ProcessSettings) -> None:
