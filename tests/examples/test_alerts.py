@@ -12,6 +12,7 @@ FOLDER = ROOT / "deploy/examples/prometheus"
 RULES = yaml.safe_load((FOLDER / "alerts.yml").read_text())["groups"][0]["rules"]
 SERVER = 'up{job="raftreg", process="server"}'
 CALLS = 'raftreg_mesh_requests_total{{direction="outbound", destination="api", code="{}"}}'.format
+INSTANCES = 'raftreg_service_instances{{service="{}", status="{}"}}'.format
 #: Alert, series, and its values each minute: healthy, and with the fault.
 FAULTS = (
     ("ServerDown", SERVER, "1", "0"),
@@ -28,6 +29,7 @@ FAULTS = (
     ("BackupFailing", "raftreg_backup_failing", "0", "1"),
     ("CertificateExpiring", "raftreg_https_certificate_left_seconds", "2000000", "1000000"),
     ("CertificateExpiring", "raftreg_connect_root_left_seconds", "2000000", "1000000"),
+    ("ServiceDown", INSTANCES("db", "passing"), "1", "0"),
     ("CallsFailing", CALLS(503), "0+1", "0+10"),
     ("CallsFailing", CALLS("failed"), "0+1", "0+10"),
 )
@@ -35,6 +37,9 @@ HEALTHY = {series: good for _, series, good, _ in FAULTS} | {
     'raftreg_raft_fsync_seconds_bucket{le="1"}': "0+100",
     'raftreg_raft_fsync_seconds_bucket{le="+Inf"}': "0+100",
     "raftreg_store_quota_bytes": "100",
+    INSTANCES("db", "critical"): "1",
+    INSTANCES("old", "critical"): "0",
+    INSTANCES("old", "maintenance"): "1",
     CALLS(200): "0+100",
 }
 

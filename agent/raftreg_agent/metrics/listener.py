@@ -22,6 +22,8 @@ from raftreg.config.binding import listen_on_all
 from raftreg.core.catalog.table import Catalog
 from raftreg.http.guard import Guard
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE
+from raftreg.slices import finish
+from raftreg_agent.metrics.instances import instances_page
 from raftreg_agent.registration.own_rows import METRICS_PORT_META
 
 #: Open connections of permitted clients; all others together have as many.
@@ -139,7 +141,9 @@ class MetricsListener:
         """Return status, media type and body."""
         match method, path:
             case b"GET", b"/metrics":
-                return 200, _TEXT, self._own_page()
+                is_server = self._settings.server
+                instances = await finish(instances_page(self._catalog())) if is_server else b""
+                return 200, _TEXT, self._own_page() + instances
             case b"GET", b"/mesh/metrics":
                 return 200, _TEXT, (await self._mesh_page()).encode()
             case b"GET", b"/targets":

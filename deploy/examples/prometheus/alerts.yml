@@ -77,6 +77,16 @@ groups:
           summary: "A certificate of {{ $labels.instance }} expires within 14 days."
           runbook_url: docs/operations/monitoring.md#raftregcertificateexpiring
 
+      - alert: RaftregServiceDown
+        expr: >-
+          max by (service) (raftreg_service_instances{status="critical"} > 0
+          unless ignoring (status) raftreg_service_instances{status=~"passing|warning"} > 0)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.service }} has no healthy instance."
+          runbook_url: docs/operations/monitoring.md#raftregservicedown
+
       - alert: RaftregCallsFailing
         expr: >-
           sum by (destination) (rate(raftreg_mesh_requests_total{direction="outbound", code=~"5..|failed"}[5m]))

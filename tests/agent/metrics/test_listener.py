@@ -7,7 +7,8 @@ import pytest
 from raftreg.config import AgentSettings, load
 from raftreg.core.commands import NodeSync, Register, SetLiveness
 from raftreg.errors import ConfigurationError
-from raftreg.model import Node
+from raftreg.model import NODE_MAINTENANCE, Check, Node, ServiceInstance, Status
+from raftreg_agent.metrics import instances
 from raftreg_agent.metrics.listener import CONNECTIONS_MAX, MetricsListener
 from raftreg_agent.registration.own_rows import node_row
 from tests.core.registry_rig import Registry
@@ -80,3 +81,27 @@ async def test_strangers_and_garbage_do_not_block_a_scrape(served, monkeypatch):
 def test_a_wrong_network_is_named():
     with pytest.raises(ConfigurationError, match="metrics_allow: 'office'"):
         load(AgentSettings, flags={"metrics_allow": ("office",)}, env={})
+
+
+async def test_a_server_counts_instances_by_service_and_status(served, monkeypatch):
+    listener, registry, get, _ = served
+    monkeypatch.setattr(listener, "_settings", AgentSettings(server=True))
+    registry.state.catalog.load(
+        [Node(name=name, address="10.0.0.1") for name in "abc"],
+        [
+            ServiceInstance(node=n, id="1", name=s)
+            for n, s in (("a", "web"), ("b", "DB"), ("c", "db"))
+        ],
+        [
+            Check(node=n, check_id=c, name=c, status=Status.CRITICAL)
+            for n, c in (("b", "up"), ("c", NODE_MAINTENANCE))
+        ],
+    )
+    lines = (await get("/metrics"))[1].splitlines()
+    assert [line.removeprefix(instances.NAME) for line in lines if line.endswith(" 1")] == [
+        '{service="db",status="critical"} 1',
+        '{service="db",status="maintenance"} 1',
+        '{service="web",status="passing"} 1',
+    ]
+    monkeypatch.setattr(instances, "SERVICES_MAX", 1)
+    assert "web" not in (await get("/metrics"))[1]
