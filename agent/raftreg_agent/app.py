@@ -66,6 +66,7 @@ from raftreg_agent.host_problems import host_problems, why_not_ready
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService, Registry
 from raftreg_agent.mesh.proxy_metrics import ProxyMetrics
+from raftreg_agent.mesh.routes import watch_refused_reports
 from raftreg_agent.metrics.collector import AgentCollector
 from raftreg_agent.metrics.listener import MetricsListener
 from raftreg_agent.migration import ConsulAgent
@@ -179,6 +180,8 @@ class AgentApp:
             self.local.problems.add_source(self._dns_identity.problems)
         self._dns_view = VisibleView(lambda: self.view.catalog, self._dns_identity.rights)
         self._dns = self._dns_server(clock, rng, freshness)
+        self.local.problems.add_source(self._dns.problems)
+        watch_refused_reports(self.access, self.local)
         self.readiness = Readiness(partial(why_not_ready, self.local, self.view))
         self.dns_ready = asyncio.Event()
         self._loops: list[asyncio.Task[None]] = []

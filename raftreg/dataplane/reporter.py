@@ -17,7 +17,7 @@ from raftreg.dataplane.telemetry.telemetry import Window
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError, Unreachable
 from raftreg.mesh.resilience.retry_planner import Plan
 from raftreg.mesh.stats.breaker_rows import BreakerRow
-from raftreg.mesh.stats.report import REPORT_PATH, ReportBuffer, decode_plans
+from raftreg.mesh.stats.report import REPORT_PATH, ReportBuffer, Troubles, decode_plans
 from raftreg.mesh.stats.traffic import NAME_CHARS_MAX
 
 REPORT_EVERY_S: Final = 2.0
@@ -54,6 +54,7 @@ class Reporter:
         service: Service of this process.
         admin: Address of the admin port, "host:port"; "" without one.
         instance: Returns the id of the calling instance; "" while it is unknown.
+        troubles: Returns the present failures of a sidecar.
     """
 
     def __init__(
@@ -66,6 +67,7 @@ class Reporter:
         service: str,
         admin: str = "",
         instance: Callable[[], str] = str,
+        troubles: Callable[[], Troubles] = Troubles,
     ) -> None:
         self._agent = agent
         self._statistics = statistics
@@ -74,6 +76,7 @@ class Reporter:
         self._service = service
         self._admin = admin
         self._instance = instance
+        self._troubles = troubles
         self._unsent = ReportBuffer(new_id(rng), clock.monotonic())
         self._failing = False
 
@@ -103,6 +106,7 @@ class Reporter:
             admin=self._admin,
             breakers=breakers,
         )
+        report = replace(report, troubles=self._troubles())
         try:
             response = await self._agent.ask("POST", REPORT_PATH, json=report)
         except RaftregError as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from random import Random
 
 import dns.exception
@@ -21,7 +21,9 @@ from raftreg.dns import records
 from raftreg.dns.answer import HEADER_BYTES, Transport
 from raftreg.dns.external_data import HOST_RECORDS_MAX, HostKey
 from raftreg.dns.lookup import as_ip
+from raftreg.dns.problems import RecursorFailures
 from raftreg.errors import ConfigurationError
+from raftreg.problems import Problem
 
 PORT = 53
 _REPLY_BYTES_MAX = 65_535
@@ -85,10 +87,15 @@ class Recursors:
         self, addresses: Sequence[str], timeout_s: float, rng: Random, *, shuffled: bool = False
     ) -> None:
         self._addresses = [parse_address(address) for address in addresses]
+        self._failures = RecursorFailures(addresses)
         self._timeout_s = timeout_s
         self._rng = rng
         self._shuffled = shuffled
         self._in_flight: dict[tuple[Transport, bytes], asyncio.Future[bytes | None]] = {}
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield a problem while all resolvers keep failing."""
+        return self._failures.problems(asyncio.get_running_loop().time())
 
     def refuse_self(self, host: str, port: int) -> None:
         """Check that no recursor is the listener at this address.
@@ -158,6 +165,8 @@ class Recursors:
                     last = reply
                     if reply[3] & _RCODE in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN):
                         break
+        rcode = None if last is None else last[3] & _RCODE
+        self._failures.observe(_question(query), rcode, asyncio.get_running_loop().time())
         return last
 
     async def _udp(self, query: bytes, host: str, port: int) -> bytes:

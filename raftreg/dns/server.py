@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from random import Random
 
 from prometheus_client import CollectorRegistry
@@ -20,6 +20,7 @@ from raftreg.dns.responder import Responder
 from raftreg.dns.stream import QUERY_BYTES_MAX, Stream
 from raftreg.errors import ConfigurationError
 from raftreg.listening import stop_accepting
+from raftreg.problems import Problem
 
 PORT_TRIES = 20
 _BACKLOG = 256
@@ -73,6 +74,10 @@ class DnsServer:
     def address(self) -> str:
         """The addresses with their port, for the log."""
         return " ".join(join_host_port(host, self.port) for host in self._hosts)
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield the lasting failures of the present recursors."""
+        return self._responder.recursors.problems()
 
     async def start(self) -> None:
         """Open the sockets.

@@ -14,7 +14,7 @@ import structlog
 from aiohttp import web
 from aiohttp.typedefs import Middleware
 
-from raftreg.errors import RaftregError
+from raftreg.errors import Forbidden, RaftregError
 from raftreg.http.access.authorizer import TOKEN_FROM_HEADER, Authorizer
 from raftreg.http.access.permissions import AclNotFound, PermissionDenied, authorization_of
 from raftreg.http.access.unreadable import unreadable_line
@@ -92,8 +92,11 @@ async def admitted(
     try:
         await authorizer.admit(request)
         return _marked(request, await handler(request))
-    except PermissionDenied:
-        if BEGUN in request or not await authorizer.lagged_behind(request, generation):
+    except Forbidden as error:
+        if (refused := authorizer.on_refusal.get(request.path)) is not None:
+            await refused(request)
+        is_final = BEGUN in request or not isinstance(error, PermissionDenied)
+        if is_final or not await authorizer.lagged_behind(request, generation):
             raise
     await authorizer.admit(request)
     return _marked(request, await handler(request))

@@ -49,6 +49,7 @@ from raftreg.server.access.reports import AccessReports
 from raftreg.server.access.routes import AccessControl
 from raftreg.server.access.upkeep import AccessUpkeep
 from raftreg.server.catalog.agent_routes import Internal
+from raftreg.server.catalog.idle_checks import idle_checks
 from raftreg.server.catalog.problems import catalog_problems
 from raftreg.server.catalog.routes import Catalog
 from raftreg.server.catalog.usage import Usage
@@ -357,6 +358,13 @@ class RegistryServer:
         return (
             Rule("servers", lambda _: server_problems(members(), self.settings.node)),
             Rule("calls", self.records.problems, from_memory=True),
+            Rule("rollouts", lambda _: self.rollouts.problems()),
+            Rule(
+                "external checks",
+                lambda now: idle_checks(
+                    now.state.catalog, enabled=self.settings.external_checks.enabled
+                ),
+            ),
             Rule("hosts", lambda now: catalog_problems(now.state, members(), now.wall_s)),
             Rule(
                 "datacenters",

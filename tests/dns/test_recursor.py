@@ -19,6 +19,7 @@ import pytest
 
 from raftreg.dns.answer import Transport
 from raftreg.dns.external_data import HostKey
+from raftreg.dns.problems import RecursorFailures
 from raftreg.dns.recursor import Recursors
 from raftreg.errors import ConfigurationError
 from tests.dns.test_server import HOST, addresses, query_count, serving
@@ -322,3 +323,29 @@ async def test_a_recursor_is_asked_without_a_name_lookup(monkeypatch: pytest.Mon
         monkeypatch.setattr(loop, "create_datagram_endpoint", only_with_a_socket)
         query = dns.message.make_query("servers.example", "A").to_wire()
         assert await Recursors([recursor.address], 20, Random(1)).ask(query, Transport.UDP)
+
+
+@pytest.mark.parametrize(
+    ("rcode", "names", "is_listed"),
+    [(dns.rcode.REFUSED, 1, True), (dns.rcode.SERVFAIL, 9, True), (dns.rcode.SERVFAIL, 1, False)],
+)
+def test_failing_recursors_are_a_problem_but_one_broken_domain_is_none(rcode, names, is_listed):
+    failures = RecursorFailures(["192.0.2.1"])
+    for now_s in range(21):
+        assert not list(failures.problems(now_s))
+        failures.observe(b"%d" % (now_s % names), rcode, now_s)
+    assert bool(list(failures.problems(21))) is is_listed
+    failures.observe(b"", dns.rcode.NXDOMAIN, 22)
+    assert not list(failures.problems(22))
+
+
+async def test_an_absent_recursor_is_named_while_queries_fail() -> None:
+    address = f"{HOST}:{free_port()}"
+    recursors = Recursors([address], 1.0, Random(1))
+    for _ in range(3):
+        await asyncio.sleep(11)
+        await recursors.ask(dns.message.make_query("a.test", "A").to_wire(), Transport.UDP)
+    (problem,) = recursors.problems()
+    assert (problem.code, address in problem.fact) == ("recursors_failing", True)
+    await asyncio.sleep(31)
+    assert not list(recursors.problems())

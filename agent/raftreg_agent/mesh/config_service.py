@@ -98,6 +98,9 @@ class ProxyConfigService:
         #: Time of the last use of each remote service, by datacenter and folded name.
         self._used_s: dict[tuple[str, str], float] = {}
         local.remote.on_change(lambda *name: registry.hub.publish([_remote_topic(*name)]))
+        local.problems.add_source(
+            lambda: local.reports.problems.present(self.proxies(), local.now())
+        )
         local.on_change(self._check_sidecars)
         local.state.on_registered(self._log_ignored_settings)
         local.certificates.on_roots(lambda: registry.hub.publish([ROOTS]))

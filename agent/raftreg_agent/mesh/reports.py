@@ -31,6 +31,7 @@ from raftreg.mesh.stats.report import (
 )
 from raftreg.mesh.stats.report_pace import PAUSE_MAX_S, REPORT_EVERY_S, ROUTINE_PER_S
 from raftreg.mesh.stats.traffic import KEYS_MAX
+from raftreg_agent.mesh.problems import ProxyProblems
 
 PATH: Final = "/v1/internal/mesh/report"
 FORWARD_S: Final = REPORT_EVERY_S
@@ -56,6 +57,9 @@ class ReportForwarder:
         clock: Source of time.
         rng: Spreads the reports of many agents.
         hosts: Returns the size of the fleet, which spreads the first reports; None: it is small.
+
+    Attributes:
+        problems: Troubles of the proxies.
     """
 
     def __init__(
@@ -65,6 +69,7 @@ class ReportForwarder:
         rng: Random,
         hosts: Callable[[], Awaitable[int]] | None = None,
     ) -> None:
+        self.problems = ProxyProblems()
         self._hosts = hosts
         self._client = client
         self._clock = clock
@@ -85,8 +90,8 @@ class ReportForwarder:
 
         Plans that no server has sent yet are missing; `forward` fetches them.
         """
-        # With the service, so that no proxy can replace the reports of another service's proxy.
-        sender = f"{report.service}\0{report.reporter}"
+        self.problems.reported(report, self._clock.monotonic())
+        sender = _sender(report)
         sequence, last = report.traffic.sequence, self._last.get(sender, -1)
         if sequence > last:
             self._unsent.add(report.traffic.sums(), report.learned(), report.legs, report.instances)
@@ -105,6 +110,10 @@ class ReportForwarder:
         self._want(report.wanted)
         known = {name: self._plans[name] for name in report.wanted if name in self._plans}
         return MeshPlans(plans=known)
+
+    def knows(self, report: MeshReport) -> bool:
+        """Return whether an earlier report of the same process was accepted."""
+        return _sender(report) in self._last
 
     def _want(self, services: tuple[str, ...]) -> None:
         """Fetch the plans of these services from now on; drop those not wanted for `WANTED_S`."""
@@ -179,3 +188,8 @@ class ReportForwarder:
             msgspec.structs.replace(known.row, age_s=max(now_s - known.since_s, 0.0))
             for known in self._breakers.rows(now_s)
         )
+
+
+def _sender(report: MeshReport) -> str:
+    # With the service, so that no proxy can replace the reports of another service's proxy.
+    return f"{report.service}\0{report.reporter}"

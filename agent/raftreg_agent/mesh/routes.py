@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import UTC, datetime
 from operator import itemgetter
 from typing import Final, TypedDict
@@ -14,7 +15,9 @@ from raftreg import slices
 from raftreg.core.access.rights import EVERYTHING, Level, Resource, Rights
 from raftreg.core.changes import fold
 from raftreg.errors import InvalidRequest, TooLarge
+from raftreg.http.access.authorizer import Authorizer
 from raftreg.http.access.permissions import BY_HANDLER, OWN_NODE, Need, authorization_of
+from raftreg.http.connection_kind import connection_kind
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import PLAIN, Param, operation
 from raftreg.http.params import read_options
@@ -24,6 +27,7 @@ from raftreg.mesh.reach.endpoints import CoverageJson
 from raftreg.mesh.stats.own_rows import own_rows
 from raftreg.mesh.stats.report import (
     PROXY_REPORT_BYTES_MAX,
+    REPORT_PATH,
     MeshPlans,
     MeshReport,
     checked,
@@ -32,6 +36,7 @@ from raftreg.mesh.stats.report import (
 from raftreg.schema.fields import Duration, name_of
 from raftreg_agent.access.permissions import READ_AGENT
 from raftreg_agent.api.common import HandlerTable, json_response
+from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
 from raftreg_agent.mesh.proxy_metrics import ProxyMetrics
@@ -211,6 +216,25 @@ class MeshRoutes:
                 timespec="seconds"
             ),
         )
+
+
+def watch_refused_reports(authorizer: Authorizer, local: LocalAgent) -> None:
+    """Note the proxies whose token is refused, as they can't report that themselves.
+
+    Such a request proves no identity. So it only counts if it comes from this host, and from a
+    process that was accepted before or for a service that is registered here.
+    """
+
+    async def refused(request: web.Request) -> None:
+        is_small = 0 < (request.content_length or 0) <= PROXY_REPORT_BYTES_MAX
+        if is_small and connection_kind(request.transport).is_local:
+            with suppress(InvalidRequest):
+                report = decode_unchecked(await request.read())
+                here = (each.row.name for each in local.state.services.values())
+                if local.reports.knows(report) or report.service in here:
+                    local.reports.problems.token_refused(report.service, local.now())
+
+    authorizer.on_refusal[REPORT_PATH] = refused
 
 
 def config_request(body: bytes) -> ConfigRequest:

@@ -30,6 +30,7 @@ from raftreg.dataplane.sidecar.settings import ADMIN_PORT_FIRST, SidecarSettings
 from raftreg.dataplane.sockets import bound, bound_from, reserve, system_error
 from raftreg.dataplane.tcp.proxy import REST_S
 from raftreg.errors import ConfigurationError, Forbidden, RaftregError
+from raftreg.mesh.stats.report import Troubles
 from raftreg_agent.mesh.xds.resources.messages import INBOUND
 from raftreg_cli.envoy.agent_tls import agent_tls
 from raftreg_cli.envoy.bootstrap import FLUSH_S, Address, Identity, arguments, bootstrap
@@ -89,6 +90,7 @@ class EnvoySidecar:
             SystemRandom(),
             service=settings.service,
             admin=join_host_port(*self._admin_address),
+            troubles=lambda: Troubles.of(self._registration.refusal),
         )
 
     async def run(self, stop: asyncio.Event, opened: Callable[[], None]) -> int:
@@ -104,7 +106,10 @@ class EnvoySidecar:
             await check_token(AgentClient.of(self._target), self._settings.service)
             registering = tasks.create_task(self._register())
             code = 0
-            if await _wait_for_either(tasks, self._registered, stop):
+            reporting = tasks.create_task(self._reporter.run())  # a refused registration
+            is_registered = await _wait_for_either(tasks, self._registered, stop)
+            reporting.cancel()
+            if is_registered:
                 self._check_ports()
                 async with started(self._command(), grace_s=_GRACE_S, forwards=False) as child:
                     opened()

@@ -42,6 +42,7 @@ from raftreg_agent.host_problems import host_problems
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.mesh.proxy_metrics import ProxyMetrics
+from raftreg_agent.mesh.routes import watch_refused_reports
 from raftreg_agent.metrics.collector import AgentCollector, ExternalCollector
 from raftreg_agent.metrics.listener import MetricsListener
 from raftreg_agent.process.ending import RESTART_SIGNAL, Ending, ending_of
@@ -226,6 +227,7 @@ async def _start(
     agent.problems.add_source(parts.problems)
     agent.tokens.on_change(server.authorizer.default_token_changed)
     server.authorizer.held_secrets = agent.row_tokens.held
+    watch_refused_reports(server.authorizer, agent)
     server.metrics.register(AgentCollector(agent))
     agent.problems.add_source(
         partial(host_problems, agent, why_no_leader=lambda: replica.status().why_no_leader)
@@ -284,6 +286,7 @@ async def _start(
                 ),
             ),
         )
+        agent.problems.add_source(dns.problems)
         await _start_part(stack, dns.start, dns.stop)
         reloader.on(DNS, lambda new: dns.configure(reloaded_dns(settings.dns, new.dns)))
     replica.begin()

@@ -43,6 +43,7 @@ from raftreg.errors import ConfigurationError
 from raftreg.mesh.advice import advice, missing
 from raftreg.mesh.chaos.orders import ORDERS_PATH
 from raftreg.mesh.proxy_config import ConfigRequest, ProxyConfig, Wanted
+from raftreg.mesh.stats.report import Troubles
 from raftreg.mesh.steps import Refusal
 from raftreg.mesh.target import TargetState
 from raftreg.mesh.types import Reason
@@ -114,6 +115,7 @@ class Sidecar:
             service=settings.service,
             admin=self.admin,
             instance=lambda: self._registration.instance,
+            troubles=lambda: Troubles.of(self._registration.refusal, self._failed_ports()),
         )
         self._faults = FaultFollower(
             self._agent, self._engine, clock, lambda: self._registration.instance
@@ -325,7 +327,8 @@ class Sidecar:
         plain = config.inbound is not None and config.inbound.plain
         needed = uses_of(config, self._own_ports, bind=self._settings.bind)
         self._ports.update(needed, OwnService(config.service, place), plain=plain)
-        serving = config.inbound is not None and not self.not_ready()
+        self._registration.obstacle = self.not_ready()
+        serving = config.inbound is not None and not self._registration.obstacle
         if serving != self._registration.serving:
             self._registration.serving = serving
             self._registration.look()

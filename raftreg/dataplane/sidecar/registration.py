@@ -39,6 +39,7 @@ from raftreg.dataplane.sidecar.service_registration import MARK, ServiceRegistra
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.dataplane.sockets import bound
 from raftreg.errors import ACL_NOT_FOUND, ConfigurationError, NotFound, RaftregError, Unreachable
+from raftreg.mesh.stats.report import TROUBLE_CHARS_MAX
 from raftreg.schema.catalog.proxies import ASIDE, CONNECT_PROXY, sidecar_id
 
 #: Interval at which the check is renewed and the registration is verified.
@@ -69,6 +70,8 @@ class Registration:
         own: The sidecar made the registration itself.
         no_service: The service is not registered. It can call others all the same.
         serving: The sidecar accepts calls. Call `look` after a change.
+        obstacle: Reason for which it accepts none, for the output of its check; "": unknown.
+        refusal: Reason for which it can't register, unless a retry may help; "" without one.
     """
 
     def __init__(
@@ -85,6 +88,7 @@ class Registration:
         self.own = False
         self.no_service = False
         self.serving = False
+        self.obstacle = self.refusal = ""
         self._reserved: socket.socket | None = None
         self._agent = agent
         self._settings = settings
@@ -112,8 +116,10 @@ class Registration:
         while True:
             try:
                 await self._update()
-                self._logged = ""
+                self._logged = self.refusal = ""
             except RaftregError as error:
+                only_calls = self.no_service and not self._is_envoy and isinstance(error, NotFound)
+                self.refusal = "" if only_calls or transient(error) else error.message
                 self._log_failure(error)
             self._due.clear()
             try:
@@ -349,7 +355,8 @@ class Registration:
 
         While callers may use the service's own port (`_aside`), the first success ends that.
         """
-        verb, note = ("pass", "") if self.serving else ("fail", "the sidecar accepts no calls")
+        why = self.obstacle[:TROUBLE_CHARS_MAX] or "the sidecar accepts no calls"
+        verb, note = ("pass", "") if self.serving else ("fail", why)
         await self._put(
             f"check/{verb}/{segment(check_id(self._id))}", params={"note": note or None}
         )

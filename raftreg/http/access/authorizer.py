@@ -127,6 +127,7 @@ class Authorizer:
     Attributes:
         denials: Denials of this process.
         held_secrets: Returns the tokens of this process and of its registrations.
+        on_refusal: Functions by path, which are awaited with each refused request.
         url_tokens: Requests with a token in the URL.
         now_ms, default_token, lags, awaits_tables: See the arguments.
     """
@@ -149,6 +150,7 @@ class Authorizer:
         self._default_is_local = default_is_local
         self.denials = Denials(now_ms)
         self.held_secrets: Callable[[], Iterable[str]] = tuple
+        self.on_refusal: dict[str, Callable[[web.Request], Awaitable[None]]] = {}
         self.url_tokens = UrlTokens()
         self.principals = Principals(table, datacenter)
         self._table = table

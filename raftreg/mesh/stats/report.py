@@ -37,6 +37,24 @@ INTERVALS_MAX: Final = 10_000
 SERVICES_MAX: Final = 1024
 #: Calls that could not be reported for this time are dropped.
 STALE_S: Final = 30.0
+TROUBLE_CHARS_MAX: Final = 400
+
+
+class Troubles(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
+    """Present failures of a sidecar, for the problems of its host.
+
+    Attributes:
+        registration: Reason for which it can't register.
+        ports: Addresses at which it can't listen, with the reasons.
+    """
+
+    registration: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
+    ports: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
+
+    @classmethod
+    def of(cls, registration: str, ports: str = "") -> Troubles:
+        """Create it from texts of any length."""
+        return cls(registration[:TROUBLE_CHARS_MAX], ports[:TROUBLE_CHARS_MAX])
 
 
 class MeshReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
@@ -54,6 +72,7 @@ class MeshReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omi
         breakers: Present states of breakers and bulkheads.
         instances: Calls by instance.
         causes: Failures by cause.
+        troubles: Present failures of a sidecar. Agents do not pass them on.
     """
 
     reporter: str
@@ -66,6 +85,7 @@ class MeshReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omi
     breakers: Annotated[tuple[BreakerRow, ...], Limits(max_length=AGENT_ROWS_MAX)] = ()
     instances: Annotated[tuple[InstanceRow, ...], Limits(max_length=ROWS_MAX)] = ()
     causes: Annotated[tuple[CauseRow, ...], Limits(max_length=CAUSES_MAX)] = ()
+    troubles: Troubles = Troubles()
 
     def encode(self) -> bytes:
         """Encode as JSON."""

@@ -31,10 +31,12 @@ from raftreg.mesh.rollout.entries import StoredRollout, change, changed_kind, st
 from raftreg.mesh.rollout.forecast import unjudged_share
 from raftreg.mesh.rollout.legs import LegRow
 from raftreg.mesh.rollout.machine import Event, after, can_settle
+from raftreg.mesh.rollout.problems import stuck
 from raftreg.mesh.rollout.progress import Decision, Progress
 from raftreg.mesh.rollout.record import StepRecord, decode_record
 from raftreg.mesh.rollout.watch import Settling
 from raftreg.mesh.stats.traffic_json import TrafficJson
+from raftreg.problems import Found
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
@@ -93,7 +95,7 @@ class RolloutLeader:
         self._settling = Settling()
         #: Rollouts as of a number of writes to the table of entries.
         self._read: tuple[ConfigTable, int, list[StoredRollout]] | None = None
-        #: Only the thread of `records` uses these two.
+        #: Only the thread of `records` changes these two.
         self._progress: dict[str, Progress] = {}
         self._reports: deque[tuple[str, Sequence[LegRow]]] = deque(maxlen=REPORTS_MAX)
         replica.on_role_change(self._role_changed)
@@ -161,6 +163,13 @@ class RolloutLeader:
             return msgspec.json.decode(await self._records.traffic(), type=TrafficJson)
         except RaftregError:
             return TrafficJson(Edges=[], Rows=[])
+
+    def problems(self) -> Found:
+        """Yield the rollouts that are stuck."""
+        for stored in self._rollouts(self._machine.state.config):
+            progress = self._progress.get(stored.service)
+            waiting = progress is not None and progress.record.waiting
+            yield stuck(stored.service, stored.rollout, waiting=waiting)
 
     def _rollouts(self, table: ConfigTable) -> list[StoredRollout]:
         """Return the last rollout of each service. They are read again after each change."""

@@ -1,0 +1,73 @@
+"""The problem of a check that nobody runs, on a host without an agent. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftreg.core.catalog.table import Catalog
+from raftreg.model import SERF_HEALTH, Check, Node
+from raftreg.problems import SETTLE_S, Found, Problem
+from raftreg.schema.catalog.checks import CheckKind
+from raftreg.schema.catalog.external_checks import NODE_META, external_definition, is_external
+
+#: Service of Consul's external service monitor, which runs such checks in place of the servers.
+MONITOR: Final = "consul-esm"
+#: Suspect definitions that one pass parses.
+PARSED_MAX: Final = 100
+_ENABLE: Final = (
+    "On each server in turn, add the line `external_checks.enabled = true` at the top of its "
+    "settings (server.toml), and restart it: `sudo systemctl restart raftreg-server`."
+)
+
+
+def idle_checks(catalog: Catalog, *, enabled: bool) -> Found:
+    """Yield a problem for each service or host with such a check.
+
+    Whoever runs a check writes its first output. So a check without any also shows that the setting
+    is missing on another server.
+
+    Args:
+        catalog: A frozen catalog.
+        enabled: `external_checks.enabled` of the leader.
+    """
+    is_off = not enabled and not catalog.instances(MONITOR)
+    found, parsed = set(), 0
+    for node in catalog.nodes.values():
+        yield None
+        if catalog.check(node.name, SERF_HEALTH) is not None:
+            continue
+        is_certain = is_off and is_external(node)
+        for row in catalog.checks_of(node.name):
+            subject = row.service_name or (node.name,)
+            if row.definition and (is_certain or not row.output) and subject not in found:
+                if problem := _problem(node, row, is_off=is_off):
+                    found.add(subject)
+                yield problem
+                if (parsed := parsed + 1) >= PARSED_MAX:
+                    return
+
+
+def _problem(node: Node, row: Check, *, is_off: bool) -> Problem | None:
+    definition = external_definition(row, node.address)
+    is_certain = is_off and is_external(node)
+    if definition is None or (definition.kind is CheckKind.TTL and not is_certain):
+        return None
+    if is_certain:
+        why, remedy = "external_checks.enabled is off", _ENABLE
+    elif is_external(node):
+        why = "a server lacks external_checks.enabled, or has reached external_checks.checks_max"
+        remedy = _ENABLE
+    else:
+        why = "its host has no agent, and is not marked as external"
+        remedy = f'Register the host with "NodeMeta": {{"{NODE_META}": "true"}}.'
+        remedy += f" {_ENABLE}" if is_off else ""
+    service = row.service_name
+    return Problem(
+        "check_not_run",
+        f"Nobody runs the check {row.check_id} of {service + ' on ' if service else ''}{node.name}"
+        f", so it stays {row.status.value}: {why}.",
+        remedy,
+        subject=f"service {service}" if service else f"host {node.name}",
+        reads=(("node", node.name), *([("service", service)] if service else ())),
+        after_s=0.0 if is_certain else SETTLE_S + (0.0 if is_off else definition.interval_s),
+    )

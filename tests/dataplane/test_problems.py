@@ -1,0 +1,146 @@
+"""Failing calls and the troubles of real sidecars reach the lists of problems."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from random import Random
+
+import aiohttp
+import pytest
+from msgspec.structs import replace
+
+from raftreg.clock import SystemClock
+from raftreg.dataplane.sidecar.app import Sidecar
+from raftreg.dataplane.sidecar.settings import SidecarSettings
+from raftreg.mesh.proxy_config import ConfigRequest
+from raftreg.mesh.stats.report import REPORT_PATH
+from raftreg_agent.mesh.problems import ProxyProblems
+from raftreg_agent.mesh.roster import KnownProxy
+from tests.envoy.environment import Instance, OwnSidecar, environment
+from tests.mesh.report_stand import Proxy
+from tests.server.access_rig import by, turn_on
+from tests.support.ports import free_port
+from tests.support.streams import stream_server
+from tests.support.waiting import eventually
+
+
+@pytest.fixture
+def _hurried(monkeypatch):
+    for name, seconds in {
+        "raftreg.dataplane.reporter.REPORT_EVERY_S": 0.05,
+        "raftreg.dataplane.sidecar.registration.INTERVAL_S": 0.1,
+        "raftreg.mesh.stats.failing_calls.LASTING_S": 0,
+        "raftreg.mesh.stats.failing_calls._REFRESH_S": 0,
+        "raftreg_agent.mesh.reports.FORWARD_S": 0.05,
+        "raftreg_agent.mesh.problems.SETTLE_S": 0,
+    }.items():
+        monkeypatch.setattr(name, seconds)
+
+
+def own(env):
+    found = env.agent.local.problems.all()
+    return {(p.code, p.subject): p.fact for p in found if p.code.startswith("sidecar")}
+
+
+async def not_http(reader, writer):
+    with contextlib.suppress(OSError), contextlib.closing(writer):
+        await reader.read(4096)
+        writer.write(b"-ERR unknown command\r\n\r\n")
+
+
+@pytest.mark.usefixtures("_hurried")
+async def test_the_cause_of_failing_calls_reaches_the_leader():
+    async with environment() as env, stream_server(not_http) as other:
+        closed = free_port()
+        await env.configure("proxy-defaults", "global", Config={"protocol": "http"})
+        await env.configure("service-defaults", "db", Protocol="tcp")
+        fault = {"Until": "2099-01-01T00:00:00Z", "Abort": {"Status": 503}}
+        await env.configure("service-defaults", "tested", Raftreg={"Faults": [fault]})
+        (await env.instance("buggy")).status = 500
+        for name, port in {"walled": closed, "db": closed, "redis": other, "tested": other}.items():
+            await env.register(name, Instance(name, port))
+        await env.register("native", Instance("native", other), Connect={"Native": True})
+        wanted = {
+            "buggy": "status 5xx",
+            "walled": f"can't connect to 127.0.0.1:{closed} on n1",
+            "db": f"can't connect to 127.0.0.1:{closed} on n1",
+            "redis": "protocol is wrong",
+            "native": "TLS handshake",
+            "tested": "fault is injected",
+        }
+        web = OwnSidecar(env, "web")
+        web.ports = {name: free_port() for name in wanted}
+        await web.start()
+        error = (await web.call("walled")).body
+        assert "firewall" in error
+        assert f"127.0.0.1:{closed}" in error
+
+        async def all_are_named():
+            for name in wanted:
+                with contextlib.suppress(aiohttp.ClientError):
+                    await web.call(name)
+            for row in (await env.ask("GET", "/v1/problems"))["Problems"]:
+                if wanted.get(name := row["Subject"].split()[-1], "\0") in row["Fact"]:
+                    del wanted[name]
+            return not wanted
+
+        await eventually(all_are_named)
+
+
+@pytest.mark.usefixtures("_hurried")
+async def test_a_sidecar_says_why_it_does_not_work():
+    async with (
+        environment() as env,
+        asyncio.TaskGroup() as tasks,
+        contextlib.AsyncExitStack() as up,
+    ):
+        taken = up.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
+        for name in ("twin-1", "twin-2"):
+            await env.instance("twin", name)
+        await env.register("dead", dead := Instance("dead", free_port()))
+        for name, upstreams in (("twin", ()), ("dead", ()), ("client", (f"api:{taken}",))):
+            settings = SidecarSettings(
+                service=name, http_addr=env.agent.http_address, upstreams=upstreams, drain_s=0.1
+            )
+            sidecar = Sidecar(settings, SystemClock(), Random(name))
+            tasks.create_task(sidecar.run(lambda: None))
+            up.callback(sidecar.stop)
+
+        async def names_the_port():
+            listed = str(await env.ask("GET", "/v1/problems"))
+            return f"takes no connections at 127.0.0.1:{dead.port}" in listed
+
+        await eventually(names_the_port)
+        await eventually(lambda: len(own(env)) == 2)
+        assert "--service-id" in own(env)["sidecar_not_registered", "service twin"]
+        assert f"{taken}: Address already in" in own(env)["sidecar_port_unusable", "service client"]
+
+
+@pytest.mark.usefixtures("_hurried")
+async def test_a_refused_token_counts_only_for_a_known_process_or_service():
+    async with environment() as env:
+
+        async def report(service):
+            data = replace(Proxy().report(), service=service).encode()
+            url = f"http://{env.agent.http_address}{REPORT_PATH}"
+            async with env.http.post(url, data=data, **by("deleted")) as response:
+                return response.status
+
+        await env.instance("web")
+        assert await report("client") == 200
+        await turn_on(env.registry)
+        await eventually(lambda: env.agent.access.is_on)
+        assert [await report(name) for name in ("web", "client", "stranger")] == [403] * 3
+        assert set(own(env)) == {
+            ("sidecar_token_refused", f"service {n}") for n in ("web", "client")
+        }
+
+
+def test_a_rejected_configuration_is_listed_while_it_lasts():
+    problems = ProxyProblems()
+    proxy = KnownProxy(request=ConfigRequest(service="web", error="bad\nport"), open_requests=1)
+    found = [list(problems.present([proxy] * (s < 25), s)) for s in range(0, 35, 5)]
+    assert list(map(len, found)) == [0, 0, 0, 1, 1, 1, 0]
+    assert found[3][0].fact == "A proxy of web rejects its new configuration: bad port."
