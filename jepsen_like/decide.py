@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from jepsen_like.checkers.liveness import LIVENESS, check_liveness
+from jepsen_like.checkers.problems import PROBLEMS, check_problems
 from jepsen_like.checkers.progress import PROGRESS, check_progress, lasting_faults
 from jepsen_like.checkers.resources import check_resources
 from jepsen_like.checkers.verdict import Anomaly, Checker, Valid, Verdict
@@ -59,6 +60,7 @@ def decide(folder: Folder, run: Run, checker: Checker) -> Results:
         recovery(events),
         *([_judge(LIVENESS, check_liveness, events)] if run.agents else []),
         *([_judge(PROGRESS, check_progress, events)] if any(lasting_faults(events)) else []),
+        *([_judge(PROBLEMS, check_problems, events)] if any(_notes(events, PROBLEMS)) else []),
         *filter(None, [check_resources(events)]),
         nemesis(run.nemesis, injections),
         *_harness(events),

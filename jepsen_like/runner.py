@@ -25,6 +25,7 @@ from jepsen_like.nemeses.combination import FaultSelector
 from jepsen_like.nemeses.lasting import Lasting
 from jepsen_like.nemeses.schedule import Nemesis
 from jepsen_like.probes import Probes
+from jepsen_like.problem_list import ProblemWatch
 from jepsen_like.progress import Progress
 from jepsen_like.recorder import Recorder
 from jepsen_like.recovery import trouble
@@ -89,6 +90,7 @@ class Runner:
         self._liveness = LivenessWatch(client, servers, agents, self._recorder)
         lasts = any(isinstance(fault, Lasting) for fault in plan.selector.faults)
         self._probes = Probes(client, (*servers, *agents) if lasts else (), self._recorder)
+        self._problems = ProblemWatch(environment, self._recorder, is_on=lasts)
         self._load = Load(
             workload=plan.workload,
             client=client,
@@ -136,7 +138,8 @@ class Runner:
         start_s, over = loop.time(), asyncio.Event()
         self._progress.since = lambda: loop.time() - start_s
         self._phase("load")
-        async with self._beside(self._nemesis.watch(), self._follow_leader(), self._probes.run()):
+        watches = self._nemesis.watch(), self._probes.run(), self._problems.run()
+        async with self._beside(self._follow_leader(), *watches):
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._load.run(over), name="load")
                 await self._plan.workload.warm_up()
@@ -161,6 +164,7 @@ class Runner:
             return False
         self._phase("final")
         await self._unless_interrupted(self._load.finish(self._recorder.process_max + 1))
+        await self._unless_interrupted(self._problems.until_empty())
         return not self._interrupt.event.is_set()
 
     async def _ready(self) -> bool:

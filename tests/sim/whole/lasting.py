@@ -23,6 +23,7 @@ from tests.sim.whole.episodes import EPISODES, QUOTA_BYTES, RESTART_LEASE_S, Epi
 from tests.sim.whole.faults import Faults
 from tests.sim.whole.holders import Holders
 from tests.sim.whole.leases import REAP_AFTER_S
+from tests.sim.whole.problems import demand_empty, demand_listed
 from tests.sim.whole.process import Process
 from tests.sim.whole.run import OPERATOR, TRACE_LINES_MAX, running, same_everywhere
 from tests.sim.whole.scene import Scene
@@ -120,8 +121,11 @@ class _Run:
         world.restart_mean_s, scene.judged_since = None, scene.now
         world.note(f"LASTING {episode.__name__}")
         episode(Episodes(scene, self.holders, self.deadlines))
+        began = scene.now
         self._demand_service()
+        demand_listed(scene, began)
         self._heal()
+        demand_empty(scene)
         same_everywhere(world)
 
     def _keep_checking(self) -> None:
