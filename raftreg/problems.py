@@ -67,12 +67,16 @@ class Problems:
     """The problems of this host: those that parts report, and those that follow from a state."""
 
     def __init__(self) -> None:
-        self._reported: dict[str, Problem] = {}
+        self._reported: dict[str, list[Problem]] = {}
         self._sources: list[Callable[[], Iterable[Problem]]] = []
 
     def set(self, code: str, fact: str, remedy: str, *, warning: bool = False) -> None:
         """Report a problem until `clear` is called. It replaces one with the same code."""
-        self._reported[code] = Problem(code, fact, remedy, warning)
+        self._reported[code] = [Problem(code, fact, remedy, warning)]
+
+    def replace(self, name: str, found: Iterable[Problem]) -> None:
+        """Report the result of a measurement, in place of the last one with this name."""
+        self._reported[name] = list(found)
 
     def clear(self, code: str) -> None:
         """Remove a reported problem, if there is one."""
@@ -85,7 +89,8 @@ class Problems:
     def all(self) -> list[Problem]:
         """Return the present problems, warnings last."""
         found = [problem for source in self._sources for problem in source()]
-        return sorted([*found, *self._reported.values()], key=lambda problem: problem.warning)
+        found += [problem for reported in self._reported.values() for problem in reported]
+        return sorted(found, key=lambda problem: problem.warning)
 
 
 def disk_problems(name: str, free: float | None, subject: str = "") -> Iterator[Problem]:

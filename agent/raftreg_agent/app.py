@@ -62,7 +62,7 @@ from raftreg_agent.datacenters.copy_client import OwnServers
 from raftreg_agent.datacenters.routing import AgentRouter
 from raftreg_agent.expiry.lease import ATTEMPT_SHARE, HEDGES
 from raftreg_agent.fastpath.router import agent_router
-from raftreg_agent.host_problems import host_problems, why_not_ready
+from raftreg_agent.host_problems import host_problems, watch_disk, why_not_ready
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService, Registry
 from raftreg_agent.mesh.proxy_metrics import ProxyMetrics
@@ -350,6 +350,7 @@ class AgentApp:
             ("denials", partial(self._rights.report, self._sync_client, self._rng)),
             ("token uses", partial(self._rights.report_uses, self._sync_client)),
             ("problems", self._report_problems),
+            ("disk", partial(watch_disk, self.local)),
             ("view", self._follow_view),
             ("current server", self._current.run),
             ("servers", self.servers.run),
@@ -374,7 +375,8 @@ class AgentApp:
             self._keep_running(tasks, "CA", partial(trust.run, self._count_hosts))
 
     async def _report_problems(self) -> None:
-        await report_problems(self.local.problems, self._sync_client, self._count_hosts, self._rng)
+        node, problems = self.settings.node, self.local.problems
+        await report_problems(node, problems, self._sync_client, self._count_hosts, self._rng)
 
     async def _follow_view(self) -> None:
         """Restore the saved view, and follow the catalog from there."""

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import shutil
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 from urllib.parse import urlsplit
@@ -11,7 +14,7 @@ from raftreg.client.failures import DENIALS
 from raftreg.config import is_loopback
 from raftreg.errors import NoLeader
 from raftreg.model import SERVER_SERVICE
-from raftreg.problems import Problem
+from raftreg.problems import Problem, disk_problems
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg_agent.access.host_rights import (
     agent_token_remedy,
@@ -24,6 +27,7 @@ from raftreg_agent.local import LocalAgent
 LASTING_S: Final = 5.0
 #: Refused rows that are listed; more of them have the same cause.
 ROWS_SHOWN_MAX: Final = 10
+DISK_EVERY_S: Final = 15.0
 _NOT_FOUND: Final = "its services are not found"
 _READ_THE_LOG: Final = "The logs of this process and of the servers tell more."
 
@@ -56,6 +60,17 @@ def host_problems(
     for error in local.tokens.unreadable.values():
         fact = f"A token file can't be used, so its last token stays in use: {error}."
         yield Problem("token_file_unusable", fact, "Correct it: the next start fails with it.")
+
+
+async def watch_disk(local: LocalAgent) -> None:
+    """Report a nearly full disk of an agent's data directory, until cancelled."""
+    while directory := local.settings.data_dir:
+        await asyncio.sleep(DISK_EVERY_S)
+        free = None
+        with suppress(OSError, ZeroDivisionError):
+            usage = await asyncio.to_thread(shutil.disk_usage, directory)
+            free = usage.free / (usage.used + usage.free)
+        local.problems.replace("disk", disk_problems(local.node.name, free))
 
 
 def why_not_ready(local: LocalAgent, view: CatalogView) -> str:

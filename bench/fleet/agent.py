@@ -24,11 +24,13 @@ from raftreg.http.access.authorizer import TOKEN_FROM_HEADER
 from raftreg.http.access.denials import LASTING_EVERY_S
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.model import Node
+from raftreg.problems import Problems
 from raftreg.remote.known_servers import LINKS_KEPT, Member
 from raftreg.remote.links import spread_s
 from raftreg_agent.access.host_rights import REPORT_EVERY_S, send_report
 from raftreg_agent.app import ATTEMPT_S
 from raftreg_agent.cluster import trust
+from raftreg_agent.cluster.problem_reports import report_problems
 from raftreg_agent.coordinates import YOUNG_ROUNDS, CoordinateKeeper, HttpProber, pace_s, scale_of
 from raftreg_agent.expiry.lease import HEDGES, LeaseKeeper
 from raftreg_agent.registration.ledger import SyncLedger
@@ -204,6 +206,8 @@ class Agent:
             tasks.create_task(self._compare_ca(at_once=is_new))
             if is_new:
                 tasks.create_task(self._report_denials())
+                host = self.rows.node.name, Problems(), self.client
+                tasks.create_task(report_problems(*host, self.count_hosts, self._shared.rng))
             else:
                 pause_s = pace_s(self._coordinates.rounds, scale_of(len(self._shared.nodes)))
                 await asyncio.sleep(pause_s * self._shared.rng.random())

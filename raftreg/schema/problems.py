@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from raftreg.problems import Problem
+from raftreg.problems import Problem, clock_problems
 
 PROBLEMS_PATH: Final = "/v1/problems"
 REPORT_PATH: Final = "/v1/internal/problems"
@@ -82,6 +82,20 @@ class Reported(msgspec.Struct, frozen=True):
 
 
 Report = Annotated[tuple[Reported, ...], msgspec.Meta(max_length=REPORTED_MAX)]
+
+
+class Receipt(msgspec.Struct, frozen=True):
+    """Response to a report: the seconds until its repetition, and the leader's name and time."""
+
+    repeat_s: float
+    leader: str
+    wall_s: float
+
+    def clock_problems(self, name: str, wall_s: float, round_trip_s: float) -> Iterable[Problem]:
+        """Compare the time of a host at the arrival. A slow response proves no wrong clock."""
+        ahead_s = wall_s - self.wall_s
+        ahead_s -= min(max(ahead_s, 0), round_trip_s)
+        return clock_problems(name, round(ahead_s), f"that of the leader {self.leader}")
 
 
 def report_of(problems: Iterable[Problem]) -> Report:

@@ -32,6 +32,7 @@ from raftreg.schema.access.authority import HISTORY_PATH
 from raftreg.schema.catalog.node_sync import FAILURE
 from raftreg.schema.servers import IDENTITY_PATH
 from raftreg_agent.access import host_rights
+from raftreg_agent.cluster import problem_reports
 from raftreg_agent.coordinates import PING_PATH, UPDATE_PATH
 from raftreg_agent.expiry.lease import RENEW_PATH
 from raftreg_agent.registration.registrar import SYNC_PATH
@@ -40,7 +41,7 @@ from tests.support.waiting import eventually
 
 #: What an agent sends after a restart and one change.
 PATHS = {RENEW_PATH, VIEW_PATH, IDENTITY_PATH, PING_PATH, UPDATE_PATH, SYNC_PATH}
-PATHS |= {host_rights.DENIALS_PATH, HISTORY_PATH}
+PATHS |= {host_rights.DENIALS_PATH, HISTORY_PATH, problem_reports.REPORT_PATH}
 
 
 class Requests:
@@ -108,6 +109,7 @@ async def test_a_simulated_agent_sends_what_a_real_one_sends(
 ) -> None:
     for module in (host_rights, simulated):
         monkeypatch.setattr(module, "REPORT_EVERY_S", 0.5)
+    monkeypatch.setattr(problem_reports, "LOOK_EVERY_S", 0.5)
     async with running_fleet(Shape(1), tmp_path, print) as fleet:
         real = await _real_requests(fleet, tmp_path / "agent")
         assert (await _simulated_requests(fleet)).forms() == real.forms()

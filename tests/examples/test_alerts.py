@@ -15,6 +15,8 @@ CALLS = 'raftreg_mesh_requests_total{{direction="outbound", destination="api", c
 INSTANCES = 'raftreg_service_instances{{service="{}", status="{}"}}'.format
 #: Alert, series, and its values each minute: healthy, and with the fault.
 FAULTS = (
+    ("Problem", 'raftreg_problems{code="a", severity="problem"}', "_", "1"),
+    ("Warning", 'raftreg_problems{code="a", severity="warning"}', "_", "1"),
     ("ServerDown", SERVER, "1", "0"),
     ("NoServerScraped", SERVER, "1", "_"),
     ("NoLeader", "raftreg_raft_leader_known", "1", "0"),

@@ -35,7 +35,7 @@ TOKEN_GONE = (200, 200, 403)
 #: Routes that propose no command while their caller waits.
 WITHOUT_COMMIT = (
     r"/(authorize|translate|preview|dry-run|discovery-chain|remote-rows|sign|keyring)\b",
-    r"/(renew|denials|report|token-uses|coordinate/update|acl/authority)\b",
+    r"/(renew|denials|problems|report|token-uses|coordinate/update|acl/authority)\b",
     r"/acl/(create|update|destroy|clone)\b",  # Consul's former API, always refused
 )
 #: Routes that raftreg's clients don't repeat.

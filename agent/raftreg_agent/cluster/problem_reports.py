@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Final
@@ -13,40 +12,58 @@ import msgspec
 from raftreg.client import RegistryClient
 from raftreg.errors import NotFound, RaftregError
 from raftreg.problems import LOOK_EVERY_S, Problems
-from raftreg.schema.problems import REPORT_PATH, report_of
+from raftreg.schema.problems import REPORT_PATH, Receipt, report_of
 
 #: Rate of reports if all hosts start together, or get the same problem.
 _FIRST_REPORTS_PER_S: Final = 100
+#: A host without problems reports this many times less often, only to compare its clock.
+_QUIET_FACTOR: Final = 60
 _OLD_SERVER_S: Final = 60.0
+_JUMP_S: Final = 1.0
 
 
 async def report_problems(
-    problems: Problems, client: RegistryClient, hosts: Callable[[], Awaitable[int]], rng: Random
+    node: str,
+    problems: Problems,
+    client: RegistryClient,
+    hosts: Callable[[], Awaitable[int]],
+    rng: Random,
 ) -> None:
-    """Report each change, and repeat a report while it has problems, until cancelled.
+    """Report after the start, each change and each jump of the clock, until cancelled.
 
-    A host without problems sends one report, which replaces that of its former process.
+    A report is repeated, since it ends by itself. The first one replaces that of a former process.
     """
-    now = client.clock.monotonic
+    now, wall = client.clock.monotonic, client.clock.wall
     reported: object = None
-    due_s = math.inf
+    due_s = epoch_s = 0.0
     while True:
         await asyncio.sleep(LOOK_EVERY_S)
-        if reported == _kinds(problems) and now() < due_s:
+        has_jumped = abs(wall() - now() - epoch_s) > _JUMP_S
+        if reported == _kinds(problems) and now() < due_s and not has_jumped:
             continue
         await asyncio.sleep(rng.uniform(0, await hosts() / _FIRST_REPORTS_PER_S))
-        kinds, body = _kinds(problems), msgspec.json.encode(report_of(problems.all()))
+        reported, epoch_s = _kinds(problems), wall() - now()
         try:
-            response = await client.request(
-                "PUT", REPORT_PATH, data=body, repeat_s=0.0, wait_s=LOOK_EVERY_S
-            )
-            repeat_s = response.json(float)
+            repeat_s = await _send(node, problems, client)
+            due_s = now() + repeat_s * (1 if reported else _QUIET_FACTOR) - LOOK_EVERY_S / 2
         except NotFound:
-            repeat_s = _OLD_SERVER_S
+            due_s = now() + _OLD_SERVER_S
         except RaftregError:
             reported = None  # it may have arrived
-            continue
-        reported, due_s = kinds, now() + repeat_s if kinds else math.inf
+
+
+async def _send(node: str, problems: Problems, client: RegistryClient) -> float:
+    """Send a report and compare the clocks; return the seconds until its repetition."""
+    clock, body = client.clock, msgspec.json.encode(report_of(problems.all()))
+    sent_s = clock.monotonic()
+    response = await client.request(
+        "PUT", REPORT_PATH, data=body, repeat_s=0.0, wait_s=LOOK_EVERY_S
+    )
+    receipt: Receipt = response.json(Receipt)
+    problems.replace(
+        "clock", receipt.clock_problems(node, clock.wall(), clock.monotonic() - sent_s)
+    )
+    return receipt.repeat_s
 
 
 def _kinds(problems: Problems) -> list[object]:

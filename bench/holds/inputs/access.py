@@ -154,5 +154,8 @@ def _denials() -> Iterator[Request]:
     rows = filling(lambda n: {**denial, **counts, "name": f"{n}"})
     report = Request("PUT /v1/internal/denials", rows, headers={AGENT_HEADER: "edge"})
     yield from also_refused(report.but(token=Token.NARROW))
+    problems = [{"code": f"c{n}", "fact": "x" * 600, "remedy": "x" * 600} for n in range(20)]
+    yield Request("PUT /v1/internal/problems", problems, headers={AGENT_HEADER: "edge"})
+    yield Request("GET /v1/problems")
     yield Request("GET /v1/acl/denials")
     yield Request("DELETE /v1/acl/denials")

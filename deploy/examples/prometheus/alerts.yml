@@ -3,6 +3,22 @@
 groups:
   - name: raftreg
     rules:
+      - alert: RaftregProblem
+        expr: max by (code) (raftreg_problems{severity="problem"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has the problem {{ $labels.code }}: see `raftreg status`."
+          runbook_url: docs/operations/monitoring.md#raftregproblem
+
+      - alert: RaftregWarning
+        expr: max by (code) (raftreg_problems{severity="warning"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster warns of {{ $labels.code }}: see `raftreg status`."
+          runbook_url: docs/operations/monitoring.md#raftregwarning
+
       - alert: RaftregServerDown
         expr: up{job="raftreg", process="server"} == 0
         for: 1m

@@ -17,7 +17,7 @@ from prometheus_client.registry import Collector
 from raftreg.errors import RaftregError
 from raftreg.problems import LOOK_EVERY_S, Problem, Problems
 from raftreg.raft.api import Role
-from raftreg.schema.problems import Report, report_of
+from raftreg.schema.problems import Receipt, Report, report_of
 from raftreg.server.cluster.leader_channel import LeaderRequest
 from raftreg.server.handlers import Context, frozen_state
 from raftreg.server.problems.ledger import Entry, Ledger, Listing, first_of
@@ -28,9 +28,9 @@ from raftreg.slices import Steps, finish
 REPORTS_PER_S: Final = 50
 #: A report, or a follower's copy of the list, ends when this many repetitions are missing.
 MISSED_MAX: Final = 3
-#: After a pass, the next one waits for this multiple of its time, up to `_REST_S_MAX`.
+#: After a pass, the next one waits for this multiple of its time, up to `REST_S_MAX`.
 _REST_FACTOR: Final = 10
-_REST_S_MAX: Final = 0.5
+REST_S_MAX: Final = 0.5
 
 _log = structlog.get_logger("raftreg.server.problems")
 
@@ -48,7 +48,7 @@ class _Query(msgspec.Struct, frozen=True):
     fresh: bool
 
 
-_REPORT: Final = LeaderRequest(b"problem-report\n", _HostReport, bool)
+_REPORT: Final = LeaderRequest(b"problem-report\n", _HostReport, Receipt)
 _LIST: Final = LeaderRequest(b"problem-list\n", _Query, Listing)
 
 
@@ -78,7 +78,7 @@ class ProblemKeeper(Collector):
         context.replica.on_role_change(self._role_changed)
 
     @property
-    def repeat_s(self) -> float:
+    def _repeat_s(self) -> float:
         """Time after which a host must repeat its report."""
         return max(2 * LOOK_EVERY_S, len(self._context.machine.state.catalog.nodes) / REPORTS_PER_S)
 
@@ -87,15 +87,16 @@ class ProblemKeeper(Collector):
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             with suppress(RaftregError):  # no leader, or one of an earlier version
+                await self._compare_clock()
                 self._keep(await self.listing(fresh=self._leads))
 
     async def listing(self, subject: str = "", *, fresh: bool) -> Listing:
         """Return the leader's list; see `LeaderChannel.send` for the errors."""
         return await self._context.leader.send(_LIST, _Query(self._own_report(), subject, fresh))
 
-    async def report(self, host: str, problems: Report) -> None:
-        """Pass the report of an agent on to the leader."""
-        await self._context.leader.send(_REPORT, _HostReport(host, problems))
+    async def report(self, host: str, problems: Report) -> Receipt:
+        """Pass the report of a host on to the leader."""
+        return await self._context.leader.send(_REPORT, _HostReport(host, problems))
 
     def collect(self) -> Iterator[Metric]:
         """Yield the numbers of lasting problems."""
@@ -106,6 +107,12 @@ class ProblemKeeper(Collector):
         for labels, count in sorted(counts.items()):
             gauge.add_metric(labels, count)
         yield gauge
+
+    async def _compare_clock(self) -> None:
+        own, sent_s = self._own_report(), self._now()
+        receipt = await self.report(own.host, own.problems)
+        wall_s = self._context.clock.wall()
+        self._own.replace("clock", receipt.clock_problems(own.host, wall_s, self._now() - sent_s))
 
     def _own_report(self) -> _HostReport:
         return _HostReport(self._context.settings.node, report_of(self._own.all()))
@@ -120,11 +127,11 @@ class ProblemKeeper(Collector):
 
     def _role_changed(self, role: Role, _term: int) -> None:
         self._leads, self._entries = role is Role.LEADER, None
-        self._ledger = Ledger(self._known(), self._now(), MISSED_MAX * self.repeat_s)
+        self._ledger = Ledger(self._known(), self._now(), MISSED_MAX * self._repeat_s)
 
-    async def _take(self, report: _HostReport) -> bool:
-        self._ledger.take(report.host, report.problems, self._now() + MISSED_MAX * self.repeat_s)
-        return True
+    async def _take(self, report: _HostReport) -> Receipt:
+        self._ledger.take(report.host, report.problems, self._now() + MISSED_MAX * self._repeat_s)
+        return Receipt(self._repeat_s, self._context.settings.node, self._context.clock.wall())
 
     async def _answer(self, query: _Query) -> Listing:
         """Return the list on the leader. Requests that wait together share one pass."""
@@ -137,7 +144,7 @@ class ProblemKeeper(Collector):
                 await self._take(self._own_report())
                 self._entries = await finish(self._pass())
                 self._finished, self._finished_s = self._begun, self._now()
-                self._rest_s = min(_REST_FACTOR * (self._finished_s - began_s), _REST_S_MAX)
+                self._rest_s = min(_REST_FACTOR * (self._finished_s - began_s), REST_S_MAX)
         return await finish(first_of(self._entries, query.subject))
 
     def _pass(self) -> Steps[list[Entry]]:

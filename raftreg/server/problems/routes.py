@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 import msgspec
@@ -68,18 +69,14 @@ class ProblemRoutes(Endpoints):
         reading = ReadRequest(self._context, request, cacheable=False)
         index = await reading.ready()
         fresh = reading.options.consistency is not Consistency.STALE
-        try:
+        with _known_to_leader():
             listing = await self._keeper.listing(query_of(request).get("subject", ""), fresh=fresh)
-        except RemoteError as error:
-            if error.remote_code != NotProposed.code:
-                raise
-            raise NotFound("the leader runs a version without a list of problems") from error
         reading.check()
         return reading.reply(index, msgspec.to_builtins(shown(listing, reading.access.rights)))
 
     @undocumented(BY_HANDLER)
     async def report(self, request: web.Request) -> Reply:
-        """Take the problems of an agent; return the seconds after which it must repeat them."""
+        """Take the problems of an agent; return a `Receipt`."""
         host = agent_of(request)
         authorization_of(request).require(Resource.NODE, host, Level.WRITE)
         if not 0 < len(host) <= _HOST_CHARS_MAX:
@@ -88,8 +85,19 @@ class ProblemRoutes(Endpoints):
             problems = _reports.decode(await read_body(request, _REPORT_BYTES_MAX, "report"))
         except msgspec.DecodeError as error:
             raise InvalidRequest(f"Request decode failed: {error}") from error
-        await self._keeper.report(host, problems)
-        return Reply(msgspec.json.encode(self._keeper.repeat_s))
+        with _known_to_leader():
+            return Reply(msgspec.json.encode(await self._keeper.report(host, problems)))
+
+
+@contextmanager
+def _known_to_leader() -> Iterator[None]:
+    """Raise `NotFound` for a leader of an earlier version, as that leader itself would."""
+    try:
+        yield
+    except RemoteError as error:
+        if error.remote_code != NotProposed.code:
+            raise
+        raise NotFound("the leader runs a version without a list of problems") from error
 
 
 def may_read(rights: Rights, read: Read) -> bool:

@@ -458,7 +458,7 @@ def test_each_check_is_in_the_hardening_list() -> None:
     page = (Path(__file__).parents[3] / "docs/operations/security.md").read_text()
     hardening = page.partition("## Hardening")[2].partition("## Not protected")[0]
     rows = [line.rpartition(" | ")[2] for line in hardening.splitlines() if line.startswith("| ")]
-    of_hardening = {each.name for each in ALL} - {"process"}  # faults, not settings to choose
+    of_hardening = {each.name for each in ALL} - {"process", "problems"}  # no settings to choose
     assert set(re.findall(r"`([a-z-]+)`", " ".join(rows))) == of_hardening
 
 

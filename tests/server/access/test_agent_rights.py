@@ -65,6 +65,7 @@ async def test_an_agent_changes_no_other_host(api):
         ("internal/node-sync", sync),
         ("internal/renew", {"nodes": [{"name": "n2"}]}),
         ("internal/denials", []),
+        ("internal/problems", []),
         ("internal/mesh/report", {}),
         ("catalog/deregister", {"Node": "n2"}),
         ("catalog/register", {"Node": "n1", "Address": "10.0.0.1", "Service": {"Service": "db"}}),

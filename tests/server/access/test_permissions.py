@@ -327,6 +327,7 @@ ELSEWHERE = (
     "/v1/mesh/chaos",
     "GET /v1/agent/metrics/stream",
     "GET /v1/history",
+    "GET /v1/problems",
 )
 
 

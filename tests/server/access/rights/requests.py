@@ -223,6 +223,7 @@ BODIES: dict[str, Callable[[Draw], Any]] = {
     "PUT /v1/internal/renew": lambda d: d.one(
         {"nodes": [{"name": d.node(), "ttl_s": LEASES["lease_ttl_s"]}]}, {"sessions": [d.session()]}
     ),
+    "PUT /v1/internal/problems": lambda _: [],
     "PUT /v1/internal/denials": lambda _: [],
     "PUT /v1/internal/mesh/report": lambda _: _REPORT,
     "PUT /v1/agent/service/register": Draw.local_service,

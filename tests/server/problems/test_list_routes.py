@@ -1,0 +1,70 @@
+"""/v1/problems: rights, reports of hosts, and rules that fail."""
+
+import pytest
+from structlog.testing import capture_logs
+
+from raftreg.http.reply import AGENT_HEADER
+from raftreg.server import app
+from tests.server.access_rig import MANAGEMENT, by, token, turn_on
+
+CATALOG = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }'
+REPORT = {"code": "reload_refused", "fact": "/etc/private is invalid."}
+
+
+async def fail(api, node, service, check_id="c"):
+    check = {"CheckID": check_id, "Name": "c", "ServiceID": service, "Status": "critical"}
+    await api.register(node, service, Check=check)
+
+
+async def report(api, body):
+    return (await api.ask("PUT", "/v1/internal/problems", json=body, headers={AGENT_HEADER: "n1"}))[
+        0
+    ]
+
+
+async def codes(api):
+    return [each["Code"] for each in (await api.json("GET", "/v1/problems"))["Problems"]]
+
+
+@pytest.mark.parametrize(
+    ("rules", "is_complete", "subjects", "has_details"),
+    [
+        ("", False, [], False),
+        ('service "web" { policy = "read" }', False, [], False),
+        ('agent "n1" { policy = "read" }', False, ["host n1"], True),
+        (CATALOG, False, ["service web"], False),
+        (CATALOG + ' operator = "read"', True, ["service web", "host n1"], False),
+        (None, True, ["service web", "host n1"], True),
+    ],
+)
+async def test_rights_filter_the_list(api, rules, is_complete, subjects, has_details):
+    await fail(api, "n1", "web")
+    await report(api, [REPORT])
+    await turn_on(api)
+    secret = MANAGEMENT if rules is None else await token(api, rules)
+    found = await api.json("GET", "/v1/problems", **by(secret))
+    assert found["Complete"] is is_complete
+    assert {each["Subject"] for each in found["Problems"]} == set(subjects)
+    assert ("/etc/private" in str(found)) is has_details
+
+
+async def test_an_instance_in_maintenance_may_fail(api):
+    await fail(api, "n1", "web")
+    assert await codes(api) == ["check_critical"]
+    await fail(api, "n1", "web", "_service_maintenance:web")
+    assert await codes(api) == []
+
+
+@pytest.mark.parametrize(
+    "body", [{}, [REPORT] * 21, [REPORT | {"code": "a\n"}], [REPORT | {"fact": "x" * 601}]]
+)
+async def test_a_report_beyond_its_limits_is_refused(api, body):
+    assert (await report(api, body), await codes(api)) == (400, [])
+
+
+async def test_a_rule_that_raises_is_listed_and_logged_once(api, monkeypatch):
+    await fail(api, "n1", "web")
+    monkeypatch.setattr(app, "server_problems", lambda *_: 1 / 0)
+    with capture_logs() as logs:
+        assert await codes(api) == await codes(api) == ["rule_failed", "check_critical"]
+    assert [line["event"] for line in logs].count("problem_rule_failed") == 1
