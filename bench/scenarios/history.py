@@ -6,9 +6,8 @@ import asyncio
 import contextlib
 import statistics
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from pathlib import Path
-from random import Random
 
 import aiohttp
 from structlog.testing import capture_logs
@@ -18,21 +17,18 @@ from bench.failure import BenchFailure
 from bench.generator.jobs import Job
 from bench.machine import OtherLoad
 from bench.measurement import RunSettings
+from bench.own_server import own_server
 from bench.report import Goal, Row
 from bench.systems import Raftreg
 from bench.targets import files
 from raftreg.clock import SystemClock
-from raftreg.config import ServerSettings
-from raftreg.config.history import HistorySettings
 from raftreg.core import commands
 from raftreg.core.history.origin import Actor, Origin, signed
 from raftreg.core.history.records import Part
 from raftreg.model import Check, Node, ServiceInstance, Status
-from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
 from raftreg.server.app import RegistryServer
 from raftreg.server.history.folder import BYTES_DEFAULT
-from raftreg.server.machine import RegistryMachine
 from raftreg.slices import Busy
 from raftreg_cli.demo.plan import Host, Plan
 
@@ -108,7 +104,10 @@ async def _deletion(settings: RunSettings, servers: Cluster) -> Row:
 async def _queries(settings: RunSettings, directory: Path) -> list[Row]:
     size_bytes = _QUICK_BYTES if settings.quick else BYTES_DEFAULT
     settings.say(f"filling a history of {size_bytes >> 20} MiB")
-    async with _server(directory, size_bytes) as (server, replica), aiohttp.ClientSession() as http:
+    async with (
+        own_server(directory, size_bytes) as (server, replica),
+        aiohttp.ClientSession() as http,
+    ):
         catalog = await _fill(server, replica, "catalog", _registration, INSTANCES)
         keys = await _fill(
             server, replica, "keys", _overwrite, SERVICES if settings.quick else KEYS
@@ -125,25 +124,6 @@ async def _queries(settings: RunSettings, directory: Path) -> list[Row]:
             goal = Goal(QUERY_MS_MAX)
             rows += [Row(name=f"history: {name}", unit="ms", samples=samples, goal=goal, note=note)]
     return rows
-
-
-@contextlib.asynccontextmanager
-async def _server(
-    directory: Path, size_bytes: int
-) -> AsyncIterator[tuple[RegistryServer, InMemoryReplica]]:
-    """Run a server that has a history, but no log."""
-    clock, machine = SystemClock(), RegistryMachine()
-    history = HistorySettings(bytes_max=size_bytes)
-    settings = ServerSettings(node="s1", data_dir=str(directory), http_port=0, history=history)
-    replica = InMemoryReplica(Server(id="s1", name="s1", address="127.0.0.1:8300"), machine, clock)
-    server = RegistryServer(settings, replica, machine, clock, Random(1), history_dir=directory)
-    async with asyncio.TaskGroup() as tasks, contextlib.AsyncExitStack() as stack:
-        await server.start(tasks)
-        stack.push_async_callback(server.stop)
-        server.overload.stop()  # filling holds the event loop
-        await replica.start()
-        stack.push_async_callback(replica.stop)
-        yield server, replica
 
 
 async def _fill(

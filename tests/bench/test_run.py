@@ -152,6 +152,12 @@ def test_changes_reach_callers(data: Path) -> None:
     assert "calls that failed |" in out
 
 
+def test_the_list_of_problems_is_measured(data: Path) -> None:
+    code, out, err = _bench("--quick", "--only", "problems", "--markdown", "--dir", str(data))
+    assert code == 0, err
+    assert out.count("| problems: ") == 5
+
+
 def test_the_history_is_measured(data: Path) -> None:
     code, out, err = _bench("--quick", "--only", "history", "--markdown", "--dir", str(data))
     assert code == 0, err
