@@ -128,3 +128,16 @@ async def test_a_running_server_renews_and_uses_its_certificates(settings, monke
         clock.days = 730
         await eventually(lambda: reloads and files.left_s() > 1000 * DAY_S)
         running.cancel()
+
+
+async def test_a_renewal_that_keeps_failing_is_a_problem(settings, tmp_path, monkeypatch):
+    monkeypatch.setattr(own_certificates, "CHECK_EVERY_S", 0.01)
+    monkeypatch.setattr("raftreg.thresholds.LASTING_S", 0.0)
+    certificates, key = OwnCertificates(settings(), MovedClock()), tmp_path / "ca/ca-key.pem"
+    moved = key.rename(tmp_path / "moved")
+    async with asyncio.TaskGroup() as tasks:
+        running = tasks.create_task(certificates.run(lambda: None))
+        await eventually(lambda: f"{key} is missing" in str(list(certificates.problems())))
+        moved.rename(key)
+        await eventually(lambda: not list(certificates.problems()))
+        running.cancel()

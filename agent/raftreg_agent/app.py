@@ -14,7 +14,7 @@ import structlog
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
-from raftreg.background import keep_running, logged_errors, run_logged
+from raftreg.background import keep_running, logged_errors, run_logged, watch_crashes
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings, join_host_port
 from raftreg.config.processes import local_host
@@ -43,9 +43,11 @@ from raftreg.remote.links import Links
 from raftreg.remote.servers import ServerFinder
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.remote.view.saved_view import SavedView
+from raftreg.thresholds import LimitUse
 from raftreg.tls.reloading import CertificateCollector
 from raftreg_agent.access.decisions import AgentAuthorizer, DnsIdentity
 from raftreg_agent.access.host_rights import HostRights
+from raftreg_agent.access.problems import HeldTokens
 from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.catalog.discovery import ViewSource, agent_discovery_routes
 from raftreg_agent.catalog.dns_backends import (
@@ -176,6 +178,8 @@ class AgentApp:
         self._rights = HostRights(self.local, self.view, self.access)
         self.local.problems.add_source(partial(host_problems, self.local, self.view))
         self.local.problems.add_source(self._rights.problems)
+        self.local.problems.add_source(HeldTokens(self.local, lambda: self.view.acl).problems)
+        self.local.limits.sources.append(self._usage)
         if settings.dns_port >= 0:
             self.local.problems.add_source(self._dns_identity.problems)
         self._dns_view = VisibleView(lambda: self.view.catalog, self._dns_identity.rights)
@@ -263,6 +267,10 @@ class AgentApp:
             ),
         )
 
+    def _usage(self) -> list[LimitUse]:
+        connections = [self._http.limits.usage()] if self._http else []
+        return [*connections, self.view.hub.usage(), self.forwarder.usage()]
+
     async def _count_hosts(self) -> int:
         await self.view.ready.wait()
         return len(self.view.catalog.nodes)
@@ -324,6 +332,7 @@ class AgentApp:
         Raises:
             ConfigurationError: A definition file can't be used, or the HTTP address is taken.
         """
+        self.local.problems.add_source(watch_crashes(self.local.now))
         self.links.start(tasks)
         self.servers.load()
         self.local.aliases.is_loading = self._saved is not None

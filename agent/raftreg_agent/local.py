@@ -48,7 +48,9 @@ from raftreg_agent.expiry.lease import LeaseKeeper
 from raftreg_agent.mesh.certificates import MeshCertificates
 from raftreg_agent.mesh.reports import ReportForwarder
 from raftreg_agent.process.background_tasks import BackgroundTasks
+from raftreg_agent.process.limits import ProcessLimits, count_open_files
 from raftreg_agent.process.reloading import TOKENS, SettingsReloader
+from raftreg_agent.process.start_files import StartFiles
 from raftreg_agent.process.stopping import begin_stop
 from raftreg_agent.registration.causes import CLOSED_PORT, TIMEOUT
 from raftreg_agent.registration.denied import DeniedRegistrations
@@ -63,6 +65,7 @@ from raftreg_agent.registration.state import LocalState, Source
 from raftreg_agent.registration.store import Store, StoredRegistrations
 
 REAP_EVERY_S = 30.0
+WATCH_EVERY_S = 5.0
 LEAVE_DEADLINE_S = 5.0
 
 log = structlog.get_logger(__name__)
@@ -88,6 +91,8 @@ class LocalAgent:
         aliases: Updates the alias checks.
         catalog: See the argument.
         denied: Registrations that lacked the permission.
+        limits: Limits of this process.
+        start_files: Files that its next start needs.
         problems: What is wrong on this host now.
         remote: Services and nodes of other datacenters.
         requests: Changes registrations for API clients.
@@ -211,6 +216,22 @@ class LocalAgent:
         self.reports = ReportForwarder(client, clock, rng, hosts)
         self._changed: list[Callable[[], None]] = []
         self._stopping: list[Callable[[], None]] = []
+        self._watch_process(data_dir)
+
+    def _watch_process(self, data_dir: Path | None) -> None:
+        """Add the problems of the limits, files and certificates of this process."""
+        self.limits, self.start_files = ProcessLimits(self.now), StartFiles(self.now)
+        self._reload_error = ""
+        self.start_files.checks.append(
+            lambda new: new.config_dir and self.registrations.read_files(Path(new.config_dir))
+        )
+        if data_dir is not None:
+            self.start_files.data.append(data_dir / "node-id")
+        self.problems.add_source(self.limits.problems)
+        self.problems.add_source(lambda: self.start_files.problems(self._reload_error))
+        self.problems.add_source(self.certificates.problems)
+        if self.settings.tls != TlsSettings():
+            self.problems.add_source(lambda: certificate_files(self.settings).problems())
 
     @property
     def node(self) -> Node:
@@ -283,6 +304,7 @@ class LocalAgent:
             "mesh roots": self.certificates.run,
             "reports of proxies": self.reports.run,
             "clean-up": self._clean_up,
+            "limits and files": self._watch,
             "token files": self.tokens.run,
             "chaos orders": self.chaos.run,
         }
@@ -378,6 +400,7 @@ class LocalAgent:
                     await step()
                 except ConfigurationError as error:
                     errors.append(error)
+        self._reload_error = errors[0].message if errors else ""
         self.problems.clear("reload_refused")
         self.problems.clear("restart_needed")
         if waiting := self._reloader.waiting:
@@ -432,6 +455,12 @@ class LocalAgent:
             callback()
 
     # -- loops -------------------------------------------------------------------------------
+
+    async def _watch(self) -> None:
+        while self._reloader.read is not None:  # otherwise another program owns the process
+            self.limits.observe(await asyncio.to_thread(count_open_files))
+            await self.start_files.look(self._reloader)
+            await asyncio.sleep(WATCH_EVERY_S)
 
     async def _clean_up(self) -> None:
         # Agents that start together must not send their outputs together.

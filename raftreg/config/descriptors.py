@@ -13,6 +13,7 @@ from typing import Final
 #: Script checks inherit the limit, and some programs close all descriptors up to it when they
 #: start. That takes seconds for a higher limit.
 LIMIT_MAX: Final = 262_144
+MORE_FILES: Final = "Raise the limit of open files: LimitNOFILE in the systemd unit, or ulimit -n."
 
 
 def raise_descriptor_limit() -> None:

@@ -11,7 +11,13 @@ import msgspec
 from raftreg.core.access.invitations import HostAdmit, Invitation
 from raftreg.core.access.records import AclToken
 from raftreg.core.commands import KVOp, RestoreChunk
-from raftreg.core.levels import DATACENTERS, GRANTS, READABLE_TREES, ROOT_DEADLINES
+from raftreg.core.levels import (
+    DATACENTERS,
+    GRANTS,
+    INVITATION_ADDRESSES,
+    READABLE_TREES,
+    ROOT_DEADLINES,
+)
 from raftreg.core.mesh.connect_ca import AuthoritySet, Root
 
 _T = TypeVar("_T")
@@ -22,7 +28,13 @@ FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
     AclToken: {"origin": GRANTS},
     AuthoritySet: {"passive": 1, "now_s": ROOT_DEADLINES, "replaced_s": ROOT_DEADLINES},
     HostAdmit: {"keys_policy": GRANTS},
-    Invitation: {"keys": GRANTS, "user": GRANTS, "read_only": GRANTS, "datacenter": DATACENTERS},
+    Invitation: {
+        "keys": GRANTS,
+        "user": GRANTS,
+        "read_only": GRANTS,
+        "datacenter": DATACENTERS,
+        "addresses": INVITATION_ADDRESSES,
+    },
     KVOp: {"ranges": READABLE_TREES},
     RestoreChunk: {"keep_acl": 1},
     Root: {"trusted_until": ROOT_DEADLINES},

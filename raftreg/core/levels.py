@@ -77,3 +77,5 @@ LOGIN: Final = 3
 FLAWS: Final = 4
 #: A replaced root of the mesh also has a deadline by the wall clock.
 ROOT_DEADLINES: Final = 4
+#: An invitation has the addresses of its servers.
+INVITATION_ADDRESSES: Final = 4

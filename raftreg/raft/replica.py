@@ -14,6 +14,7 @@ import msgspec
 import structlog
 
 from raftreg.clock import Clock, new_id, pause
+from raftreg.config.certificate_ends import End
 from raftreg.errors import InvalidRequest, NoLeader, NotProposed, RaftregError, UnknownOutcome
 from raftreg.model import Lineage
 from raftreg.raft.api import ReplicaStatus, RequestId, Role, Server, StateMachine
@@ -305,6 +306,10 @@ class Replica:
             ConfigurationError: A file can't be used; what was read before stays in use.
         """
         self._security.reload()
+
+    def certificate_ends(self) -> list[End]:
+        """Return when the certificate of the Raft port and its CAs expire; empty without TLS."""
+        return self._security.ends
 
     def hold_level(self, level_max: int | None) -> None:
         """Change `ReplicaSettings.level_max` of a running replica."""

@@ -45,6 +45,8 @@ from raftreg.raft.metrics import Distribution
 from raftreg.server.access.authority import AuthorityRoutes
 from raftreg.server.access.denials import AccessModes
 from raftreg.server.access.first_tables import FirstTables
+from raftreg.server.access.joining import Joining
+from raftreg.server.access.problems import ending_invitations
 from raftreg.server.access.reports import AccessReports
 from raftreg.server.access.routes import AccessControl
 from raftreg.server.access.upkeep import AccessUpkeep
@@ -73,6 +75,7 @@ from raftreg.server.config.routes import ConfigEntries
 from raftreg.server.coordinates.routes import CoordinateRoutes
 from raftreg.server.coordinates.updates import CoordinateQueue, NearSorter
 from raftreg.server.datacenters.agent_routes import RemoteRowRoutes
+from raftreg.server.datacenters.expiries import expiring_anchors
 from raftreg.server.datacenters.guests import Guests
 from raftreg.server.datacenters.joining import DatacenterJoins
 from raftreg.server.datacenters.outages import outages
@@ -97,8 +100,10 @@ from raftreg.server.history.routes import HistoryRoutes
 from raftreg.server.history.why_routes import WhyRoutes
 from raftreg.server.kv.routes import KV
 from raftreg.server.limits.quota import Quota
+from raftreg.server.limits.tables import full_tables
 from raftreg.server.login.issuers import Issuers
 from raftreg.server.login.method_routes import AuthMethods
+from raftreg.server.login.problems import expiring_methods
 from raftreg.server.login.routes import Logins
 from raftreg.server.login.uses import TokenUses
 from raftreg.server.machine import RegistryMachine
@@ -106,6 +111,7 @@ from raftreg.server.mesh.ca_routes import ConnectAuthority
 from raftreg.server.mesh.call_records import CallRecords
 from raftreg.server.mesh.certificate_issuer import CertificateIssuer
 from raftreg.server.mesh.gateway_routes import Gateways
+from raftreg.server.mesh.root_expiry import ending_root
 from raftreg.server.mesh.routes import CallRecordRoutes
 from raftreg.server.mesh.service_history import ServiceHistory
 from raftreg.server.metrics import (
@@ -136,6 +142,7 @@ from raftreg.server.upkeep import Upkeep
 from raftreg.server.view import ViewFeed
 from raftreg.server.view.writer import ViewWriter
 from raftreg.server.writes import Writes
+from raftreg.thresholds import LimitUse
 from raftreg.tls.reloading import CertificateCollector
 from raftreg.version import build
 
@@ -367,6 +374,13 @@ class RegistryServer:
             ),
             Rule("hosts", lambda now: catalog_problems(now.state, members(), now.wall_s)),
             Rule(
+                "limits", partial(full_tables, lambda: len(self._context.replica.status().servers))
+            ),
+            Rule("mesh root", lambda now: [ending_root(now.state, now.wall_s)]),
+            Rule("invitations", partial(ending_invitations, self._context.replica.status)),
+            Rule("auth methods", expiring_methods),
+            Rule("anchors", expiring_anchors),
+            Rule(
                 "datacenters",
                 lambda now: outages([datacenter_json(each, now.state.acl) for each in remotes()]),
             ),
@@ -427,6 +441,11 @@ class RegistryServer:
         if self._http is None:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "the server has not started")
         return await self._http.connect()
+
+    def usage(self) -> list[LimitUse]:
+        """Return the use of the limits for clients."""
+        connections = [self._http.limits.usage()] if self._http else []
+        return [*connections, self.hub.usage(self._context.streams.count)]
 
     async def write(self, command: Command) -> Outcome:
         """Propose the result of an external check; see `Writes.propose`."""
@@ -491,6 +510,8 @@ class RegistryServer:
         stored = map(self._store.wrap, KV(context).routes() + Sessions(context).routes())
         past = PastRoutes(context, self.recorder)
         app.router.add_routes(map(past.wrap, stored))
+        logins, joining = Logins(context, self._issuers), Joining(context)
+        self.own_problems.add_source(lambda: (*logins.problems(), *joining.problems()))
         for part in (
             past,
             guests,
@@ -515,7 +536,8 @@ class RegistryServer:
             AuthorityRoutes(context, self.renew_certificates),
             AccessControl(context),
             AuthMethods(context, self._issuers),
-            Logins(context, self._issuers),
+            logins,
+            joining,
             self._uses,
             Snapshots(context),
             Events(context),

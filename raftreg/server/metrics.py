@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from prometheus_client.core import (
@@ -16,6 +16,7 @@ from prometheus_client.registry import Collector
 
 from raftreg.clock import Clock, SystemClock
 from raftreg.comparisons import ages_s
+from raftreg.config.certificate_ends import End
 from raftreg.http.access.url_tokens import UrlTokens
 from raftreg.http.reads.watch import WatchHub
 from raftreg.model import BRIDGE_TIMES, KUBERNETES_TIMES, SERF_HEALTH, SERVER_SERVICE, Status
@@ -302,3 +303,20 @@ def _histogram(name: str, text: str, values: Distribution) -> Metric:
         total += count
         buckets.append(("+Inf" if bound == float("inf") else repr(bound), float(total)))
     return HistogramMetricFamily(f"raftreg_{name}", text, buckets=buckets, sum_value=values.total)
+
+
+class RaftCertificateCollector(Collector):
+    """Collects the time until the certificate of the Raft port, or a CA above it, expires."""
+
+    def __init__(self, ends: Callable[[], list[End]], clock: Clock) -> None:
+        self._ends = ends
+        self._clock = clock
+
+    def collect(self) -> Iterator[Metric]:
+        """Return the metric; none without TLS."""
+        if ends := self._ends():
+            yield GaugeMetricFamily(
+                "raftreg_raft_certificate_left_seconds",
+                "Time until the certificate of the Raft port, or its CA, expires",
+                min(each.ends_s for each in ends) - self._clock.wall(),
+            )

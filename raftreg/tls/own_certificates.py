@@ -6,7 +6,7 @@ import asyncio
 import datetime
 import re
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -28,6 +28,8 @@ from raftreg.config.authority import (
     write_file,
 )
 from raftreg.errors import ConfigurationError
+from raftreg.problems import Problem
+from raftreg.thresholds import Failures
 from raftreg.tls.authority import (
     Pair,
     Role,
@@ -89,6 +91,7 @@ class OwnCertificates:
         self._settings = settings
         self._clock = clock
         self.is_rotating = False
+        self._failures = Failures[None](clock.monotonic)
         self._issuing = threading.Lock()
         self._wanted = _wanted(settings) if settings.authority_dir else []
 
@@ -174,6 +177,16 @@ class OwnCertificates:
                 if failure != error.message:
                     _log.error("certificate_not_issued", reason=error.message)
                 failure = error.message
+            self._failures.note(None, failure)
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield a problem while `run` keeps failing."""
+        for cause in self._failures.lasting().values():
+            yield Problem(
+                "certificate_not_issued",
+                f"Server {self._settings.node} can't renew its certificates: {cause}.",
+                f"Mend that. The server tries again every {CHECK_EVERY_S:g} s.",
+            )
 
 
 def _wanted(settings: ServerSettings) -> list[_Wanted]:

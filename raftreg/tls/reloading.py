@@ -17,12 +17,12 @@ from prometheus_client.registry import Collector
 
 from raftreg.clock import Clock, SystemClock
 from raftreg.config.authority import current_ca
+from raftreg.config.certificate_ends import End, certificate_problems, chain_ends, trusted_ends
 from raftreg.config.certificates import client_context, server_context
 from raftreg.config.processes import AgentSettings, ProcessSettings, ServerSettings
-from raftreg.config.text_files import read_plain_pem
 from raftreg.config.tls import TlsSettings
 from raftreg.errors import ConfigurationError
-from raftreg.late_imports import NotLoaded, late_import
+from raftreg.problems import Problem
 
 #: Shortest time between two looks at the files.
 CHECK_EVERY_S: Final = 5.0
@@ -67,6 +67,7 @@ class CertificateFiles:
             Path(each) for each in (settings.cert_file, settings.key_file, settings.ca_file) if each
         ]
         self._expires: datetime.datetime | None = None
+        self._ends: list[End] = []
         self._warned_at: datetime.datetime | None = None
         self._looking: Future[_State] | None = None
         self.reload()
@@ -95,7 +96,12 @@ class CertificateFiles:
         )
         self._incoming = incoming
         if settings.cert_file:
-            self._expires = _expiry(Path(settings.cert_file))
+            ends = self._ends = chain_ends(settings.cert_file, ca_file)
+            self._expires = (
+                datetime.datetime.fromtimestamp(ends[0].ends_s, datetime.UTC) if ends else None
+            )
+        elif ca_file:
+            self._ends = trusted_ends(self._outgoing, ca_file)
         self._warned_at = None
         self._warn_of_expiry()
 
@@ -138,6 +144,13 @@ class CertificateFiles:
         """Return the seconds until the certificate expires; None without a certificate."""
         return None if self._expires is None else self._expires.timestamp() - self._clock.wall()
 
+    def problems(self) -> list[Problem]:
+        """Return the certificates in use that expire soon, or have expired."""
+        found = list(certificate_problems("HTTPS", self._ends, self._clock.wall()))
+        if found:
+            self.check()  # without a new connection, nothing else would find new files
+        return found
+
     def _look(self) -> _State | None:
         """Get `_state` from a thread. None if it is late; a later call then returns it."""
         looking = self._looking
@@ -177,20 +190,6 @@ def _stat(path: Path) -> tuple[int, int, int] | None:
     except OSError:
         return None
     return found.st_ino, found.st_size, found.st_mtime_ns
-
-
-def _expiry(path: Path) -> datetime.datetime | None:
-    """Return the end of the first certificate in a file, which is that of the process.
-
-    None for a certificate that OpenSSL accepts, but this stricter reader does not, for a file
-    that was just removed, and if the reader can't be loaded.
-    """
-    try:
-        with late_import("cryptography"):
-            from cryptography import x509  # noqa: PLC0415  # heavy; most agents have no certificate
-        return x509.load_pem_x509_certificate(read_plain_pem(path)).not_valid_after_utc
-    except (ConfigurationError, NotLoaded, ValueError):
-        return None
 
 
 class CertificateCollector(Collector):

@@ -29,6 +29,7 @@ FAULTS = (
     ("Overloaded", "raftreg_expiry_delay_seconds", "0", "120"),
     ("StoreNearlyFull", "raftreg_store_bytes", "79", "81"),
     ("BackupFailing", "raftreg_backup_failing", "0", "1"),
+    ("CertificateExpiring", "raftreg_raft_certificate_left_seconds", "2000000", "1000000"),
     ("CertificateExpiring", "raftreg_https_certificate_left_seconds", "2000000", "1000000"),
     ("CertificateExpiring", "raftreg_connect_root_left_seconds", "2000000", "1000000"),
     ("ServiceDown", INSTANCES("db", "passing"), "1", "0"),

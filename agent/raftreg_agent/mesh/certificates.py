@@ -9,8 +9,9 @@ served until it expires.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from random import Random
 
@@ -23,13 +24,17 @@ from raftreg.client.http import TOKEN_HEADER
 from raftreg.client.options import Params
 from raftreg.client.retry import Backoff
 from raftreg.clock import Clock
+from raftreg.config.certificate_ends import last_end_s
 from raftreg.core.access.records import ANONYMOUS_SECRET
 from raftreg.core.changes import Topic
 from raftreg.core.mesh.spiffe import ServiceIdentity
-from raftreg.errors import RaftregError
+from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.http.reads.watch import WatchHub
 from raftreg.mesh.clock_offset import BACKDATED_S
+from raftreg.problems import Problem
 from raftreg.schema.certificate_json import LeafJson, RootsJson
+from raftreg.thresholds import Failures
+from raftreg.wording import listed
 from raftreg_agent.mesh.leaf_keys import new_key, validity_s
 
 ROOTS_PATH = "/v1/connect/ca/roots"
@@ -112,6 +117,7 @@ class MeshCertificates:
         #: For each service a lock, which lets one leaf be signed at a time, and the number of its
         #: users.
         self._signing: dict[str, tuple[asyncio.Lock, int]] = {}
+        self._failures = Failures[str](clock.monotonic)
         self._fetching = asyncio.Lock()
         self._roots_changed: list[Callable[[], None]] = []
 
@@ -131,6 +137,26 @@ class MeshCertificates:
         """Return the seconds since the last contact with a server; 0 while roots are followed."""
         return (
             0.0 if self._silent_since_s is None else self._clock.monotonic() - self._silent_since_s
+        )
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield the services that keep getting no certificate.
+
+        Missing servers and an expired root have their own problems, and are not repeated.
+        """
+        failing, now_s = self._failures.lasting(), self._clock.wall()
+        if not failing or self._roots is None or self._silent_since_s is not None:
+            return
+        active = (root["RootCert"] for root in self._roots.json["Roots"] if root["Active"])
+        if (last_end_s("".join(active)) or math.inf) <= now_s:
+            return
+        leaves = [self._leaves.get(service) for service in failing]
+        yield Problem(
+            "mesh_certificate_failing",
+            f"The agent gets no new mesh certificate for {listed(sorted(failing))}: "
+            f"{failing[min(failing)]}. Without a valid one, calls through the sidecar fail.",
+            "Mend that; the agent tries again.",
+            warning=all(leaf is not None and leaf.ends_s > now_s for leaf in leaves),
         )
 
     async def run(self) -> None:
@@ -204,6 +230,9 @@ class MeshCertificates:
             try:
                 return await self._sign(service, roots, leaf, token)
             except RaftregError as error:
+                is_bad_request = leaf is None and isinstance(error, Forbidden | InvalidRequest)
+                if not is_bad_request and self._silent_since_s is None:
+                    self._failures.note(service, error.message)
                 if leaf is None or leaf.ends_s <= now_s:
                     raise
                 if service not in self._not_renewed:
@@ -280,6 +309,7 @@ class MeshCertificates:
         self._leaves[service] = leaf
         self._leaves.move_to_end(service)
         self._not_renewed.discard(service)
+        self._failures.note(service, "")
         while len(self._leaves) > LEAVES_MAX:
             self._not_renewed.discard(self._leaves.popitem(last=False)[0])
         return leaf

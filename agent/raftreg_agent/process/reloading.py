@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Collection, Iterator
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -62,16 +63,21 @@ class SettingsReloader:
     Args:
         settings: The settings with which the process has started.
         read: Reads the settings as at the start; it may block. None: they never change.
+        file: The file of the settings; None if there is none.
 
     Attributes:
         waiting: Names of the changed settings that need a restart.
     """
 
     def __init__(
-        self, settings: ProcessSettings, read: Callable[[], ProcessSettings] | None = None
+        self,
+        settings: ProcessSettings,
+        read: Callable[[], ProcessSettings] | None = None,
+        file: Path | None = None,
     ) -> None:
-        self._started_with = self._applied = settings
-        self._read = read
+        self.started_with = self._applied = settings
+        self.read = read
+        self.file = file
         self._parts: list[tuple[Collection[str], Apply]] = []
         self.waiting: list[str] = []
 
@@ -85,10 +91,10 @@ class SettingsReloader:
         Raises:
             ConfigurationError: A file or a value can't be used.
         """
-        if self._read is None:
+        if self.read is None:
             return
-        new = await asyncio.to_thread(self._read)
-        names = changed_names(self._started_with, new)
+        new = await asyncio.to_thread(self.read)
+        names = changed_names(self.started_with, new)
         self.waiting = [_SHOWN_AS.get(name, name) for name in names if not self._parts_for(name)]
         if self.waiting:
             log.warning("restart_needed", settings=self.waiting)

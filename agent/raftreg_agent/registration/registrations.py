@@ -237,13 +237,15 @@ class Registrations:
             raise ConfigurationError(text) from error
 
     async def _load_files(self) -> definitions.Definitions:
-        """Read the definition files.
+        return await asyncio.to_thread(self.read_files, Path(self._settings.config_dir))
+
+    def read_files(self, directory: Path) -> definitions.Definitions:
+        """Read definition files. It blocks, and changes nothing.
 
         Raises:
             ConfigurationError: A file can't be used, or this host may not run a check in it.
         """
-        directory = Path(self._settings.config_dir)
-        loaded = await asyncio.to_thread(definitions.load, directory, self._state.node.name)
+        loaded = definitions.load(directory, self._state.node.name)
         for check in loaded.all_checks():
             try:
                 self.admit(check)

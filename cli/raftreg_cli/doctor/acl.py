@@ -36,7 +36,6 @@ async def access_of(client: RegistryClient) -> Access | Unknown:
         denials=denials,
         anonymous_writes=writes,
         old_agents=tuple(state["OldAgents"]),
-        login_tokens=(state.get("LoginTokens", 0), state.get("MostLoginTokensOfASubject", 0)),
     )
 
 

@@ -83,7 +83,6 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
         denials: Requests that were denied, or would be in enforce mode; None if unknown.
         anonymous_writes: Kinds of objects that can be changed without a token.
         old_agents: Agents of a version that checks no permissions.
-        login_tokens: Number of the tokens of logins, and the largest one of a subject.
     """
 
     mode: str
@@ -91,7 +90,6 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     denials: int | None = None
     anonymous_writes: tuple[str, ...] | Unknown = ()
     old_agents: tuple[str, ...] | Unknown = ()
-    login_tokens: tuple[int, int] = (0, 0)
 
 
 class File(msgspec.Struct, frozen=True, kw_only=True):

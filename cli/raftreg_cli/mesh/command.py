@@ -13,6 +13,7 @@ COMMANDS: dict[str, str] = {
     "proxies": "raftreg_cli.mesh.proxies:proxies",
     "retries": "raftreg_cli.mesh.retries:retries",
     "rollback": "raftreg_cli.mesh.rollback:rollback",
+    "rotate-root": "raftreg_cli.mesh.root:rotate_root",
     "sidecars": "raftreg_cli.mesh.proxies:sidecars",
     "split": "raftreg_cli.mesh.split:split",
     "top": "raftreg_cli.mesh.top:top",

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from random import SystemRandom
 
 import structlog
 
 from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings, is_loopback
+from raftreg.config.certificate_ends import certificate_problems
 from raftreg.config.processes import ProcessSettings
 from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.durable import for_this_process
 from raftreg.problems import Problem
 from raftreg.raft.api import Role
+from raftreg.raft.network.problems import refused_peers
 from raftreg.raft.replica import open_replica
 from raftreg.server.machine import RegistryMachine
+from raftreg.server.metrics import RaftCertificateCollector
 from raftreg.tls.own_certificates import OwnCertificates
 from raftreg_agent.process.reloading import SettingsReloader
 from raftreg_cli.processes.collector import ShortCollections
@@ -56,6 +60,13 @@ async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | N
         certificates.issue()
         replica.reload()
 
+    def problems() -> Iterator[Problem]:
+        yield from certificate_problems("Raft", replica.certificate_ends(), clock.wall())
+        yield from refused_peers(settings.node, replica.transport.refusals())
+        yield from certificates.problems()
+        if certificates.is_rotating:
+            yield _ROTATING
+
     parts = ServerParts(
         settings=settings,
         replica=replica,
@@ -66,7 +77,10 @@ async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | N
         copies_dir=raft_directory(settings.data_dir) / "datacenters",
         reload=reload,
         renew_certificates=lambda: certificates.renew(replica.reload),
-        problems=lambda: [_ROTATING] if certificates.is_rotating else [],
+        problems=problems,
+        collectors=[RaftCertificateCollector(replica.certificate_ends, clock)],
+        start_checks=[_check_raft_files],
+        data=[raft_directory(settings.data_dir)],
         loops={"own certificates": lambda: certificates.run(replica.reload)},
         reloader=reloader,
         failed=lambda: replica.failed,
@@ -85,6 +99,11 @@ async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | N
         reloader.on(("feature_level_max",), hold_level)
     with for_this_process(settings.agent().data_dir), collections.installed():
         await run_server_process(parts)
+
+
+def _check_raft_files(settings: ProcessSettings) -> None:
+    assert isinstance(settings, ServerSettings)
+    replica_settings(settings).security()
 
 
 def _warn_when_open(settings: ServerSettings) -> None:

@@ -78,6 +78,6 @@ def _prepare(settings: ProcessSettings, read: Callable[[], ProcessSettings]) -> 
 
     process.share_one_heap()
     logs.configure(settings.log_format, settings.log_level)
-    reloader = SettingsReloader(settings, read)
+    reloader = SettingsReloader(settings, read, click.get_current_context().params["config_file"])
     reloader.on(("log_level",), lambda new: logs.use_level(new.log_level))
     return reloader

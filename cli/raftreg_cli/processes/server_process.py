@@ -6,7 +6,7 @@ import asyncio
 import dataclasses
 import errno
 import socket
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -14,12 +14,14 @@ from random import Random
 from typing import Any
 
 import structlog
+from prometheus_client.registry import Collector
 
 import raftreg_agent.mesh.xds.routes  # noqa: F401  # a late import would block Raft
-from raftreg.background import keep_running
+from raftreg.background import keep_running, watch_crashes
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock, new_id
 from raftreg.config import ServerSettings, join_host_port
+from raftreg.config.processes import ProcessSettings
 from raftreg.core.catalog.table import Catalog
 from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
@@ -32,6 +34,7 @@ from raftreg.remote.forwarding.other_datacenters import DatacenterClient
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.access.decisions import DnsIdentity
+from raftreg_agent.access.problems import HeldTokens
 from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.catalog.dns_backends import backends_elsewhere
 from raftreg_agent.checks.written_statuses import WrittenStatuses
@@ -94,6 +97,8 @@ class ServerParts:
         reload: Called first in each reload. It may raise `ConfigurationError`.
         renew_certificates: Makes the ports use changed CAs.
         problems: Returns further problems of this host.
+        collectors: Further metrics.
+        start_checks, data: Further `checks` and `data` of `StartFiles`.
         loops: Further background tasks, by name.
         reloader: Reads the settings again; None: they stay as they are.
         failed: Returns a future that is done when the replica had to stop by itself.
@@ -110,6 +115,9 @@ class ServerParts:
     reload: Callable[[], None] = _nothing
     renew_certificates: Callable[[], Awaitable[None]] | None = None
     problems: Callable[[], Iterable[Problem]] = tuple
+    collectors: Sequence[Collector] = ()
+    start_checks: Sequence[Callable[[ProcessSettings], None]] = ()
+    data: Sequence[Path] = ()
     loops: Mapping[str, Callable[[], Awaitable[None]]] = dataclasses.field(default_factory=dict)
     reloader: SettingsReloader | None = None
     failed: Callable[[], asyncio.Future[BaseException]] | None = None
@@ -224,11 +232,12 @@ async def _start(
         own_problems=agent.problems,
     )
     server.renew_certificates = parts.renew_certificates or server.renew_certificates
-    agent.problems.add_source(parts.problems)
+    _add_problems(agent, server, parts)
     agent.tokens.on_change(server.authorizer.default_token_changed)
     server.authorizer.held_secrets = agent.row_tokens.held
     watch_refused_reports(server.authorizer, agent)
-    server.metrics.register(AgentCollector(agent))
+    for collector in (AgentCollector(agent), *parts.collectors):
+        server.metrics.register(collector)
     agent.problems.add_source(
         partial(host_problems, agent, why_no_leader=lambda: replica.status().why_no_leader)
     )
@@ -291,6 +300,16 @@ async def _start(
         reloader.on(DNS, lambda new: dns.configure(reloaded_dns(settings.dns, new.dns)))
     replica.begin()
     return server
+
+
+def _add_problems(agent: LocalAgent, server: RegistryServer, parts: ServerParts) -> None:
+    """Let the agent of this host also watch the server."""
+    agent.problems.add_source(parts.problems)
+    agent.problems.add_source(watch_crashes(agent.now))
+    agent.problems.add_source(HeldTokens(agent, lambda: parts.machine.state.acl).problems)
+    agent.limits.sources.append(server.usage)
+    agent.start_files.checks += parts.start_checks
+    agent.start_files.data += parts.data
 
 
 async def _catch_up(replica: ReplicaAPI, server: RegistryServer, done: asyncio.Event) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -22,6 +22,12 @@ from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.lazy import CreatingGroup
 from raftreg_cli.output import Output, columns
+
+_ADDRESS: Final = (
+    "This invitation fails once all present servers are replaced. For an image, use --address "
+    "with a name that outlasts them."
+)
+_FORGET: Final = "Set forget_after_s on short-lived hosts, or their tokens stay for ever."
 
 
 def _ttl_s(ctx: click.Context, param: click.Parameter, text: str | None) -> float | None:
@@ -93,6 +99,9 @@ async def create(
             if made.user
             else "On each, run `sudo raftreg join`"
         )
+        if not (made.expires or made.user):
+            advice = _FORGET if addresses_in_word else f"{_ADDRESS} {_FORGET}"
+            click.echo(advice, err=True)
         click.echo(f"{text} {step} with this word:", err=True)
     call.show(made, made.invitation)
 
@@ -123,7 +132,7 @@ async def list_invitations(call: Call, with_ended: bool) -> None:
         (
             each.id,
             "datacenter" if each.datacenter else _person(each) or _role(each),
-            each.status,
+            "servers gone" if each.status == "valid" and each.servers == () else each.status,
             f"{each.uses} of {each.uses_max or 'any'}",
             _end(each) if each.status == "valid" else "-",
             " ".join(each.services) or ("-" if each.datacenter else "any"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import datetime
 import tempfile
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -17,7 +18,7 @@ from raftreg.config.processes import ProcessSettings
 from raftreg.durable import exists, for_this_process, make_directory_durably, sync_directory
 from raftreg.errors import ConfigurationError, Conflict, Forbidden, RaftregError
 from raftreg.model import SERVER_SERVICE
-from raftreg.schema.access.joining import HOSTS_PATH
+from raftreg.schema.access.joining import HOSTS_PATH, INVITATIONS_PATH, InvitationJson
 from raftreg.schema.servers import HTTPS_META
 from raftreg.wording import counted
 from raftreg_cli.processes.process import STOP_S
@@ -38,6 +39,7 @@ class Left(NamedTuple):
         server: It was a server.
         was_told: The cluster has removed it.
         was_copy: It was a copy of the host of that name, which stays.
+        stranded: Ids of the valid invitations whose last server it was.
     """
 
     node: str
@@ -45,6 +47,7 @@ class Left(NamedTuple):
     server: bool
     was_told: bool
     was_copy: bool
+    stranded: Sequence[str] = ()
 
     def text(self) -> str:
         """Return the result for people."""
@@ -58,6 +61,11 @@ class Left(NamedTuple):
         )
         if self.was_copy:
             told = f"This host was a copy of {node}, which keeps its tokens."
+        for each in self.stranded:
+            told += (
+                f"\nIt was the last server in invitation {each}: no host can join with that. "
+                f"Replace it, and run `sudo raftreg invite revoke {each}` on a server."
+            )
         return (
             f"{told}\nIts data and settings are in {self.data}; delete them when you like.{holds}"
         )
@@ -71,31 +79,41 @@ async def leave(layout: Layout, *, force: bool) -> Left:
         RaftregError: No server was reached.
     """
     role, node, is_copy = layout.role(), "", copies.is_other_machine(layout)
+    stranded: list[str] | None = None
     if role is not None:
         host = Host(layout, role, {})
         settings = host.settings()
         node = settings.node
         if not (force or is_copy):
             try:
-                is_copy = not await _leave_cluster(host, settings)
+                stranded = await _leave_cluster(host, settings)
+                is_copy = stranded is None
             except RaftregError as error:
                 error.message += "; run this command again later, or leave anyway with --force"
                 raise
         await _stop(host, settings)
     is_server = layout.claimed is Role.SERVER
-    return Left(node, _move_aside(layout), is_server, bool(node) and not force, is_copy)
+    return Left(
+        node, _move_aside(layout), is_server, bool(node) and not force, is_copy, stranded or ()
+    )
 
 
-async def _leave_cluster(host: Host, settings: ProcessSettings) -> bool:
-    """Remove the host from Raft and from the catalog, and revoke its tokens; False on a copy."""
+async def _leave_cluster(host: Host, settings: ProcessSettings) -> list[str] | None:
+    """Remove the host from Raft and from the catalog, and revoke its tokens.
+
+    Returns:
+        `Left.stranded`; None on a copy.
+    """
+    stranded = []
     async with host.client(await _other_servers(host, settings)) as client:
         try:
             if not host.is_server:
                 await client.operator.raft_configuration()  # an agent stays if no leader answers
                 await _stop(host, settings)
             if await copies.lives_elsewhere(client, settings):
-                return False
+                return None
             if host.is_server:
+                stranded = await _invitations_only_to(client, settings.public_https)
                 await _leave_raft(client, settings.node)
             await client.catalog.deregister(settings.node)
             await client.request("DELETE", f"{HOSTS_PATH}/{segment(settings.node)}")
@@ -104,7 +122,16 @@ async def _leave_cluster(host: Host, settings: ProcessSettings) -> bool:
                 raise
             if isinstance(settings, ServerSettings):
                 await _check_is_no_peer(settings, client)
-    return True
+    return stranded
+
+
+async def _invitations_only_to(client: RegistryClient, url: str) -> list[str]:
+    """Return the ids of the valid invitations with no other server; none after an error."""
+    rows: list[InvitationJson] = []
+    with suppress(RaftregError):
+        rows = (await client.request("GET", INVITATIONS_PATH)).json(list[InvitationJson])
+    own = (url.removeprefix("https://"),)
+    return [row.id for row in rows if row.status == "valid" and row.servers == own]
 
 
 async def _check_is_no_peer(settings: ServerSettings, client: RegistryClient) -> None:

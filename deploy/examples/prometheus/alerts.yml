@@ -87,6 +87,7 @@ groups:
       - alert: RaftregCertificateExpiring
         expr: >-
           raftreg_https_certificate_left_seconds < 14 * 86400 or raftreg_connect_root_left_seconds < 14 * 86400
+          or raftreg_raft_certificate_left_seconds < 14 * 86400
         for: 15m
         labels: {severity: warning}
         annotations:

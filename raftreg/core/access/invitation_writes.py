@@ -42,9 +42,7 @@ def create(state: State, command: InvitationCreate, changes: Changes) -> str | R
     if new.id in rows:
         return Refused("conflict", f"invitation {new.id} exists already", 409)
     if len(rows) >= INVITATIONS_MAX:
-        ended = (row.id for row in rows.values() if row.standing(new.created_ms) in ENDED)
-        # The invitation of a person stays, since its revocation ends that person's token.
-        unused = (each for each in ended if person_accessor(each) not in state.acl.tokens)
+        unused = (row.id for row in rows.values() if is_replaceable(state, row, new.created_ms))
         if (oldest := next(unused, None)) is None:
             text = f"there are {INVITATIONS_MAX} valid invitations: see `raftreg invite list`"
             return Refused("too_many", f"{text}, and revoke some", 400)
@@ -52,6 +50,14 @@ def create(state: State, command: InvitationCreate, changes: Changes) -> str | R
     rows[new.id] = new
     changes.replaced.append(Note("invitation", "created", new.id))
     return new.id
+
+
+def is_replaceable(state: State, row: Invitation, now_ms: int) -> bool:
+    """Return whether a full table may drop an invitation.
+
+    The invitation of a person stays, since its revocation ends that person's token.
+    """
+    return row.standing(now_ms) in ENDED and person_accessor(row.id) not in state.acl.tokens
 
 
 def revoke(state: State, command: InvitationRevoke, changes: Changes) -> bool:

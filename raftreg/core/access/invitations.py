@@ -38,6 +38,7 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         read_only: That person may only read.
         datacenter: Terms for the datacenter that it admits in place of hosts.
         created_ms, expires_ms: Milliseconds since the Unix epoch; `expires_ms` 0: never.
+        addresses: Those in its text, if all were addresses of servers; otherwise empty.
     """
 
     secret_hash: bytes
@@ -53,6 +54,7 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     revoked: bool = False
     created_ms: int = 0
     expires_ms: int = 0
+    addresses: tuple[str, ...] = ()
 
     @property
     def id(self) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final, TypeVar
 
 import msgspec
@@ -73,6 +73,12 @@ class AclTable:
     def children(self, accessor: str) -> list[AclToken]:
         """Return the tokens whose parent is this token, sorted by accessor."""
         return [self.tokens[each] for each in sorted(self._children.get(accessor, ()))]
+
+    def child_counts(self) -> Iterator[tuple[str, int]]:
+        """Yield the holder of each parent with the number of its children. Tokens may change."""
+        for accessor, children in self._children.copy().items():
+            if parent := self.tokens.get(accessor):
+                yield parent.origin.holder or accessor, len(children)
 
     def policy_named(self, name: str) -> AclPolicy | None:
         """Return a policy by name; letter case is ignored."""

@@ -158,6 +158,19 @@ class CatalogRows:
         """Return the number of instances on a node, and that of all checks on it."""
         return len(self._services.get(node, ())), len(self._checks.get(node, ()))
 
+    def instance_counts(self) -> Iterator[tuple[str, int]]:
+        """Iterate over the nodes that have instances, with the number of these."""
+        return zip(self._services, map(len, self._services.values()), strict=True)
+
+    def check_counts(self) -> Iterator[tuple[str, int]]:
+        """Iterate over the nodes that have checks, with the number of all checks on each."""
+        return zip(self._checks, map(len, self._checks.values()), strict=True)
+
+    def own_check_counts(self) -> Iterator[tuple[str, int]]:
+        """Yield node and number of checks of each instance, and each node itself, that has any."""
+        for (node, _), rows in self._checks_of.items():
+            yield node, len(rows) if isinstance(rows, dict) else 1
+
     def stored_service_id(self, node: str, service_id: str) -> str:
         """Return the id of an instance on a node that differs in letter case at most.
 

@@ -8,6 +8,7 @@ from typing import Final
 
 from raftreg.config import HttpLimits
 from raftreg.http.reply import TEXT, head_bytes
+from raftreg.thresholds import LimitUse
 
 #: Lower bound of the default limit, for processes that may open very few files.
 _DESCRIPTORS_MIN: Final = 32
@@ -67,6 +68,17 @@ class ConnectionLimits:
         if client:
             self._by_client[client] = open_now + 1
         return ""
+
+    def usage(self) -> LimitUse:
+        """Return the use of the limit that is nearer: that of all clients, or of one address."""
+        remedy = "Close idle ones, or raise http.{}, which follows the limit of open files if 0."
+        most = max(self._by_client.values(), default=0)
+        if most / self.client_max > self._total / self.total_max:
+            remedy = remedy.format("connections_per_client_max")
+            return LimitUse("connections from one address", most, self.client_max, remedy)
+        return LimitUse(
+            "connections", self._total, self.total_max, remedy.format("connections_max")
+        )
 
     def release(self, client: str) -> None:
         """Remove a closed connection from the counts."""

@@ -157,11 +157,11 @@ class HttpListener:
         limits = partial(
             ConnectionLimits, self._settings, descriptor_limit(), server=admission is not None
         )
-        self._limits, self._stream_limits = limits(), limits(streams=True)
+        self.limits, self._stream_limits = limits(), limits(streams=True)
         self._overload = OverloadSigns(now) if admission is None else admission.signs
         self._handshake_queue = HandshakeQueue(now, self._overload)
         turns = LinkTurns(now, self._overload)
-        self.links = AcceptedLinks(self._new_stream, self._limits.release, turns)
+        self.links = AcceptedLinks(self._new_stream, self.limits.release, turns)
         #: One cache for each kind of connection, since the accepted hosts differ.
         self._heads = {
             kind: HeaderCache(partial(self._accepts_host, kind=kind), is_local=kind.is_local)
@@ -350,7 +350,7 @@ class HttpListener:
         """Register a connection, or refuse it above the limits; see `ConnectionOwner.opened`."""
         if not connection.is_stream:
             connection.client = _client_of(transport)
-            if reason := self._limits.admit(connection.client):
+            if reason := self.limits.admit(connection.client):
                 self._log_refusal(reason)
                 # `not_proposed` makes our clients try another server. Consul uses this status.
                 self.dismiss(transport, last_response(429, reason, "not_proposed"))
@@ -361,7 +361,7 @@ class HttpListener:
     def closed(self, connection: Connection) -> None:
         """Remove a connection that was closed."""
         self._connections.discard(connection)
-        (self._stream_limits if connection.is_stream else self._limits).release(connection.client)
+        (self._stream_limits if connection.is_stream else self.limits).release(connection.client)
         self._drained.set()
 
     def upgrade(self, connection: Connection, transport: asyncio.Transport) -> bool:
@@ -388,7 +388,7 @@ class HttpListener:
     def handshake_began(self, connection: HttpsConnection, transport: asyncio.Transport) -> bool:
         """See `HandshakeOwner.handshake_began`."""
         client = _client_of(transport)
-        reason = self._limits.admit(client)
+        reason = self.limits.admit(client)
         if reason:
             self._log_refusal(reason)
             transport.abort()
@@ -400,7 +400,7 @@ class HttpListener:
     def handshake_ended(self, connection: HttpsConnection) -> None:
         """See `HandshakeOwner.handshake_ended`."""
         self._handshakes.discard(connection)
-        self._limits.release(connection.client)
+        self.limits.release(connection.client)
 
     def handshake_failed(self, connection: HttpsConnection, reason: str) -> None:
         """See `HandshakeOwner.handshake_failed`. Log at most every `REFUSED_LOGGED_S` seconds."""

@@ -16,6 +16,7 @@ from typing import Protocol, TypeVar
 from raftreg.core.changes import Topic
 from raftreg.errors import RaftregError
 from raftreg.http.error_responses import TooManyWatches
+from raftreg.thresholds import LimitUse
 
 WATCHERS_MAX = 100_000
 #: Calls of `WatchHub.wait` that return in one turn of the event loop. Each may take 0.3 ms to
@@ -116,6 +117,11 @@ class WatchHub:
     def count(self) -> int:
         """Number of waiters."""
         return self._count
+
+    def usage(self, streams: int = 0) -> LimitUse:
+        """Return the use of the limit, which waiters share with some streams."""
+        remedy = "Find the client that leaks them, or raise http.watchers_max."
+        return LimitUse("blocking queries", self._count + streams, self._watchers_max, remedy)
 
     async def wait(self, topics: Iterable[Topic], timeout_s: float) -> bool:
         """Wait until one of the topics is published.

@@ -20,7 +20,6 @@ from raftreg.core.config.entries.chaos import ObjectiveSettings
 from raftreg.core.config.entries.settings import MeshConfigError
 from raftreg.core.dates import DAY_MS, index_at
 from raftreg.core.mesh import reads as mesh_reads
-from raftreg.core.mesh.connect_ca import Root
 from raftreg.core.reads import ServiceEntry
 from raftreg.core.state import State
 from raftreg.durations import format_duration
@@ -29,12 +28,13 @@ from raftreg.mesh.chaos.gates import chaos_settings, service_of
 from raftreg.mesh.settings import DEFAULTS
 from raftreg.mesh.settings_reader import service_settings
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, KVEntry, Status
+from raftreg.problems import Problem
 from raftreg.schema.catalog.proxies import PASSED_AS_TCP
 from raftreg.wording import with_and
 
 CRITICAL_DAYS: Final = 7
 UNWRITTEN_DAYS: Final = 90
-ROOT_DAYS: Final = 30
+ROTATE_ROOT: Final = "raftreg mesh rotate-root"
 #: Findings of one kind in a response.
 FINDINGS_MAX: Final = 100
 #: Keys of raftreg itself.
@@ -88,7 +88,7 @@ def findings(
     keys: Iterable[KVEntry],
     now_ms: int,
     service: str = "",
-    imported_root: Root | None = None,
+    ending_root: Problem | None = None,
     only: str = "",
 ) -> Generator[None, None, FindingsJson]:
     """Return the findings about all services and keys, or about one service, in small steps.
@@ -98,14 +98,14 @@ def findings(
         keys: The keys that the caller may see.
         now_ms: Wall time.
         service: Name of the service; "" for all, and for keys and certificates.
-        imported_root: The active root certificate of the mesh, unless the registry renews it.
+        ending_root: The problem of an imported root certificate of the mesh that ends soon.
         only: The kind to look for; "" for all.
     """
     services = (yield from _services(state, service)) if only in ("", *_FINDERS) else []
     kinds = {kind: find(state, services, now_ms) for kind, find in _FINDERS.items()}
     kinds[PASSED_AS_TCP] = _passed_as_tcp(state, service)
     if not service:
-        kinds["root-ends"] = _ending_root(imported_root, now_ms)
+        kinds["root-ends"] = _ending_root(ending_root)
         kinds["old-key"] = _old_keys(state, keys, now_ms)
     found = FindingsJson(Findings=[], Unknown={})
     for kind, rows in kinds.items():
@@ -312,19 +312,18 @@ def _empty_schedules(state: State, services: Sequence[Service], now_ms: int) -> 
 # -- the registry ----------------------------------------------------------------------------------
 
 
-def _ending_root(root: Root | None, now_ms: int) -> _Rows:
-    """Look for a root certificate that ends soon and that the registry does not renew."""
-    if root is None or root.not_after - now_ms / 1000 > ROOT_DAYS * DAY_MS / 1000:
+def _ending_root(problem: Problem | None) -> _Rows:
+    """Show the problem of a root certificate as a finding."""
+    if problem is None:
         return
     yield FindingJson(
         Kind="root-ends",
         Service="",
         Key="",
-        What=f"The imported root certificate of the mesh ends in less than {ROOT_DAYS} days.",
-        Why="Then all calls between sidecars fail. The command lets the registry make the next "
-        "root, and renew it; docs/guides/sidecar.md tells how to import another one.",
-        Fix="""curl -X PUT -d '{"Rotate": true}' """
-        "http://127.0.0.1:8500/v1/connect/ca/configuration",
+        What=problem.fact,
+        Why="The command lets the registry make the next root, and renew it; "
+        "docs/guides/sidecar.md tells how to import another one.",
+        Fix=ROTATE_ROOT,
     )
 
 

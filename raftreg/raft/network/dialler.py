@@ -11,9 +11,11 @@ from collections.abc import Callable
 from raftreg import resolver
 from raftreg.errors import RaftregError
 from raftreg.raft.network.connection import Connection, Disconnected
-from raftreg.raft.network.handshake import HandshakeTimeout
+from raftreg.raft.network.handshake import AuthenticationFailed, HandshakeTimeout
+from raftreg.raft.network.peer_errors import Refused
 from raftreg.raft.network.peers import Address, TransportLimits
 from raftreg.raft.network.security import tls_failure
+from raftreg.thresholds import Failures
 
 
 class SelfConnected(RaftregError):
@@ -44,6 +46,7 @@ class Dialler:
         connection: Current connection or attempt.
         peer_id: Id of the last peer that answered at this address; None before the first answer.
         refusals: Number of attempts that have ended after the peer's greeting, unauthenticated.
+        handshakes: Failures of attempts in which one server has refused the other.
     """
 
     def __init__(
@@ -62,6 +65,7 @@ class Dialler:
         self.connection: Connection | None = None
         self.peer_id: str | None = None
         self.refusals = 0
+        self.handshakes = Failures[None](clock)
         self.task: asyncio.Task[None] | None = None
         self._limits = limits
         self._make_connection = make_connection
@@ -96,6 +100,8 @@ class Dialler:
         while True:
             began_s = self._clock()
             error = await self._hold_connection()
+            is_refusal = isinstance(error, AuthenticationFailed | Refused)
+            self.handshakes.note(None, str(error) if is_refusal else "")
             # A peer that accepts and closes at once must not be dialled in a tight loop.
             lasted = self._clock() - began_s >= limits.backoff_s_max
             failures = 0 if lasted and isinstance(error, Disconnected) else failures + 1

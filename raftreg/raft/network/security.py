@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from raftreg.config.certificate_ends import End, chain_ends
 from raftreg.config.certificates import for_openssl
 from raftreg.config.text_files import read_plain_pem
 from raftreg.decoding import file_text
@@ -47,6 +48,7 @@ class Security:
 
     Attributes:
         credentials: Fingerprints of the keys or CAs in force; `reload` replaces them.
+        ends: When the certificate in force and its CAs expire.
     """
 
     def __init__(
@@ -65,6 +67,7 @@ class Security:
         self._role_name = f"server.{datacenter}.raftreg"
         self._contexts: dict[Side, ssl.SSLContext] | None = None
         self.credentials = Credentials.of_keys(keys)
+        self.ends: list[End] = []
         self.reload()
 
     @classmethod
@@ -128,6 +131,7 @@ class Security:
         """
         if self._tls is not None:
             self._contexts, self.credentials = _tls_contexts(self._tls), _describe(self._tls)
+            self.ends = chain_ends(str(self._tls.cert), str(self._tls.ca))
         elif self._key_file is not None:
             self._keys = _read_keys(self._key_file)
             self.credentials = Credentials.of_keys(self._keys)

@@ -310,6 +310,16 @@ class PeerTransport:
         addresses = {at for seed in self._seeds for at in self._names.expand([seed]) or [seed]}
         return sorted(addresses - answered)
 
+    def refusals(self) -> dict[Address, str]:
+        """Return why handshakes keep failing, by dialled address, while a server is missing."""
+        needed = self._names.expand([*self._wanted.values(), *(self._seeds if self._seeks else ())])
+        return {
+            address: cause
+            for address, dialler in self._diallers.items()
+            for cause in dialler.handshakes.lasting().values()
+            if address in needed and not (self._is_complete() or self._is_in_use(address))
+        }
+
     def disconnect(self, peer_id: str, reason: RaftregError) -> None:
         """Close both connections with a peer at once. It is dialled again."""
         for connection in filter(None, (self._outbound.get(peer_id), self._inbound.get(peer_id))):

@@ -64,6 +64,7 @@ from raftreg.remote.forwarding.first_attempts import (
 from raftreg.remote.forwarding.responses import ServerResponse, end_to_end
 from raftreg.schema import json
 from raftreg.schema.config.author import AUTHOR_HEADER, MESSAGE_HEADER
+from raftreg.thresholds import LimitUse
 
 KV_PREFIX = "/v1/kv/"
 HISTORY_PREFIX = "/v1/history"
@@ -169,6 +170,11 @@ class Forwarder:
         self.watches = 0
         self._waits: dict[Wait, None] = {}
         self._is_stopping = False
+
+    def usage(self) -> LimitUse:
+        """Return the use of the limit of blocking queries."""
+        remedy = "Find the client that leaks them, or let it ask the servers."
+        return LimitUse("forwarded blocking queries", self.watches, self._watches_max, remedy)
 
     def end_watches(self) -> None:
         """End all blocking queries and streams, also later ones: they would delay the stop."""

@@ -137,6 +137,7 @@ class InvitationJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal")
         invitation: The text for `raftreg join`; only the response to its creation has it.
         used_by: Names of the hosts, or of the person, that have a token from it.
         datacenter: Public name of this datacenter, if it invites another one.
+        servers: Its addresses that servers still have. Null if that is unknown, as for names.
     """
 
     id: str = msgspec.field(name="ID")
@@ -153,6 +154,7 @@ class InvitationJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal")
     read_only: bool = False
     used_by: tuple[str, ...] = ()
     datacenter: str = ""
+    servers: tuple[str, ...] | None = None
 
 
 class JoinBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):

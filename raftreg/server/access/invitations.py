@@ -28,6 +28,7 @@ from raftreg.schema.access.joining import (
     Word,
 )
 from raftreg.server.access.base import MISSING, OFF, READ, WRITE, AclEndpoints, while_on
+from raftreg.server.access.problems import server_addresses, servers_left
 from raftreg.server.cluster.server_list import listed_servers
 from raftreg.server.handlers import Context, read_body
 from raftreg.server.history.actors import actor_of
@@ -73,12 +74,15 @@ class Invitations(AclEndpoints):
         settings = self._context.settings
         check_can_admit(settings, server=body.server)
         secret = bytes.fromhex(self._context.new_id().replace("-", ""))
-        addresses = body.addresses or https_addresses(self._context)
+        servers = https_addresses(self._context)
+        addresses = body.addresses or servers
         word = new_word(settings, addresses, secret, server=body.server)
         word = msgspec.structs.replace(
             word, is_exclusive=bool(body.addresses), user=body.user or ""
         )
         row = new_invitation(body, secret, self._now_ms())
+        if set(addresses) <= set(servers):
+            row = msgspec.structs.replace(row, addresses=addresses)
         await self._context.writes.propose(InvitationCreate(invitation=row), actor_of(request))
         return Reply(msgspec.json.encode(invitation_json(row, row.created_ms, word.text())))
 
@@ -98,7 +102,12 @@ class Invitations(AclEndpoints):
         holders: defaultdict[str, list[str]] = defaultdict(list)
         for token in self.table.tokens.values():
             holders[token.origin.invitation].append(token.origin.holder)
-        listed = [invitation_json(row, now_ms, used_by=holders[row.id]) for row in rows]
+        context = self._context
+        servers = server_addresses(context.replica.status(), context.machine.state.catalog)
+        listed = [
+            invitation_json(row, now_ms, "", holders[row.id], servers_left(row, servers))
+            for row in rows
+        ]
         return Reply(msgspec.json.encode(listed))
 
     @operation(
@@ -158,7 +167,11 @@ def new_word(
 
 
 def invitation_json(
-    row: Invitation, now_ms: int, word: str = "", used_by: Iterable[str] = ()
+    row: Invitation,
+    now_ms: int,
+    word: str = "",
+    used_by: Iterable[str] = (),
+    servers: tuple[str, ...] | None = None,
 ) -> InvitationJson:
     """Return an invitation as the API shows it."""
     return InvitationJson(
@@ -176,6 +189,7 @@ def invitation_json(
         read_only=row.read_only,
         used_by=tuple(sorted(used_by)),
         datacenter=row.datacenter.name if row.datacenter else "",
+        servers=servers,
     )
 
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Final
 
 import msgspec
 import structlog
@@ -32,14 +34,19 @@ from raftreg.http.access.permissions import (
 from raftreg.http.operation import DATACENTER, PLAIN, operation
 from raftreg.http.params import DEFAULT_READ
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
+from raftreg.problems import Problem
 from raftreg.schema.access.joining import CA_PATH, HOSTS_PATH, JOIN_PATH, JoinBody, Welcome
 from raftreg.server.access.base import OFF, AclEndpoints, while_on
 from raftreg.server.access.invitations import ca_of, check_can_admit, decoded_body, https_addresses
 from raftreg.server.access.recent_counts import RecentCounts
 from raftreg.server.handlers import Context
 from raftreg.server.writes import RefusedByRules
+from raftreg.thresholds import Failures
 from raftreg.tls.authority import certificates_only
 from raftreg.tls.rotation import rotation_of
+
+#: Hosts join rarely, and try only once.
+_QUIET_S: Final = 300.0
 
 _log = structlog.get_logger("raftreg.server.acl.joining")
 _join_decoder = JsonDecoder[JoinBody](JoinBody)
@@ -58,6 +65,21 @@ class Joining(AclEndpoints):
     def __init__(self, context: Context) -> None:
         super().__init__(context)
         self._refusals = RecentCounts(context.clock.monotonic)
+        #: By `_admitted`, so that a join at any server ends the series.
+        self._failures = Failures[int](context.clock.monotonic, _QUIET_S)
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield a problem while several hosts are refused, and none is admitted."""
+        if cause := self._failures.lasting().get(self._admitted()):
+            yield Problem(
+                "joins_failing",
+                f"Server {self._context.settings.node} keeps refusing new hosts: {cause}.",
+                "Compare their invitation with `sudo raftreg invite list --all`. The log names "
+                "the hosts as join_refused.",
+            )
+
+    def _admitted(self) -> int:
+        return sum(row.uses for row in self._context.machine.state.invitations.values())
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
@@ -108,6 +130,8 @@ class Joining(AclEndpoints):
             try:
                 is_server = await self._admit(body, client)
             except (RefusedByRules, Conflict) as error:
+                if error.code != "too_many":  # a full table has its own problem
+                    self._failures.note(self._admitted(), error.message, client)
                 if self._refusals.add(client):
                     node = body.node or ""
                     _log.warning("join_refused", client=client, node=node, reason=error.message)

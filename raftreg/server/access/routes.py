@@ -38,7 +38,6 @@ from raftreg.server.access.base import (
 from raftreg.server.access.bodies import BODY_BYTES_MAX, has_variable, template_of
 from raftreg.server.access.grants import HostGrants
 from raftreg.server.access.invitations import Invitations
-from raftreg.server.access.joining import Joining
 from raftreg.server.access.json import PolicyJson, TemplateVariablesJson, policy_json
 from raftreg.server.access.policies import Policies, Roles
 from raftreg.server.access.tokens import Tokens
@@ -107,8 +106,7 @@ class AccessControl:
 
     def __init__(self, context: Context) -> None:
         self._parts = [
-            kind(context)
-            for kind in (Tokens, Policies, Roles, Invitations, Joining, HostGrants, _Others)
+            kind(context) for kind in (Tokens, Policies, Roles, Invitations, HostGrants, _Others)
         ]
 
     def routes(self) -> list[web.RouteDef]:

@@ -10,7 +10,7 @@ from raftreg.http.reply import Reply
 from raftreg.http.request_options import query_of
 from raftreg.mesh.chaos.findings import FindingsJson, findings
 from raftreg.server.handlers import Endpoints, ReadRequest, frozen_state, visible_state
-from raftreg.server.mesh.certificates import is_generated
+from raftreg.server.mesh.root_expiry import ending_root
 from raftreg.slices import finish
 
 
@@ -44,7 +44,5 @@ class Findings(Endpoints):
         seen = frozen_state(visible_state(state, reading.access))
         keys = state.kv.select(reading.access.key_ranges(state.kv, [] if service else [("", "")]))
         now_ms = int(self._context.clock.wall() * 1000)
-        root = state.connect.active
-        if root is not None and is_generated(root, state.connect.cluster_id):
-            root = None
+        root = ending_root(state, now_ms / 1000)
         return reading.reply(index, await finish(findings(seen, keys, now_ms, service, root, kind)))

@@ -6,7 +6,7 @@ import asyncio
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import aiohttp
 import msgspec
@@ -55,6 +55,14 @@ class Unavailable(IssuerDown):
         return Unavailable(self._details)
 
 
+class Outage(NamedTuple):
+    """The state of an issuer at this server. `cause` is "" if the last exchange has succeeded."""
+
+    url: str
+    cause: str
+    stops_logins: bool
+
+
 class IssuerClient:
     """Sends requests to one issuer, and limits the logins that wait for it.
 
@@ -65,12 +73,14 @@ class IssuerClient:
 
     Attributes:
         failure: Error of the last exchange, for the log and for operators; "" if it succeeded.
+        has_refused: A login has failed for that reason, and no exchange has succeeded since.
     """
 
     def __init__(
         self, session: Callable[[], aiohttp.ClientSession], proxies: Proxies, ca: str
     ) -> None:
         self.failure = self._cause = self._route = ""
+        self.has_refused = False
         self._proxies = proxies
         self._session = session
         self._ca = ca
@@ -105,6 +115,7 @@ class IssuerClient:
                 self.failure += f": {details}"
             raise self.error() from None
         self.failure = self._cause = ""
+        self.has_refused = False
 
     async def tls(self) -> ssl.SSLContext:
         """Return the TLS settings. Raises `ValueError` for invalid CAs."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shlex
+from collections.abc import Iterator
 from typing import Final
 
 import aiohttp
@@ -12,12 +14,14 @@ from raftreg.background import logged_errors
 from raftreg.client.transport.aiohttp_connector import tcp_connector
 from raftreg.clock import Clock
 from raftreg.core.login.records import AuthMethod
+from raftreg.problems import Problem
 from raftreg.server.login.configs import JwtConfig, config_of
 from raftreg.server.login.issuer_client import IssuerClient
 from raftreg.server.login.key_sets import KeySet
 from raftreg.server.login.proxies import Proxies
 from raftreg.server.login.token_reviews import TokenReviews
 from raftreg.server.machine import RegistryMachine
+from raftreg.thresholds import Failures
 
 PERIOD_S: Final = 10.0
 
@@ -35,6 +39,7 @@ class Issuers:
         self._clock = clock
         self._proxies = Proxies(os.environ)
         self._verifiers: dict[tuple[str, bytes], Verifier] = {}
+        self._failures = Failures[str](clock.monotonic)
         self._session: aiohttp.ClientSession | None = None
 
     def of(self, method: AuthMethod) -> Verifier:
@@ -60,19 +65,37 @@ class Issuers:
             if self._session is not None:
                 await self._session.close()
 
+    def problems(self, node: str) -> Iterator[Problem]:
+        """Yield the issuers that keep failing at this server. Call it regularly."""
+        for row in self._machine.state.logins.methods.values():
+            if (verifier := self._verifiers.get((row.name, row.config))) is None:
+                continue
+            url, cause, stops_logins = verifier.outage()
+            self._failures.note(row.name, cause)
+            if cause and row.name in self._failures.lasting():
+                effect = "fail" if stops_logins else "work with the known keys for up to a day"
+                yield Problem(
+                    "issuer_unavailable",
+                    f"Server {node} can't use {url.partition('?')[0]}, the issuer of the auth "
+                    f"method {row.name}: {cause}. Logins at this server {effect}.",
+                    f"Check the issuer, the network and the proxy settings of {node}, and "
+                    f"`sudo raftreg acl auth-method read {shlex.quote(row.name)}`.",
+                    warning=not stops_logins,
+                    part=row.name,
+                )
+
     def _refresh(self) -> None:
         methods = self._machine.state.logins.methods.values()
         self._verifiers = {(row.name, row.config): self.of(row) for row in methods}
         for each in self._verifiers.values():
-            if isinstance(each, KeySet):
-                each.refresh()
+            each.refresh()
 
     def _new(self, method: AuthMethod) -> Verifier:
         config = config_of(method)
         client = IssuerClient(self._open_session, self._proxies, config.ca)
         if isinstance(config, JwtConfig):
             return KeySet(method.name, config, client, self._clock, self._tasks.create_task)
-        return TokenReviews(config, client)
+        return TokenReviews(config, client, self._tasks.create_task)
 
     def _open_session(self) -> aiohttp.ClientSession:
         if self._session is None:

@@ -18,7 +18,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.server.login import jwts
 from raftreg.server.login.binding import Identity
 from raftreg.server.login.configs import JwtConfig
-from raftreg.server.login.issuer_client import IssuerClient, Unusable
+from raftreg.server.login.issuer_client import IssuerClient, Outage, Unusable
 
 REFRESH_S: Final = 600.0
 #: Least time between two fetches that logins cause.
@@ -65,9 +65,15 @@ class KeySet:
             raise InvalidRequest(f"Invalid Auth Method: {text}") from None
 
     def refresh(self) -> None:
-        """Start a fetch if the keys are old."""
-        if self._clock.monotonic() - self._fetched_s >= REFRESH_S:
+        """Start a fetch if the keys are old, or if the last one has failed."""
+        if self._client.failure or self._clock.monotonic() - self._fetched_s >= REFRESH_S:
             self._fetching(0.0)
+
+    def outage(self) -> Outage:
+        """Return the state of the issuer."""
+        has_keys = self._clock.monotonic() - self._fetched_s <= KEPT_S
+        client = self._client
+        return Outage(self._config.url, client.failure, client.has_refused or not has_keys)
 
     async def identify(self, jwt: str) -> Identity:
         """Verify a JWT. Only a JWT with an unknown key waits for the issuer.
@@ -103,6 +109,7 @@ class KeySet:
                 await asyncio.wait([self._fetching(pause_s, is_asked=True)])
             self._asked_for.add(kid)
         if client.failure:
+            client.has_refused = True
             raise client.error()
 
     def _fetching(self, pause_s: float, *, is_asked: bool = False) -> asyncio.Task[None]:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import hashlib
+import shlex
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 import structlog
@@ -19,6 +21,7 @@ from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, PermissionDenied
 from raftreg.http.operation import DATACENTER, operation
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_origin import address_of
+from raftreg.problems import Problem
 from raftreg.raft.api import RequestId
 from raftreg.raft.dedup import owned
 from raftreg.schema import json
@@ -35,6 +38,7 @@ from raftreg.server.login.issuers import Issuers
 from raftreg.server.login.json import DryRunJson, LoginBody, description_of
 from raftreg.server.login.jwts import JWT_BYTES_MAX, check_form
 from raftreg.server.writes import REQUEST_ID_HEADER, parse_request_id, write_head
+from raftreg.thresholds import Failures
 
 #: Logins with one JWT, in a minute at one server.
 REPEATS_MAX: Final = 100
@@ -76,7 +80,34 @@ class Logins(AclEndpoints):
         self._issuers = issuers
         self._secrets = RecentSecrets(context.leader, context.clock, b"login", _SECRETS_KEPT_S)
         self._sent = RecentCounts(context.clock.monotonic, REPEATS_MAX, _JWTS_MAX, shares=False)
+        #: By `_key`.
+        self._failures = Failures[tuple[str, int]](context.clock.monotonic)
         self._refusals = RecentCounts(context.clock.monotonic)
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield the issuers that fail, and the auth methods that keep refusing all logins."""
+        node = self._context.settings.node
+        yield from self._issuers.problems(node)
+        for key, cause in sorted(self._failures.lasting().items()):
+            if key == self._key(name := key[0]):
+                shown = f"read {shlex.quote(name)}" if name else "list"
+                yield Problem(
+                    "logins_failing",
+                    f"Logins by {name or 'an unknown auth method'} keep failing at server {node}: "
+                    f"{cause}.",
+                    f"Compare the logins with `sudo raftreg acl auth-method {shown}` and "
+                    "`sudo raftreg acl binding-rule list`.",
+                    part=name,
+                )
+
+    def _key(self, name: str) -> tuple[str, int]:
+        """Return name and revision of a method, so that a change ends its series of failures.
+
+        All unknown methods share the name "", with the number of methods.
+        """
+        table = self._context.machine.state.logins
+        method = table.method(name)
+        return (method.name, method.revision) if method else ("", len(table.methods))
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
@@ -118,10 +149,17 @@ class Logins(AclEndpoints):
             )
         request_id = _request_id(request, digest + fields.text("AuthMethod"))
         for _ in range(_ATTEMPTS):
-            decision = await self._decide(fields)
-            if (
-                reply := await self._create(request, decision, description, request_id)
-            ) is not None:
+            decision, key = None, self._key(fields.text("AuthMethod"))
+            try:
+                decision = await self._decide(fields)
+                reply = await self._create(request, decision, description, request_id)
+            except Forbidden as error:
+                refuses_all = decision is not None and not decision.rules
+                client = None if refuses_all else address_of(request)[:64]
+                self._failures.note(key, error.message, client)
+                raise
+            if reply is not None:
+                self._failures.note(key, "")
                 return reply
             request_id = None
         raise NotProposed("the rules of this auth method keep changing: try again")

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import re
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 
+from raftreg.background import logged_errors
+from raftreg.client.failures import IssuerDown
 from raftreg.errors import InvalidRequest
 from raftreg.server.login.binding import Identity
 from raftreg.server.login.configs import KubernetesConfig
-from raftreg.server.login.issuer_client import IssuerClient, Missing
+from raftreg.server.login.issuer_client import IssuerClient, Missing, Outage
 from raftreg.server.login.jwts import BadJwt
+from raftreg.server.login.key_sets import Spawn
 
 REVIEWS_MAX: Final = 16
 _API: Final = "authentication.k8s.io/v1"
@@ -46,7 +50,9 @@ class _Account(msgspec.Struct):
 class TokenReviews:
     """Verifies the JWTs of one Kubernetes cluster."""
 
-    def __init__(self, config: KubernetesConfig, client: IssuerClient) -> None:
+    def __init__(self, config: KubernetesConfig, client: IssuerClient, spawn: Spawn) -> None:
+        self._spawn = spawn
+        self._reviewer = config.reviewer
         self._url = config.url
         self._headers = {"Authorization": f"Bearer {config.reviewer}"}
         self._client = client
@@ -58,6 +64,20 @@ class TokenReviews:
             await self._client.tls()
         except ValueError as error:
             raise InvalidRequest(f"Invalid Auth Method: error checking CACert: {error}") from None
+
+    def refresh(self) -> None:
+        """After a failure, review the method's own JWT: an outage must end without a login."""
+        if self._client.failure:
+            self._spawn(self._probe())
+
+    async def _probe(self) -> None:
+        with logged_errors("review of a token"), suppress(IssuerDown):
+            async with self._client.exchange():
+                await self._review(self._reviewer)
+
+    def outage(self) -> Outage:
+        """Return the state of the API server."""
+        return Outage(self._url, self._client.failure, stops_logins=True)
 
     async def identify(self, jwt: str) -> Identity:
         """Return the service account of a JWT. Raises `BadJwt` or `IssuerDown`."""

@@ -166,7 +166,7 @@ class CertificateIssuer:
                 "root_ends",
                 root=root.id,
                 left_s=round(root.not_after - self._clock.wall()),
-                remedy="set a new root: PUT /v1/connect/ca/configuration",
+                remedy="run `raftreg mesh rotate-root`, or import another root",
             )
 
     async def change(

@@ -72,8 +72,12 @@ def new_root(
 
 def is_generated(root: Root, cluster_id: str) -> bool:
     """Report whether a root was made by `new_root`; False for an imported one."""
-    certificate = x509.load_pem_x509_certificate(root.certificate.encode())
-    return certificate.subject == _subject(cluster_id)
+    return is_generated_pem(root.certificate, cluster_id)
+
+
+def is_generated_pem(certificate: str, cluster_id: str) -> bool:
+    """Do the same as `is_generated` for the certificate of a root."""
+    return x509.load_pem_x509_certificate(certificate.encode()).subject == _subject(cluster_id)
 
 
 def import_root(certificate_pem: str, key_pem: str, *, previous: Root | None = None) -> Root:

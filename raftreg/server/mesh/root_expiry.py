@@ -1,4 +1,4 @@
-"""Makes the commands that end the trust in replaced roots of the mesh. Pure."""
+"""Ends the trust in replaced roots of the mesh, and reports the end of an imported one. Pure."""
 
 from __future__ import annotations
 
@@ -10,8 +10,11 @@ from msgspec.structs import replace
 from raftreg.core.levels import ROOT_DEADLINES
 from raftreg.core.mesh.connect_ca import AuthoritySet, still_trusted
 from raftreg.core.state import State
+from raftreg.mesh.chaos.findings import ROTATE_ROOT
 from raftreg.mesh.clock_offset import BACKDATED_S
+from raftreg.problems import Problem
 from raftreg.server.mesh.certificates import is_generated
+from raftreg.thresholds import expiry
 
 
 def dated(command: AuthoritySet, state: State, wall_s: float) -> AuthoritySet:
@@ -40,3 +43,18 @@ def due_command(state: State, cluster_time_ms: int, wall_s: float) -> AuthorityS
     command = dated(AuthoritySet(previous=authority.active.id), state, wall_s)
     kept = still_trusted(authority.roots, command, authority.leaf_ttl_s, cluster_time_ms)
     return None if kept == authority.roots else command
+
+
+def ending_root(state: State, wall_s: float) -> Problem | None:
+    """Return the problem of an active root that ends soon, unless the registry renews it."""
+    root = state.connect.active
+    end = expiry(root.not_after, wall_s) if root else None
+    if root is None or end is None or is_generated(root, state.connect.cluster_id):
+        return None
+    return Problem(
+        "mesh_root_expiry",
+        f"The imported root certificate of the mesh {end.text}. From then on, no service gets a "
+        "certificate, and all calls between sidecars fail.",
+        f"Run `sudo {ROTATE_ROOT}`, or import another root (docs/guides/sidecar.md).",
+        warning=end.is_ahead,
+    )

@@ -250,3 +250,14 @@ async def _has(http: aiohttp.ClientSession, path: str, text: bytes) -> bool:
                 body += part
     encoded = [base64.b64encode(b" " * shift + text)[4:-4] for shift in range(3)]
     return any(each in body for each in (text, *encoded))
+
+
+async def test_a_service_that_keeps_getting_no_leaf_is_a_problem() -> None:
+    clock = ManualClock()
+    mesh = certificates.MeshCertificates(cast(RegistryClient, _NoSigner()), "dc1", clock, Random(1))
+    for _ in range(3):
+        assert not list(mesh.problems())
+        clock.advance(10)
+        await asyncio.gather(mesh.leaf("web"), return_exceptions=True)
+    (found,) = mesh.problems()
+    assert ("for web: No cluster leader" in found.fact, found.warning) == (True, False)

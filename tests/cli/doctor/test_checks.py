@@ -11,8 +11,9 @@ import pytest
 
 from raftreg.config import AgentSettings, HttpLimits, ServerSettings
 from raftreg.core import levels
+from raftreg.problems import Problem
 from raftreg.quota import StoreUsage
-from raftreg.schema.problems import ProblemListJson
+from raftreg.schema.problems import ProblemListJson, problem_json
 from raftreg.server.cluster.members import Member
 from raftreg.version import build
 from raftreg_cli.doctor.checks import ALL
@@ -102,6 +103,10 @@ def _with(**changed: Any) -> Facts:
     )
 
 
+def _listing(problem: Problem) -> ProblemListJson:
+    return ProblemListJson(True, 0, (problem_json(problem),))
+
+
 def _asked(**changed: Any) -> Facts:
     return _with(process=_process("s1", "a", **changed))
 
@@ -166,10 +171,14 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
             "Agents of an older version are in use: h7, h9.",
         ),
         (
-            _with(access=Access(mode="enforce", login_tokens=(39_999, 8_000))),
+            _with(
+                listing=_listing(
+                    Problem("subject_tokens_limit", "It has 8,000 tokens.", "Delete some.")
+                )
+            ),
             "login-tokens",
             Severity.WARNING,
-            "The logins of one subject have 8,000 of 10,000 tokens.",
+            "It has 8,000 tokens.",
         ),
         (
             _with(
@@ -328,13 +337,13 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
             ),
             "certificates",
             Severity.WARNING,
-            "The HTTPS certificate /etc/server.pem expires in 3d.",
+            "The HTTPS certificate /etc/server.pem expires on ",
         ),
         (
             _with(certificates=(msgspec.structs.replace(_CERTIFICATE, ends_s=_NOW_S - 3_600.0),)),
             "certificates",
             Severity.PROBLEM,
-            "expired 1h ago",
+            "expired on ",
         ),
         (
             _with(

@@ -12,10 +12,12 @@ import pytest
 import trustme
 from structlog.testing import capture_logs
 
+from raftreg.config.certificate_ends import certificate_problems
 from raftreg.errors import ConfigurationError
+from raftreg.raft.network.problems import refused_peers
 from raftreg.raft.network.security import Security, Side
 from raftreg.raft.network.transport import TransportLimits
-from tests.raft.network.transport_rig import FAST, Node, connect, running
+from tests.raft.network.transport_rig import FAST, Node, connect, running, shared_key
 from tests.support.waiting import eventually
 
 _ROLE = "server.dc1.raftreg"
@@ -195,3 +197,38 @@ def test_a_failed_reload_keeps_what_was_loaded(files: Files) -> None:
     with pytest.raises(ConfigurationError, match=r"role\.pem"):
         security.reload()
     assert security.tls_context(Side.LISTENER) is before
+
+
+@pytest.mark.parametrize(
+    "fault", ["certificate has expired", "different CAs", "another shared key"]
+)
+async def test_a_handshake_that_keeps_failing_is_a_problem(files, fault, monkeypatch) -> None:
+    monkeypatch.setattr("raftreg.thresholds.LASTING_S", 0.0)
+    if "expired" in fault:
+        files.issue("foreign", _ROLE, not_after=datetime(2020, 1, 1, tzinfo=UTC))
+    own, other = files.security("role"), files.security("foreign")
+    if "key" in fault:
+        own, other = shared_key(b"a" * 32), shared_key(b"b" * 32)
+    a, b = Node("a", security=own, limits=_LIMITS), Node("b", security=other, limits=_LIMITS)
+    async with running(a, b):
+        a.transport.set_peers({"b": b.address})
+        await eventually(lambda: fault in str(list(refused_peers("a", a.transport.refusals()))))
+        b.transport._security = own
+        await eventually(lambda: a.is_connected(b))
+        assert not a.transport.refusals()
+
+
+def test_the_certificate_in_use_warns_before_its_end(files: Files) -> None:
+    end = datetime(2100, 1, 1, tzinfo=UTC)
+    files.issue("role", _ROLE, not_after=end)
+    security = files.security("role")
+
+    def warnings(days: int) -> list[bool]:
+        found = certificate_problems("Raft", security.ends, end.timestamp() + days * 86_400)
+        return [each.warning for each in found]
+
+    files.issue("role", _ROLE)
+    assert [warnings(days) for days in (-31, -7, 23)] == [[], [True], [False]]
+    assert [Path(each.path).name for each in security.ends] == ["role.pem", "ca.pem"]
+    security.reload()
+    assert warnings(23) == []

@@ -161,9 +161,8 @@ async def test_an_imported_root_that_ends_is_found(api):
     await api.json("PUT", path, json={"Config": config})
     (found,) = (await api.json("GET", "/v1/mesh/findings"))["Findings"]
     assert found["Kind"] == "root-ends"
-    command = shlex.split(found["Fix"])
-    assert command[-1].endswith(path)
-    await api.json("PUT", path, data=command[command.index("-d") + 1])
+    assert found["Fix"] == "raftreg mesh rotate-root"
+    await api.json("PUT", path, json={"Rotate": True})
     assert await _kinds(api) == set()
 
 

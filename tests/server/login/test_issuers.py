@@ -8,7 +8,9 @@ from aiohttp import web
 
 from bench.issuer import RULE
 from raftreg.server.login import issuer_client, key_sets
+from raftreg.server.login.problems import expiring_methods
 from raftreg.server.login.token_reviews import REVIEWS_MAX
+from raftreg.server.problems.rule import Moment
 from tests.server.access.test_routes import Acl
 from tests.server.login.conftest import issuer, log_in, set_up, signed
 from tests.support.waiting import eventually
@@ -146,3 +148,68 @@ async def test_only_a_writer_sees_the_jwt_of_the_reviewer(kubernetes, acl):
     assert seen["Config"]["ServiceAccountJWT"] == "<hidden>"
     await acl.get("PUT auth-method/ci", seen)
     assert (await acl.get("GET auth-method/ci"))["Config"]["ServiceAccountJWT"] == "a.b.c"
+
+
+def _problems(acl):
+    """Return the problems of the server after three looks."""
+    for _ in range(3):
+        acl.api.advance(10)
+        found = acl.api.server.own_problems.all()
+    return found
+
+
+async def test_a_server_without_keys_names_its_issuer_until_that_answers(rule, platform, acl):
+    issuers, keys = acl.api.server._issuers, platform.pages.pop("/keys")
+    issuers._verifiers.clear()  # as after a restart
+    assert (await log_in(acl))[0] == 500
+    assert not acl.api.server.own_problems.all()
+    (found,) = _problems(acl)
+    assert (found.code, found.warning) == ("issuer_unavailable", False)
+    assert f"Server {acl.api.server.settings.node} can't use {platform.url}/keys" in found.fact
+    platform.pages["/keys"] = keys
+    issuers._refresh()
+    await eventually(lambda: not acl.api.server.own_problems.all())
+
+
+async def test_an_issuer_that_is_down_is_a_warning_while_known_keys_serve(rule, platform, acl):
+    platform.pages.clear()
+    acl.api.advance(key_sets.REFRESH_S)
+    acl.api.server._issuers._refresh()
+    await eventually(lambda: platform.requests == 2 and _problems(acl))
+    assert [each.warning for each in _problems(acl)] == [True]
+    await log_in(acl, signed("next"))
+    assert [each.warning for each in _problems(acl)] == [False]
+
+
+async def test_the_outage_of_an_api_server_ends_without_a_login(kubernetes, acl):
+    page = kubernetes.pages.pop(REVIEWS)
+    await log_in(acl)
+    assert "status 404" in _problems(acl)[0].fact
+    kubernetes.pages[REVIEWS] = page
+    acl.api.server._issuers._refresh()
+    await eventually(lambda: not acl.api.server.own_problems.all())
+
+
+async def test_refused_logins_are_a_problem_unless_one_client_may_be_at_fault(rule, acl):
+    async def after(jwt, *clients):
+        for client in clients:
+            acl.api.advance(10)
+            await log_in(acl, jwt, **{"X-Forwarded-For": client})
+        return [each.code for each in acl.api.server.own_problems.all()]
+
+    assert await after(signed(exp=1), "a", "a", "a") == []
+    assert await after(signed(exp=1), "b") == ["logins_failing"]
+    assert await after(signed(), "c") == []
+    await acl.get(f"DELETE binding-rule/{rule['ID']}")
+    assert await after(signed(), "a", "a", "a") == ["logins_failing"]
+    await acl.get("PUT binding-rule", RULE)
+    assert await after("") == []
+
+
+async def test_the_jwt_of_the_reviewer_expires(platform, acl):
+    ends_s = int(acl.api.clock.wall()) + 40 * 86_400
+    config = {"Host": platform.url, "ServiceAccountJWT": signed(exp=ends_s)}
+    await acl.get("PUT auth-method", {"Name": "ci", "Type": "kubernetes", "Config": config})
+    for days, warnings in ((-31, []), (-29, [True]), (1, [False])):
+        found = expiring_methods(Moment(acl.api.machine.state, ends_s + days * 86_400, 0))
+        assert [each.warning for each in found if each] == warnings

@@ -6,13 +6,12 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftreg.config import ServerSettings, is_loopback
-from raftreg.core.login.writes import LOGIN_TOKENS_MAX, SUBJECT_TOKENS_MAX
 from raftreg.wording import counted
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
 from raftreg_cli.doctor.facts import Access, Facts, Listener, SettingsFile, Skip, known
+from raftreg_cli.doctor.listed import listed
 
 _NAMES_SHOWN_MAX: Final = 20
-_FULL_SHARE: Final = 0.8
 
 
 def _open_listeners(facts: Facts) -> list[Listener]:
@@ -156,20 +155,6 @@ def _old_agents(facts: Facts) -> Iterator[Finding]:
         raise Skip("access control is off")
 
 
-def _login_tokens(facts: Facts) -> Iterator[Finding]:
-    """Look for workloads that don't log out."""
-    limits = {"Logins have": LOGIN_TOKENS_MAX, "The logins of one subject have": SUBJECT_TOKENS_MAX}
-    for (owner, limit), count in zip(limits.items(), known(facts.access).login_tokens, strict=True):
-        if count >= _FULL_SHARE * limit:
-            yield Finding(
-                what=f"{owner} {count:,} of {limit:,} tokens.",
-                why="At the limit, logins are refused.",
-                fix="Find leaked tokens with `raftreg acl token list --unused 2d`, and delete "
-                "them. Give their auth method a --max-token-ttl, or lower acl.login_idle_s.",
-                severity=Severity.WARNING,
-            )
-
-
 def _wide_rules(facts: Facts) -> Iterator[Finding]:
     """Look for stored rules that servers refuse today."""
     for limit in known(facts.wide_rules):
@@ -215,7 +200,11 @@ CHECKS: Final = (
     Check("acl-anonymous", "Requests without a token change nothing.", _anonymous),
     Check("rules-exact", "No intention or policy has a limit that is ignored.", _wide_rules),
     Check("agents-version", "All agents have a version that checks permissions.", _old_agents),
-    Check("login-tokens", "The tokens of logins are well below their limits.", _login_tokens),
+    Check(
+        "login-tokens",
+        "The tokens of logins are well below their limits.",
+        listed("login_tokens_limit", "subject_tokens_limit", severity=Severity.WARNING),
+    ),
     Check(
         "raft-access", "Only servers with the cluster's key or certificate can join.", _raft_port
     ),

@@ -10,19 +10,24 @@ from typing import Final
 
 from raftreg.config import AgentSettings
 from raftreg.config.acl import AclTokens
-from raftreg.problems import DISK_FREE_MIN
-from raftreg.wording import duration_text
+from raftreg.config.certificate_ends import End, certificate_problems
+from raftreg.config.descriptors import MORE_FILES
+from raftreg.problems import DISK_FREE_MIN, Problem
+from raftreg.thresholds import is_near
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
 from raftreg_cli.doctor.facts import (
     Answer,
     Certificate,
     Facts,
     File,
+    Process,
     SettingsFile,
     Skip,
     Unknown,
     known,
 )
+from raftreg_cli.doctor.listed import listed
+from raftreg_cli.status.host import HostProblem
 
 #: File systems whose content is lost at a restart.
 _VOLATILE: Final = frozenset({"tmpfs", "ramfs", "devtmpfs"})
@@ -49,10 +54,8 @@ _NETWORK: Final = frozenset(
     }
 )
 _CONTAINER: Final = "overlay"
-CERTIFICATE_LEFT_S: Final = 30 * 86_400.0
 #: Half of them are for clients (`http.connections_max`).
 FILES_MIN: Final = 4_096
-_FILES_USED_MAX: Final = 0.8
 #: Exposed files that are reported; more of them have the same cause.
 _FILES_SHOWN_MAX: Final = 10
 #: Codes of the problems by which the registry lacks this host or its services, now or later.
@@ -70,6 +73,10 @@ _OF_REGISTRATION: Final = frozenset(
         "token_insufficient",
         "token_refused",
     }
+)
+_EXPIRY: Final = "certificate_expiry"
+_listed_expiries: Final = listed(
+    _EXPIRY, "mesh_root_expiry", severity=Severity.WARNING, needs_list=False
 )
 
 
@@ -102,26 +109,38 @@ def _registration(facts: Facts) -> Iterator[Finding]:
             "file that holds it: agent_token_file in the table [acl].",
         )
         return
-    yield from _reported(facts, lambda code: code in _OF_REGISTRATION)
+    yield from _reported(facts, lambda each: each.code in _OF_REGISTRATION)
 
 
 def _process(facts: Facts) -> Iterator[Finding]:
     """Look for all other problems that the process reports."""
-    return _reported(facts, lambda code: code not in _OF_REGISTRATION)
+    return _reported(facts, lambda each: not _has_own_check(facts, each))
 
 
-def _reported(facts: Facts, is_wanted: Callable[[str], bool]) -> Iterator[Finding]:
-    """Yield the problems of the process with certain codes.
+def _has_own_check(facts: Facts, problem: HostProblem) -> bool:
+    """Return whether another check shows a problem of the process."""
+    if problem.code == "start_file_unusable" and isinstance(facts.settings, SettingsFile):
+        return bool(facts.settings.error)
+    if problem.remedy == MORE_FILES:
+        return isinstance(facts.process, Process) and facts.process.files_open is not None
+    return problem.code in {*_OF_REGISTRATION, _EXPIRY}
+
+
+def _reported(facts: Facts, is_wanted: Callable[[HostProblem], bool]) -> Iterator[Finding]:
+    """Yield certain problems of the process.
 
     Raises:
         Skip: There are none, but the process lists only some kinds for this token.
     """
-    found = [problem for problem in known(facts.problems) if is_wanted(problem.code)]
+    found = [problem for problem in known(facts.problems) if is_wanted(problem)]
     if not found:
         known(facts.process)
-    for problem in found:
-        severity = Severity.WARNING if problem.warning else Severity.PROBLEM
-        yield Finding(what=problem.fact, why="", fix=problem.remedy, severity=severity)
+    yield from map(_finding, found)
+
+
+def _finding(problem: Problem | HostProblem) -> Finding:
+    severity = Severity.WARNING if problem.warning else Severity.PROBLEM
+    return Finding(what=problem.fact, why="", fix=problem.remedy, severity=severity)
 
 
 def _lacks_token(facts: Facts) -> bool:
@@ -205,11 +224,13 @@ def _right_of_others(file: File) -> str:
 
 def _certificates(facts: Facts) -> Iterator[Finding]:
     """Look for certificates that end soon, or that clients will refuse because of their names."""
+    yield from dict.fromkeys(map(_finding, _expiries(facts)))
+    yield from _listed_expiries(facts)
     found = known(facts.certificates)
     if not found:
         raise Skip
     for certificate in found:
-        yield from _about(certificate, facts.now_s)
+        yield from _misnamed(certificate)
         if isinstance(facts.settings, SettingsFile) and (settings := facts.settings.settings):
             yield from _uncovered(certificate, settings.http.allowed_hosts)
 
@@ -227,18 +248,15 @@ def _uncovered(certificate: Certificate, allowed_hosts: tuple[str, ...]) -> Iter
         )
 
 
-def _about(certificate: Certificate, now_s: float) -> Iterator[Finding]:
-    left_s = certificate.ends_s - now_s
-    if left_s < CERTIFICATE_LEFT_S:
-        is_over = left_s <= 0
-        when = f"{duration_text(abs(left_s))} ago" if is_over else f"in {duration_text(left_s)}"
-        yield Finding(
-            what=f"The {certificate.use} certificate {certificate.path} "
-            f"{'expired' if is_over else 'expires'} {when}.",
-            why="Then all connections with it are refused.",
-            fix="Put a new certificate in its place, and send SIGHUP to the process.",
-            severity=Severity.PROBLEM if is_over else Severity.WARNING,
-        )
+def _expiries(facts: Facts) -> Iterator[Problem | HostProblem]:
+    """Yield the ends of the certificates that the process uses, and of those in its files."""
+    if not isinstance(facts.problems, Unknown):
+        yield from (each for each in facts.problems if each.code == _EXPIRY)
+    for each in () if isinstance(facts.certificates, Unknown) else facts.certificates:
+        yield from certificate_problems(each.use, [End(each.path, each.ends_s)], facts.now_s)
+
+
+def _misnamed(certificate: Certificate) -> Iterator[Finding]:
     if not any(_covers(name, each) for name in certificate.names for each in certificate.needs):
         has = ", ".join(sorted(certificate.names)) or "no name"
         yield Finding(
@@ -260,7 +278,7 @@ def _open_files(facts: Facts) -> Iterator[Finding]:
     limit, used = process.files_max, process.files_open
     if limit is None:
         raise Skip("the process does not say how many files it may open")
-    is_nearly_reached = used is not None and used > _FILES_USED_MAX * limit
+    is_nearly_reached = used is not None and is_near(used, limit)
     if limit < FILES_MIN or is_nearly_reached:
         yield Finding(
             what=f"{process.node} may open {limit} files, and has {used or 'few'} open.",

@@ -1,0 +1,66 @@
+"""Problems of invitations: the text of an invitation has the addresses of its servers. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from raftreg.core.access.invitations import Invitation, Standing
+from raftreg.core.catalog.table import Catalog
+from raftreg.problems import SETTLE_S, Found, Problem
+from raftreg.raft.api import ReplicaStatus
+from raftreg.server.cluster.server_list import listed_servers
+from raftreg.server.problems.rule import Moment
+from raftreg.thresholds import expiry, notice_for
+
+#: An invitation that lasts longer is taken to be in an image or a script.
+_SHORT_MS: Final = 24 * 3_600_000
+_ACL: Final = (("acl", ""),)
+
+
+def server_addresses(status: ReplicaStatus, catalog: Catalog) -> set[str]:
+    """Return "host:port" of the HTTPS listeners of all servers; empty while one is unknown."""
+    found = {each.https.removeprefix("https://") for each in listed_servers(status, catalog)}
+    return set() if "" in found else found
+
+
+def servers_left(row: Invitation, servers: set[str]) -> tuple[str, ...] | None:
+    """Return the addresses of an invitation that servers still have; None if that is unknown."""
+    return tuple(sorted(servers & {*row.addresses})) if servers and row.addresses else None
+
+
+def ending_invitations(status: Callable[[], ReplicaStatus], now: Moment) -> Found:
+    """Find valid invitations whose servers are gone, and long-lived ones that will soon fail."""
+    servers = server_addresses(status(), now.state.catalog)
+    for row in list(now.state.invitations.values()):
+        is_valid = row.standing(int(now.wall_s * 1000)) is Standing.VALID
+        yield _problem(row, servers_left(row, servers), now.wall_s) if is_valid else None
+
+
+def _problem(row: Invitation, left: tuple[str, ...] | None, now_s: float) -> Problem | None:
+    life_ms = row.expires_ms - row.created_ms
+    is_long = not row.expires_ms or life_ms > _SHORT_MS
+    revoke = f"Then run `sudo raftreg invite revoke {row.id}`."
+    if left is not None and (not left or (is_long and len(left) == 1 < len(row.addresses))):
+        return Problem(
+            "invitation_stale",
+            f"Of the servers in invitation {row.id}, only {left[0]} is left."
+            if left
+            else f"All servers in invitation {row.id} are gone: no host can join with it.",
+            f"Replace it by one whose --address is a name that outlasts the servers. {revoke}",
+            warning=bool(left) or not is_long,
+            subject=f"invitation {row.id}",
+            reads=_ACL,
+            after_s=SETTLE_S,
+        )
+    ends_s = row.expires_ms / 1000 if row.expires_ms and is_long and row.uses else None
+    if end := expiry(ends_s, now_s, notice_for(life_ms / 1000)):
+        return Problem(
+            "invitation_expiry",
+            f"Invitation {row.id}, with which hosts have joined, {end.text}.",
+            f"Give images and scripts a new one. {revoke}",
+            warning=True,
+            subject=f"invitation {row.id}",
+            reads=_ACL,
+        )
+    return None
