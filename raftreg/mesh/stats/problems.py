@@ -22,7 +22,7 @@ from raftreg.wording import duration_text, listed
 #: Failing services that are listed.
 SERVICES_MAX: Final = 100
 
-_TOP: Final = "`raftreg mesh top --once --instances --service {name}` shows the calls."
+_TOP: Final = "`raftreg mesh top --once --service {name}` shows the calls."
 #: Fact and remedy. `at` names an instance, `entry` is the command that shows the setting.
 _TEXTS: Final[Mapping[Cause | None, tuple[str, str]]] = {
     None: ("They get status 5xx or no response.", f"Read the program's log. {_TOP}"),
@@ -31,8 +31,9 @@ _TEXTS: Final[Mapping[Cause | None, tuple[str, str]]] = {
         f"Read the log of the program at {{at}}. {_TOP}",
     ),
     Cause.CONNECT: (
-        "Callers can't connect to {at}, although no check of it fails.",
-        f"Open the port in that host's firewall, and check that the port listens there. {_TOP}",
+        "Callers can't connect to {at}, although no check of it fails: a firewall blocks the port, "
+        "or nothing listens there.",
+        f"Open the port in that host's firewall, or let the program listen there. {_TOP}",
     ),
     Cause.NOT_LISTENING: (
         "The program does not listen behind the sidecar of {at}, or does not speak HTTP.",
