@@ -11,8 +11,11 @@ from typing import Any, Final
 
 from jepsen_like.checkers.progress import VICTIMS
 from jepsen_like.environment.api import DiskControl, Environment, Host, Need, Rule
+from jepsen_like.mesh.instance import Manner
+from jepsen_like.mesh.layout import API
 from jepsen_like.nemeses import operators
 from jepsen_like.nemeses.base import Evidence, Fault
+from jepsen_like.nemeses.mesh import MisbehavingInstance
 from jepsen_like.nemeses.network import Cut, NetworkFault, Rules, between
 from jepsen_like.nemeses.services import KillAgent
 
@@ -160,9 +163,29 @@ class DeadAgent(Lasting, KillAgent):
         return {**done, VICTIMS: list(done["killed"])}
 
 
+class BrokenService(Lasting, MisbehavingInstance):
+    """All instances of a service respond with garbage, while their checks pass."""
+
+    name = "broken-service"
+
+    def manner(self, rng: Random) -> Manner:
+        """Return `Manner.GARBAGE`."""
+        del rng
+        return Manner.GARBAGE
+
+    def chosen(self, instances: list[Host], rng: Random) -> list[Host]:
+        """Return all instances."""
+        del rng
+        return instances
+
+    async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:
+        """Break the instances."""
+        return {**await super().inject(environment, rng), VICTIMS: [API]}
+
+
 FAULTS: Final[tuple[type[Fault], ...]] = (
     *(HungDisk, SlowSyncs, SlowLine, CutServer),
-    *(CutPath, EmptyServer, CutAgent, DeadAgent),
+    *(CutPath, EmptyServer, CutAgent, DeadAgent, BrokenService),
 )
 
 

@@ -37,7 +37,7 @@ class MisbehavingInstance(Fault):
     mesh: ClassVar[bool] = True
 
     def __init__(self) -> None:
-        self._touched: Host | None = None
+        self._touched: list[Host] = []
         self._manner = Manner.WELL
         self._before = 0
 
@@ -45,21 +45,25 @@ class MisbehavingInstance(Fault):
     def manner(self, rng: Random) -> Manner:
         """Return the way in which it must respond."""
 
+    def chosen(self, instances: list[Host], rng: Random) -> list[Host]:
+        """Return the instances that misbehave."""
+        return [rng.choice(instances)]
+
     async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:
-        """Set the manner of one instance."""
-        host = rng.choice(named(environment, layout.API))
+        """Set the manner of the chosen instances."""
+        hosts = self.chosen(named(environment, layout.API), rng)
         self._manner = self.manner(rng)
-        self._before = await _given(environment, host, self._manner)
-        self._touched = host
-        await _set_manner(environment, host, self._manner)
-        return {"manner": self._manner.value, "only": [host.name]}
+        self._before = sum([await _given(environment, host, self._manner) for host in hosts])
+        self._touched = hosts
+        for host in hosts:
+            await _set_manner(environment, host, self._manner)
+        return {"manner": self._manner.value, "only": [host.name for host in hosts]}
 
     async def heal(self, environment: Environment) -> Evidence:
         """Let all instances respond correctly again."""
-        given = 0
-        host, self._touched = self._touched, None
-        if host is not None:
-            given = await _given(environment, host, self._manner) - self._before
+        hosts, self._touched = self._touched, []
+        counts = [await _given(environment, host, self._manner) for host in hosts]
+        given = sum(counts) - self._before if hosts else 0
         for each in named(environment, layout.API):
             await _set_manner(environment, each, Manner.WELL)
         return Evidence(acted=given > 0, facts={"answers": given, "manner": self._manner.value})

@@ -18,7 +18,7 @@ from jepsen_like.http import Endpoint, HttpClient
 from jepsen_like.mesh import layout
 from jepsen_like.mesh.content import content
 from jepsen_like.mesh.instance import Instance, Manner
-from jepsen_like.nemeses import mesh, services
+from jepsen_like.nemeses import lasting, mesh, services
 from jepsen_like.nemeses.base import Fault
 
 AGENTS = ("a1", "a2", "a3")
@@ -164,7 +164,7 @@ async def test_malformed_requests_are_noted(
     assert problem in told
 
 
-@pytest.mark.parametrize("kind", [mesh.SlowInstance, mesh.GarblingInstance])
+@pytest.mark.parametrize("kind", [mesh.SlowInstance, mesh.GarblingInstance, lasting.BrokenService])
 async def test_misbehaviour_is_proved_by_responses(
     client: HttpClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: type[Fault]
 ) -> None:
