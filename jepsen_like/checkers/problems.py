@@ -3,7 +3,7 @@
 The evidence is in notes `problems`, each with the codes and subjects of one list.
 
 * not-listed: after `LISTED_S` of a lasting fault, no list names one of its victims.
-* still-listed: the last list of the healed cluster has a problem of a server or agent.
+* still-listed: the last list of the healed cluster has a problem of a server, agent or the mesh.
 """
 
 from __future__ import annotations
@@ -23,8 +23,16 @@ Listed = list[tuple[str, str]]
 
 
 def of_hosts(found: Listed) -> Listed:
-    """Return the problems without those of the services and nodes that workloads make up."""
-    return [each for each in found if not each[1].startswith(("service ", "host jepsen-"))]
+    """Return the problems without those of the services and nodes that workloads make up.
+
+    Calls and sidecars are real, so their problems stay.
+    """
+    return [
+        (code, subject)
+        for code, subject in found
+        if code.startswith(("calls_failing", "sidecar_"))
+        or not subject.startswith(("service ", "host jepsen-"))
+    ]
 
 
 def check_problems(events: Sequence[Event]) -> Verdict:
