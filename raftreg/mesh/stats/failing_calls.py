@@ -99,7 +99,7 @@ class FailingCalls:
         self._refreshed_s = -math.inf
 
     def present(self, now_s: float) -> list[Failing]:
-        """Return the scopes in which calls keep failing. Any thread may call this."""
+        """Return the scopes in which calls keep failing, sorted. Any thread may call this."""
         return [each for each in self._found if now_s < each.until_s]
 
     def add(self, report: MeshReport, host: str, now_s: float, pause_s: float) -> None:
@@ -158,7 +158,7 @@ class FailingCalls:
                 now_s - record.failed_s > quiet_s,
                 record.until_s,
             )
-            for scope, record in self._records.items()
+            for scope, record in sorted(self._records.items())
             if record.is_lasting
         )
 

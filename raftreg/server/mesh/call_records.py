@@ -19,12 +19,12 @@ from raftreg.errors import NoLeader, NotProposed, RaftregError
 from raftreg.mesh.settings_reader import stored_settings
 from raftreg.mesh.stats.call_statistics import CallStatistics, LegsListener, TrafficListener
 from raftreg.mesh.stats.history import Series
-from raftreg.mesh.stats.problems import failing_calls
 from raftreg.mesh.stats.report import decode_report
 from raftreg.problems import Found
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest, Refusable
 from raftreg.server.machine import RegistryMachine
+from raftreg.server.mesh.call_problems import failing_calls
 from raftreg.server.problems.rule import Moment
 
 #: Jobs that wait for the thread. More are refused; agents repeat their reports.

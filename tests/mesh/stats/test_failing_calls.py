@@ -13,11 +13,11 @@ from raftreg.mesh.stats import failing_calls as records
 from raftreg.mesh.stats.call_statistics import CallStatistics
 from raftreg.mesh.stats.causes import CauseRow
 from raftreg.mesh.stats.own_rows import own_rows
-from raftreg.mesh.stats.problems import failing_calls
 from raftreg.mesh.stats.report import ReportBuffer, decode_report
 from raftreg.mesh.steps import Done, Send, Wait
 from raftreg.mesh.types import Call, Cause, Failure, Outcome, Reason
 from raftreg.model import ConfigEntry, Node, ServiceInstance
+from raftreg.server.mesh.call_problems import failing_calls
 from raftreg.slices import at_once
 from tests.dataplane.mesh_stand import OK, Stand
 from tests.mesh.report_stand import Proxy

@@ -84,6 +84,8 @@ def failing_calls(failing: Iterable[Failing], state: State, wall_s: float) -> Fo
     by_service: dict[str, list[Failing]] = {}
     for each in failing:
         scope = each.scope
+        if len(by_service) >= SERVICES_MAX and scope.service not in by_service:
+            continue
         # An instance that is gone or critical gets no more calls.
         if "".join(scope).isprintable() and (not scope.instance or _healthy(state, scope.instance)):
             scope = scope._replace(service=_service(state, scope.service))
@@ -94,7 +96,7 @@ def failing_calls(failing: Iterable[Failing], state: State, wall_s: float) -> Fo
         for number, each in (unfinished(state.config) if by_service else {}).items()
         if each.is_open and each.began_ms
     }
-    for service in sorted(by_service)[:SERVICES_MAX]:
+    for service in sorted(by_service):
         yield _problem(_widest(by_service[service]), state, wall_s, experiments.get(fold(service)))
 
 
