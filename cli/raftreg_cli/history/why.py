@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 import click
@@ -16,6 +16,7 @@ from raftreg.wording import counted
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.commands.lookup import unknown_service
 from raftreg_cli.history import reading
+from raftreg_cli.history.service_problems import doubt_of, problem_lines, service_problems
 from raftreg_cli.output import columns, plain_lines, printable
 from raftreg_cli.status.host import host_report
 
@@ -33,31 +34,43 @@ _MEANINGS: Final = {
 async def why(call: Call, service: str, read: Read) -> None:
     """Explain why instances of SERVICE are not in discovery, since when, and by whom.
 
-    Also shows instances that were removed in the last day, and this host's refused registrations.
-    Exit code 4 for an unknown service, and 1 if the history has a gap.
+    Also shows the problems of the service and of its hosts, instances and addresses that were
+    removed in the last day, and this host's refused registrations. Exit code 4 for an unknown
+    service, and 1 if the history has a gap; problems do not change it.
     """
     if not service:
         raise click.UsageError("SERVICE is empty")
     found = await reading.from_any_server(call.client.history.why, service, read=read)
-    refused = await _refused(call)
+    refusals = await _refusals(call)
+    hosts = (each.node for each in found.instances if each.state != "removed")
+    listed = await service_problems(call.client, service, hosts)
+    problems = [each for each in (listed.problems if listed else ()) if str(each) not in refusals]
+    refused, told = _shown(call, refusals), _shown(call, problem_lines(problems))
+    doubt = doubt_of(listed)
     if found.instances:
-        text = "\n".join((*_lines(found), *refused))
-        call.show(msgspec.to_builtins(found) | {"Refused": refused}, text)
+        more = {"Refused": refused, "Problems": problems, "ProblemsComplete": not doubt}
+        call.show(msgspec.to_builtins(found) | more, "\n".join((*_lines(found), *told, *refused)))
+    if doubt:
+        reading.note(doubt)
     if found.problem:
         reading.note(f"Times, actors and removals are missing: {reading.localized(found.problem)}")
     reading.report_gaps(found.gaps)
     if not found.instances:
         unknown = await unknown_service(call, service, Read(consistency=Consistency.STALE))
-        raise NotFound("\n".join((unknown, *refused)))
+        raise NotFound("\n".join((unknown, *told, *refused)))
 
 
-async def _refused(call: Call) -> list[str]:
+async def _refusals(call: Call) -> list[str]:
     """Return all refused registrations of the agent: their texts name ids, not services."""
     report = await host_report(call.client)
     if report is None:
         return []
     refused = (each for each in report.problems if each.code == "registration_refused")
-    return [printable(with_sudo(f"On {report.node}: {each}", call.file)) for each in refused]
+    return [f"On {report.node}: {each}" for each in refused]
+
+
+def _shown(call: Call, lines: Iterable[str]) -> list[str]:
+    return [printable(with_sudo(line, call.file)) for line in lines]
 
 
 def _lines(found: Why) -> Iterator[str]:

@@ -1,0 +1,55 @@
+"""The part of the cluster's list of problems that `raftreg why` prints."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from datetime import datetime
+from typing import Final
+
+from raftreg.client.api import RegistryClient
+from raftreg.schema.problems import ListedProblemJson, ProblemListJson
+from raftreg_cli.history import reading
+from raftreg_cli.status.listing import cluster_problems
+
+#: The table of `why` has these facts already.
+_OF_CHECKS: Final = ("check_critical", "check_warning")
+
+
+async def service_problems(
+    client: RegistryClient, service: str, hosts: Iterable[str]
+) -> ProblemListJson | None:
+    """Return the problems of a service and its hosts, without checks; None without a list."""
+    subject = f"service {service}".lower()
+    whole = own = await cluster_problems(client)
+    if whole is not None and (whole.omitted or not whole.complete):  # it may be cut
+        own = await cluster_problems(client, subject)
+    if whole is None or own is None:
+        return None
+    subjects = {f"host {host}".lower() for host in hosts}
+    rows = [each for each in own.problems if each.subject.lower() == subject]
+    rows += (each for each in whole.problems if each.subject.lower() in subjects)
+    kept = tuple(each for each in rows if each.code not in _OF_CHECKS)
+    return ProblemListJson(whole.complete, whole.omitted, kept)
+
+
+def doubt_of(listed: ProblemListJson | None) -> str:
+    """Return the reason for which problems may be missing; "" if none is."""
+    if listed is None:
+        return "The list of problems is not available: it needs a leader of version 0.5 or later."
+    if not listed.complete:
+        return "Problems may be missing: this token may not read the whole list."
+    return "Problems may be missing: the cluster has too many to list." if listed.omitted else ""
+
+
+def problem_lines(problems: Iterable[ListedProblemJson]) -> Iterator[str]:
+    """Yield a line for each problem. Of a silent host, the table of `why` lacks only the remedy."""
+    for each in problems:
+        if each.code == "host_silent":
+            yield f"For {each.subject}: {each.remedy}"
+        else:
+            # Such a remedy would lead back to this output.
+            is_circular = re.fullmatch(r"Run `raftreg why [^`]*`\.", each.remedy)
+            text = each.told_fact if is_circular else str(each)
+            since = reading.shown(datetime.fromisoformat(each.since))
+            yield f"{'Warning' if each.warning else 'Problem'} since {since}: {text}"
