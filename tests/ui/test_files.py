@@ -86,7 +86,7 @@ def test_the_first_screen_needs_few_files() -> None:
         imports = re.findall(r'from "(.*?)"', files[name].body.decode())
         missing |= {normpath(join(name, "..", other)) for other in imports} - needed
     assert needed == {name for name in loaded if name.endswith(".js")}
-    assert sum(len(files[name].packed) for name in loaded) < 36_000
+    assert sum(len(files[name].packed) for name in loaded) < 37_000
 
 
 def test_the_library_is_the_published_one() -> None:

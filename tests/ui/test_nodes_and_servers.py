@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from raftreg.raft.api import Role
 from raftreg.server.cluster.disks import DiskReport
-from raftreg.server.expiry.silence import SILENCE, HoldReport, SilenceReport
 from tests.server.conftest import Running
 from tests.ui.browser import Browser
 from tests.ui.test_services import register
@@ -49,35 +48,20 @@ async def test_a_host_without_contact(api: Running, browser: Browser) -> None:
 async def test_a_disk_is_nearly_full(
     api: Running, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The first line names the server."""
+    """The list names the server, and its cell is marked."""
     own = DiskReport(server="6a3f", free_bytes=2 * 10**9, total_bytes=50 * 10**9, fsync_ms=5.0)
 
     async def known(**_: object) -> dict[str, DiskReport]:
         return {"6a3f": own}
 
     monkeypatch.setattr(api.server._disks, "known", known)
+    monkeypatch.setattr(api.server._disks, "at_leader", lambda: {"6a3f": own})
     await browser.open(f"{api.url}/ui/#/cluster")
-    await browser.shows("The disk of s1 is nearly full", "h1")
+    await browser.shows("server s1", ".problems")
+    await browser.shows("2 GB", "td.critical")
     text = await browser.text("tbody")
     assert "2 GB of 50 GB" in text
     assert "≤ 5 ms" in text
-
-
-async def test_a_hold_and_overload_are_the_first_line(api: Running, browser: Browser) -> None:
-    """The second line gives the reason."""
-    reports = [SilenceReport(overloaded={"s1": "its event loop is late"})]
-
-    async def report(_: None) -> SilenceReport:
-        return reports[-1]
-
-    api.server._context.leader._handlers.insert(0, (SILENCE, report))
-    await browser.open(f"{api.url}/ui/#/cluster")
-    await browser.shows("1 server of 1 overloaded", "h1")
-    reports.append(SilenceReport(HoldReport(reason="of a cut", hosts=20, silent=17, left_s=41)))
-    await browser.shows("17 of 20 hosts are silent", "h1")
-    await browser.shows(
-        "because of a cut. If nothing changes, they begin to leave it in 41 s", "main"
-    )
 
 
 async def test_may_a_server_stop(api: Running, browser: Browser) -> None:

@@ -10,7 +10,6 @@ import pytest
 from raftreg.mesh.stats.report import ReportBuffer
 from raftreg.mesh.stats.traffic import Key, Sums, code_class
 from raftreg.mesh.types import Outcome, Reason
-from tests.mesh.report_stand import BAD, OK
 from tests.server.conftest import Running
 from tests.ui.browser import Browser
 
@@ -75,14 +74,9 @@ async def test_a_dead_sidecar_belongs_to_its_instance(api: Running, browser: Bro
 
 async def test_calls_that_are_not_served_need_attention(api: Running, browser: Browser) -> None:
     """Although all checks pass. A denied call leads to its intention."""
-    for name in ("api", "cart", "mail"):
-        await register(api, name, "n1", "passing")
-    await report(api, "web", {"api": [DENIED] * 9, "cart": [BAD], "mail": [OK]})
-    await browser.open(f"{api.url}/ui/")
-    await browser.shows("2 services degraded", "h1")
-    assert "calls denied" in await browser.text("tbody tr:first-child")
-    assert "calls fail" in await browser.text("tbody tr:last-child")
-    await browser.click("tbody a")
+    await register(api, "api", "n1", "passing")
+    await report(api, "web", {"api": [DENIED] * 9})
+    await browser.open(f"{api.url}/ui/#/services/api")
     await browser.shows("100 % of the calls are denied", ".verdict")
     assert await browser.js("document.querySelector('.verdict .passing')") is None
     assert "9 calls denied" in await browser.text("section > .columns")

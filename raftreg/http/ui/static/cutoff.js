@@ -1,7 +1,6 @@
 // Services that are cut off by breakers, from the rows of `mesh/breakers`.
 
-import { html } from "./vendor/preact.js";
-import { count, useLive } from "./parts.js";
+import { count } from "./parts.js";
 
 export const NAMES_SHOWN = 3;
 
@@ -25,11 +24,4 @@ export function origins(rows) {
   const candidates = first.length ? first : cut; // services that call each other in a circle
   const open = candidates.filter((row) => row.State === "open");
   return [...new Set((open.length ? open : candidates).map((row) => row.Destination))];
-}
-
-/** A line that names services with open breakers. Their checks may pass nevertheless. */
-export function CutOff() {
-  const rows = useLive("mesh/breakers").answers?.[0].data?.Rows ?? [];
-  const isOpen = rows.some((row) => row.State === "open");
-  return isOpen && html`<p class="note bad"><a href="#/breakers"><strong>Calls to ${named(origins(rows))} are refused: breakers are open</strong></a></p>`;
 }

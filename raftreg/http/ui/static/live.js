@@ -12,7 +12,7 @@ const DOWN_MS = 10_000;
 const HOLDERS_MAX = 4;
 const LEASE_MS = 15_000;
 const PAGE = (sessionStorage["raftreg-page"] ??= Math.random().toString(36).slice(2)); // the same after a reload
-const OF_LEADER = /^mesh\/(traffic|breakers|history)/; // reads that would wait for a leader also with ?stale
+const OF_LEADER = /^(problems|mesh\/(traffic|breakers|history))/; // reads that would wait for a leader also with ?stale
 const DONE = "done";
 export const NO_LEADER = "The servers have no leader";
 

@@ -3,19 +3,19 @@
 import { html } from "../vendor/preact.js";
 import { NO_LEADER } from "../live.js";
 import { Page, State, Verdict, count, useLive } from "../parts.js";
+import { Problems, useProblems, verdictOfList } from "../problems.js";
 
 // 429 says that a server is unhealthy. Its body is the same.
 const HEALTH = { path: "operator/autopilot/health", accept: [429] };
-const FREE_MIN = 0.1; // below this share, a disk is nearly full
-const SLOW_SYNC_MS = 100; // each write waits for a sync
 const size = new Intl.NumberFormat("en", { style: "unit", unit: "gigabyte", maximumSignificantDigits: 3 });
 
 export function Cluster({ datacenters }) {
   const live = useLive(HEALTH, "health/checks/consul"); // only the second answer tells the age of stale data
   const health = live.answers?.[0].data;
-  const verdict = live.outage ? outageOf(live.outage, health) : health && verdictOf(health);
+  const problems = useProblems({ holds: (row) => !row.Subject.startsWith("service ") });
+  const verdict = live.outage ? outageOf(live.outage, health) : health && verdictOf(health, problems);
   return html`<${Page} what="Servers" live=${live} title=${verdict && html`<${Verdict} ...${verdict} />`}>
-    ${() => html`<${Servers} servers=${health.Servers} isOld=${Boolean(live.outage)} />`}
+    ${() => html`<${Problems} ...${problems} /><${Servers} servers=${health.Servers} problems=${problems.rows} isOld=${Boolean(live.outage)} />`}
   <//>${datacenters && html`<${datacenters.Others} />`}`;
 }
 
@@ -27,36 +27,17 @@ function outageOf({ message }, health) {
   return { status: "critical", text: "The registry has stopped", about: `No quorum: it accepts no writes until ${needed} run and reach each other` };
 }
 
-function verdictOf({ Healthy, FailureTolerance, Servers, ExpiryHold: hold }) {
-  if (hold) {
-    const when = hold.LeftSeconds ? `in ${hold.LeftSeconds} s` : "now";
-    const about = `They stay in discovery because ${hold.Reason}. If nothing changes, they begin to leave it ${when}`;
-    return { status: "critical", text: `${hold.SilentHosts} of ${hold.Hosts} hosts are silent`, about };
-  }
-  const busy = Servers.filter((server) => server.Overload);
-  if (Healthy && busy.length) {
-    const about = busy.map((server) => `${server.Name}: ${server.Overload}`).join("; ");
-    return { status: "warning", text: `${count(busy.length, "server")} of ${Servers.length} overloaded`, about };
-  }
-  const bad = Servers.filter((server) => !server.Healthy).length;
-  const full = Servers.filter(isNearlyFull).map((server) => server.Name);
-  const failing = Servers.find((server) => server.Backup?.Problem);
-  if (Healthy && !full.length && failing) {
-    return { status: "warning", text: `Backups of ${failing.Name} fail`, about: failing.Backup.Problem };
-  }
-  const text = bad
-    ? `${count(bad, "server")} of ${Servers.length} unhealthy`
-    : full.length ? `The disk of ${full.join(" and ")} is nearly full` : "The registry is healthy";
+function verdictOf({ Healthy, FailureTolerance, Servers }, problems) {
   const about = FailureTolerance
     ? `${count(FailureTolerance, "server")} may fail without loss of quorum`
     : Servers.length === 1 ? "Single server: no fault tolerance" : "If one more server fails, quorum is lost";
-  const status = Healthy && !full.length ? "passing" : FailureTolerance || Healthy ? "warning" : "critical";
-  return { status, text, about };
+  if (Healthy) return { ...verdictOfList(problems, "The registry is healthy"), about };
+  const bad = Servers.filter((server) => !server.Healthy).length;
+  return { status: FailureTolerance ? "warning" : "critical", text: `${count(bad, "server")} of ${Servers.length} unhealthy`, about };
 }
 
-const isNearlyFull = (server) => server.DiskFreeBytes < FREE_MIN * server.DiskTotalBytes;
-
-function Servers({ servers, isOld }) {
+function Servers({ servers, problems, isOld }) {
+  const has = (server, code) => problems.some((row) => row.Code === code && row.Subject === `server ${server.Name}`);
   const newest = Math.max(...servers.map((server) => server.LastIndex));
   const areOnDisk = servers.some((server) => server.DiskTotalBytes); // not with `raftreg dev`
   const haveBackups = servers.some((server) => server.Backup);
@@ -72,8 +53,8 @@ function Servers({ servers, isOld }) {
       <td class="left">${server.Leader ? "leader" : server.Voter ? "voter" : "non-voter"}</td>
       <td class="wide">${server.Leader || isOld ? "" : contact(server.LastContact)}</td>
       <td class="wide">${!isOld && count(newest - server.LastIndex, "entry", "entries")}</td>
-      ${areOnDisk && html`<td class=${isNearlyFull(server) ? "critical" : ""}>${disk(server)}</td>
-        <td class="wide ${server.FsyncP99Ms > SLOW_SYNC_MS ? "warning" : ""}">${server.FsyncP99Ms ? `≤ ${server.FsyncP99Ms} ms` : "–"}</td>`}
+      ${areOnDisk && html`<td class=${has(server, "disk_nearly_full") ? "critical" : ""}>${disk(server)}</td>
+        <td class="wide ${has(server, "disk_slow") ? "warning" : ""}">${server.FsyncP99Ms ? `≤ ${server.FsyncP99Ms} ms` : "–"}</td>`}
       ${haveBackups && html`<td class=${server.Backup?.Problem ? "warning" : ""} title=${server.Backup?.Problem}>${backup(server.Backup)}</td>`}
     </tr>`)}</tbody>
   </table></section>`;

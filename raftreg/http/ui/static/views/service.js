@@ -5,6 +5,7 @@ import { REMOTE, path } from "../api.js";
 import { sum, troubleOf } from "../calls.js";
 import { percent } from "../figures.js";
 import { CheckList, Labels, Page, Some, State, Verdict, address, count, pairs, useLive, worst, worstFirst } from "../parts.js";
+import { Problems, isOfCheck, useProblems, verdictOfList } from "../problems.js";
 import { Past, Reasons, TimeSelector } from "./history/instances.js";
 import { Gone, Maintenance, isInMaintenance } from "./instance_actions.js";
 import { Recent } from "./recent.js";
@@ -31,6 +32,7 @@ function Present({ name, datacenters }) {
     path`mesh/history/${name}`,
     path`history/why/${name}`,
   );
+  const problems = useProblems({ subject: `service ${name}`, holds: (row) => !isOfCheck(row) });
   const [isEditing, edit] = useState(false);
   const [health, traffic, versions, found, breakers, history, why] = live.answers ?? [];
   const instances = withStatus(health?.data ?? []);
@@ -43,10 +45,13 @@ function Present({ name, datacenters }) {
   const hasSidecars = instances.some((instance) => instance.Sidecar !== ""); // or may have: servers of version 0.2 don't tell
   const known = instances.map((instance) => instance.Service.Meta?.version ?? "").sort();
   const isDead = instances.length ? instances.every(({ status }) => status === "critical") : !live.isFiltered;
+  const verdict = verdictOf(name, health?.data && instances, callers, live.isFiltered);
+  const status = ["critical", "warning", "unknown", "passing"].find((each) => [verdict.status, verdictOfList(problems).status].includes(each));
   return html`
     <p class="path"><a href="#/services">Services</a></p>
-    <${Page} what="Instances" live=${live} title=${html`<${Verdict} ...${verdictOf(name, health?.data && instances, callers, live.isFiltered)} />`}>
+    <${Page} what="Instances" live=${live} title=${html`<${Verdict} ...${verdict} status=${status} />`}>
       ${() => html`
+        <${Problems} ...${problems} />
         ${datacenters && html`<${datacenters.Failover} names=${datacenters.names} name=${name} isDead=${isDead} isGone=${!instances.length} />`}
         ${history.data?.Points?.some((point) => point.Instances || point.Calls) && html`<${Recent} history=${history.data} hasSidecars=${hasSidecars} />`}
         ${(isRouted(splitter, changes) || isEditing) && html`<${Routing} name=${name} splitter=${splitter} changes=${changes}

@@ -2,9 +2,8 @@
 
 import { html, useEffect, useMemo, useState } from "../vendor/preact.js";
 import { ask, path } from "../api.js";
-import { troubleOf } from "../calls.js";
-import { CutOff } from "../cutoff.js";
 import { Labels, LongBody, Page, Search, State, Verdict, count, useLive } from "../parts.js";
+import { Problems, isAlarm, isOfCheck, useProblems, verdictOfList } from "../problems.js";
 
 const MATCHES_MAX = 1_000; // on a page of the API
 const SERVERS = "consul"; // the service of the registry's servers; its version is that of Consul's API
@@ -14,8 +13,8 @@ const NONE = [];
 export const ALL = { path: "health/services?sidecars", key: (service) => service.Name };
 
 /**
- * "critical": no instance can take calls. One failing instance of ten is no outage. A service with `trouble` (see
- * `troubleOf`) is degraded, whatever its checks say.
+ * "critical": no instance can take calls. One failing instance of ten is no outage. A service with `trouble` is
+ * degraded, whatever its checks say.
  */
 export function statusOf(service) {
   if (service.Critical && !service.Passing && !service.Warning) return "critical";
@@ -36,32 +35,34 @@ export function Services({ params, datacenters }) {
     history.replaceState(null, "", value ? path`#/services?filter=${value}` : "#/services");
   };
   const services = all?.data ?? NONE;
-  const troubles = useTroubles();
+  const problems = useProblems();
+  const troubles = useTroubles(problems.rows);
   const { bad, shownBad, shownGood } = useMemo(() => sorted(services, troubles, search.holds), [services, troubles, search.holds]);
   return html`
-    <${Page} what="Services" live=${live} title=${all?.data && html`<${Verdict} ...${verdictOf(bad, services, usage?.data, live.isFiltered)} />`}>
+    <${Page} what="Services" live=${live} title=${all?.data && html`<${Verdict} ...${verdictOf(bad, services, usage?.data, live.isFiltered, problems)} />`}>
       ${() => html`
-        <${CutOff} />
+        <${Problems} ...${problems} />
         ${datacenters && html`<${datacenters.Failovers} names=${datacenters.names} services=${services} isFiltered=${live.isFiltered} />`}
         <div class="tools"><${Search} text=${text} change=${change} what="services" hint="Name, tag, version, address or filter"
           title=${'Part of a name, address, node or instance id, or a filter such as: "prod" in Tags and "v2" in Meta.version'} /></div>
         ${search.message && html`<div class="note" role="alert">${search.message}</div>`}
         ${shownBad.length > 0 && html`<${Table} title="Needs attention" rows=${shownBad} />`}
-        ${shownGood.length > 0 && html`<${Table} title="Healthy" rows=${shownGood} />`}
+        ${shownGood.length > 0 && html`<${Table} title=${problems.isWhole ? "Healthy" : "Checks pass"} rows=${shownGood} isSure=${problems.isWhole} />`}
         ${!shownBad.length && !shownGood.length && html`<${Nothing} text=${text} isFiltered=${live.isFiltered} />`}`}
     <//>`;
 }
 
-/** Return what is wrong with the calls to services, by name. The result is the same object until that changes. */
-function useTroubles() {
-  const edges = useLive("mesh/traffic").answers?.[0].data?.Edges ?? NONE;
-  const found = [...Map.groupBy(edges, (edge) => edge.Destination)].map(([name, rows]) => [name, troubleOf(rows)]).filter(([, text]) => text);
-  return useMemo(() => new Map(found), [JSON.stringify(found.sort())]);
+const isTrouble = (row) => isAlarm(row) && !isOfCheck(row);
+
+/** Return the subjects with other problems than checks, in lower case. The result is the same object until they change. */
+function useTroubles(rows) {
+  const found = rows.filter(isTrouble).map((row) => row.Subject.toLowerCase());
+  return useMemo(() => new Set(found), [JSON.stringify(found.sort())]);
 }
 
 /** Return the services that need attention, and those that the search selects, in their order. */
 function sorted(services, troubles, holds) {
-  const all = services.map((service) => (troubles.has(service.Name) ? { ...service, trouble: troubles.get(service.Name) } : service));
+  const all = services.map((service) => (troubles.has(`service ${service.Name.toLowerCase()}`) ? { ...service, trouble: "has a problem" } : service));
   const bad = all.filter((service) => statusOf(service) !== "passing");
   const good = all.filter((service) => statusOf(service) === "passing");
   return { bad, shownBad: bad.filter(holds).sort(worstFirst), shownGood: good.filter(holds).sort(byName) };
@@ -112,19 +113,17 @@ const shareOf = (service) => service.Passing / (service.Passing + service.Warnin
 const worstFirst = (a, b) => ORDER[statusOf(a)] - ORDER[statusOf(b)] || shareOf(a) - shareOf(b) || byName(a, b);
 
 /** Say in one sentence whether anything is wrong, and in a second one what the sentence is about. */
-function verdictOf(bad, all, usage, isFiltered) {
+function verdictOf(bad, all, usage, isFiltered, problems) {
   const critical = bad.filter((service) => statusOf(service) === "critical").length;
   const degraded = bad.length - critical;
   const [size] = Object.values(usage?.Usage ?? {});
   const about = size && `${count(size.BillableServiceInstances, "service instance")} on ${count(size.Nodes, "node")}`;
-  if (critical && degraded) {
-    return { status: "critical", text: `${count(critical, "service")} critical, ${degraded} degraded`, about };
-  }
-  if (critical) return { status: "critical", text: `${count(critical, "service")} critical`, about };
-  if (degraded) return { status: "warning", text: `${count(degraded, "service")} degraded`, about };
+  const listed = verdictOfList(problems, "All services are healthy");
   if (isFiltered && !all.length) return { status: "unknown", text: "No service is visible" };
-  if (isFiltered) return { status: "passing", text: "All visible services are healthy", about };
-  return { status: "passing", text: "All services are healthy", about };
+  if (!bad.length) return { ...listed, about };
+  const text = critical ? `${count(critical, "service")} critical${degraded ? `, ${degraded} degraded` : ""}` : `${count(degraded, "service")} degraded`;
+  if (problems.rows.some(isTrouble)) return { status: "critical", text: `${text}; ${listed.text}`, about };
+  return { status: critical ? "critical" : "warning", text, about };
 }
 
 function Nothing({ text, isFiltered }) {
@@ -133,22 +132,24 @@ function Nothing({ text, isFiltered }) {
   return html`<p class="empty">No service is registered. Register one: <code>raftreg services register --name web --port 8080</code></p>`;
 }
 
-function Table({ title, rows }) {
+function Table({ title, rows, isSure }) {
   return html`<section>
     <h2>${title} <span class="quiet">${rows.length}</span></h2>
     <table class="services long" aria-label=${title} aria-rowcount=${rows.length + 1}>
       <thead><tr><th>Service</th><th>Status</th><th>Instances</th><th class="wide">Tags</th><th class="wide">Versions</th></tr></thead>
-      <${LongBody} rows=${rows}>${(service, at) => html`<${Row} key=${service.Name} service=${service} at=${at} />`}<//>
+      <${LongBody} rows=${rows}>${(service, at) => html`<${Row} key=${service.Name} service=${service} at=${at} isSure=${isSure} />`}<//>
     </table>
   </section>`;
 }
 
-function Row({ service, at }) {
+/** Without `isSure`, the service may have a problem that the page does not know. */
+function Row({ service, at, isSure }) {
   const status = statusOf(service);
+  const word = { warning: service.trouble, passing: !isSure && "passing" }[status] || WORDS[status];
   return html`<tr aria-rowindex=${at}>
     <th scope="row"><a href=${path`#/services/${service.Name}`} title=${service.Name}>${service.Name}</a>
       ${service.Name === SERVERS && html`<div class="quiet small">servers of the registry</div>`}</th>
-    <td><${State} status=${status} word=${(status === "warning" && service.trouble) || WORDS[status]} /></td>
+    <td><${State} status=${status} word=${word} /></td>
     <td><${Instances} service=${service} /></td>
     <td class="wide"><${Labels} values=${service.Tags} chars=${20} /></td>
     <td class="wide"><${Labels} values=${versionsOf(service)} chars=${14} /></td>
