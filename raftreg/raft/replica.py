@@ -63,13 +63,14 @@ class _SnapshotThreads:
         self._loop = asyncio.get_running_loop()
         self._wake = wake
         self._executor = ThreadPoolExecutor(3, "raftreg-snapshot")
+        self._is_stopped = False
 
     def run(self, job: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
         """See `Worker.run`."""
         future = self._loop.run_in_executor(self._executor, job)
 
         def ended(ran: asyncio.Future[None]) -> None:
-            if not ran.cancelled():
+            if not ran.cancelled() and not self._is_stopped:
                 error = ran.exception()
                 if error is not None:
                     log.error("snapshot_failed", error=str(error))
@@ -83,7 +84,8 @@ class _SnapshotThreads:
         pause(_SNAPSHOT_PAUSE_S)
 
     def stop(self) -> None:
-        """Wait for the current jobs."""
+        """Wait for the current jobs. Their results are dropped, since the log is closed next."""
+        self._is_stopped = True
         self._executor.shutdown(wait=True, cancel_futures=True)
 
 
