@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from raftreg.quota import StoreUsage
+from raftreg.schema.problems import ListedProblemJson, ProblemListJson
 from raftreg.server.catalog.problems import FailingCheck
 from raftreg.server.cluster.members import Member
 from raftreg.server.cluster.problems import RECOVERY_REMEDY
@@ -228,3 +229,39 @@ def test_a_registrar_that_has_stopped_comparing_is_a_problem() -> None:
         "The registrar of k8s-b has not compared for 10m"
     ]
     assert "Registrar k8s-a, compared 3s ago" in lines(seen)
+
+
+def _row(code="check_critical", **more):
+    return ListedProblemJson(code=code, subject="host host-2", fact="Listed.", **more)
+
+
+def _listed(*rows, complete=True, **changed):
+    return _with(listing=ProblemListJson(complete, 0, rows), **changed)
+
+
+@pytest.mark.parametrize(
+    ("seen", "verdict", "code"),
+    [
+        (_listed(), "All is well.", 0),
+        (_listed(checks=(_CHECK,)), "All is well.", 0),
+        (_listed(_row(settling=True)), "Not settled yet", 1),
+        (_listed(_row(settling=True), _row()), "2 problems:", 1),
+        (_listed(_row("restart_needed", warning=True)), "No problem, 1 warning.", 0),
+        (_listed(complete=False), "No problem found, but not all could be checked.", 0),
+        (_with(has_old_leader=True), "No problem found, but not all could be checked.", 0),
+        (_listed(complete=False, checks=(_CHECK,)), "1 problem:", 1),
+        (_listed(_row(), complete=False, checks=(_CHECK,)), "1 problem:", 1),
+    ],
+)
+def test_the_verdict_follows_the_list_as_far_as_it_is_complete(seen, verdict, code):
+    assert next(lines(seen)).startswith(verdict)
+    assert exit_code(seen) == code
+
+
+def test_the_asked_host_speaks_for_itself_and_others_are_named():
+    seen = _listed(_row(host="host-1"), _row(host="host-2"))
+    assert problems(seen) == ["On host-2: Listed."]
+
+
+def test_a_frequent_code_hides_no_other_one():
+    assert "  - Listed. [rare]" in lines(_listed(*[_row()] * 40, _row("rare")))
