@@ -17,6 +17,6 @@ def refused_peers(node: str, refusals: Mapping[Address, str]) -> Iterator[Proble
             "peer_refused",
             f"Server {node} reaches {peers}, but the Raft handshake keeps failing: {cause}.",
             "Correct that, and run `sudo raftreg reload` on the changed server. The network "
-            "works, and no recovery is needed.",
+            "is not at fault.",
             part=peers,
         )

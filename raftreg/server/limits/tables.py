@@ -172,7 +172,7 @@ LIMITS: Final = (
         Problem(
             "entries_limit",
             "The cluster has {count} configuration entries.",
-            "Delete unused ones: see `sudo raftreg config list`.",
+            "Delete unused ones: see `sudo raftreg config list service-defaults`, and other kinds.",
         ),
     ),
     _of_service(
@@ -195,7 +195,7 @@ LIMITS: Final = (
         Problem(
             "rollouts_limit",
             "The cluster has {count} running rollouts.",
-            "Promote or abort some: see `sudo raftreg rollout status`.",
+            "Promote or abort some: GET /v1/mesh/rollouts lists them.",
         ),
     ),
     Limit(
