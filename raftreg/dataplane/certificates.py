@@ -28,6 +28,7 @@ from raftreg.errors import Forbidden, RaftregError, Unreachable
 from raftreg.mesh.clock_offset import Validity, offset_text
 from raftreg.mesh.intention import source_of
 from raftreg.mesh.proxy_config import PeerBody
+from raftreg.mesh.route import Target
 from raftreg.schema.certificate_json import LeafJson, RootsJson
 
 ROOTS_PATH: Final = "/v1/agent/connect/ca/roots"
@@ -161,11 +162,16 @@ class ServiceCertificates:
         """Return whether a caller has a certificate without a `source`. None: it has no TLS."""
         return certificate is not None and not self.source(certificate)
 
-    def explain(self, error: Exception) -> str:
-        """Describe a failed connection, and name clocks that differ if they are the cause.
+    def explain(self, error: Exception, target: Target | None = None) -> str:
+        """Describe a failed connection. Name clocks that differ, or a grant that a target lacks.
 
         A clock fault is also logged, at most once a minute.
         """
+        if target is not None and target.remote and "ALERT_UNKNOWN_CA" in str(error):
+            return (
+                f"{target.datacenter} does not grant {target.service} to this datacenter, or does "
+                "not know its CA yet; `raftreg status` tells more"
+            )
         fault = ""
         if isinstance(error, ssl.SSLError) and self._validity is not None:
             fault = clock_fault(error, self._validity, self._clock.wall())

@@ -73,7 +73,7 @@ async def connect(
     if identity is None:
         raise NoCertificate("the instance needs mutual TLS, and this proxy has no certificate")
     channel = TlsChannel(identity.outgoing(target.peer), server=False, name=_server_name(target))
-    secured = TlsTransport(channel, lambda: protocol, identity.explain)
+    secured = TlsTransport(channel, lambda: protocol, lambda why: identity.explain(why, target))
     await _connect(secured, instance)
     try:
         await secured.ready

@@ -9,6 +9,8 @@ from raftreg.mesh.route import Target
 from raftreg.mesh.steps import Refusal
 from raftreg.mesh.types import Failure, Reason
 
+STRICT_TEXT: Final = "its MutualTLSMode is strict"
+
 
 def advice(refusal: Refusal, attempts: int = 0) -> str:
     """Explain why a call was refused, and what can help.
@@ -27,10 +29,15 @@ def missing(targets: Sequence[Target]) -> str:
         targets: Targets without instances, in the order in which they were tried.
 
     Returns:
-        Names separated by commas; a whole sentence if a target is in another datacenter.
+        Names separated by commas; a whole sentence if a target is strict or remote.
     """
     near = [each.name for each in targets if not each.remote]
     far = [f"{each.name!r} of datacenter {each.datacenter!r}" for each in targets if each.remote]
+    if not far and any(each.strict for each in targets):
+        return (
+            f"there is no healthy instance of {' or '.join(near)} with a sidecar, and "
+            f"{STRICT_TEXT}; `raftreg status` names cause and remedy"
+        )
     if not far:
         return ",".join(near)
     return (

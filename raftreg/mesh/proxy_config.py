@@ -221,6 +221,7 @@ class ProxyConfig(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
         down: Names of those that are down.
         pending: Ids of remote targets whose instances the agent does not know yet. A proxy keeps
             the endpoints that it has for them.
+        strict: Ids of the targets whose `MutualTLSMode` is strict, for the texts of errors.
     """
 
     revision: str
@@ -237,6 +238,7 @@ class ProxyConfig(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
     peers: Mapping[str, PeerBody] = {}
     down: tuple[str, ...] = ()
     pending: tuple[str, ...] = ()
+    strict: tuple[str, ...] = ()
 
     @property
     def callers(self) -> list[PeerBody]:
@@ -270,7 +272,11 @@ def outbound_table(config: ProxyConfig) -> Generator[None, None, MeshTable]:
     for name, each in config.upstreams.items():
         sticky = _of(settings, each.chain.get("ServiceName", name)).sticky
         routes = compile_routes(
-            each.chain, sticky=sticky, datacenter=config.datacenter, down=config.down
+            each.chain,
+            sticky=sticky,
+            datacenter=config.datacenter,
+            down=config.down,
+            strict=config.strict,
         )
         upstreams[name] = UpstreamConfig(routes=routes)
         yield

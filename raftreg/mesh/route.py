@@ -50,6 +50,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
         external: Whether it is outside the mesh.
         remote: Whether it is in another datacenter than the caller.
         down: Whether that datacenter is down, so that failover tries the target last.
+        strict: Whether instances without a sidecar are left out.
     """
 
     id: str
@@ -63,6 +64,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     external: bool = False
     remote: bool = False
     down: bool = False
+    strict: bool = False
 
     @property
     def name(self) -> str:
@@ -248,6 +250,7 @@ def compile_routes(
     sticky: Sequence[HashPolicy] = (),
     datacenter: str = "",
     down: Sequence[str] = (),
+    strict: Sequence[str] = (),
 ) -> RoutingTable:
     """Compile the routing table of a service.
 
@@ -256,6 +259,7 @@ def compile_routes(
         sticky: Parts of a call by which a split always chooses the same leg; empty: random legs.
         datacenter: Datacenter of the caller; "": unknown.
         down: Datacenters that are down.
+        strict: See `ProxyConfig`.
 
     Raises:
         MeshConfigError: The chain is invalid; the text names the place.
@@ -265,7 +269,7 @@ def compile_routes(
     except (msgspec.ValidationError, RecursionError) as error:
         raise MeshConfigError(f"the discovery chain can't be read: {error}") from error
     check_policies(sticky)
-    targets = {key: _target(found, key, datacenter, down) for key in found["Targets"]}
+    targets = {key: _target(found, key, datacenter, down, strict) for key in found["Targets"]}
     return _Compiler(found, tuple(sticky), targets).compile()
 
 
@@ -402,7 +406,9 @@ def _target_ids(resolver: ChainResolver) -> list[str]:
     return list(dict.fromkeys([resolver["Target"], *others]))
 
 
-def _target(chain: Chain, key: str, datacenter: str, down: Sequence[str]) -> Target:
+def _target(
+    chain: Chain, key: str, datacenter: str, down: Sequence[str], strict: Sequence[str]
+) -> Target:
     """Read a target. `datacenter` is that of the caller; "": no target counts as remote."""
     given = chain["Targets"][key]
     remote = bool(datacenter) and given["Datacenter"].lower() != datacenter.lower()
@@ -419,6 +425,7 @@ def _target(chain: Chain, key: str, datacenter: str, down: Sequence[str]) -> Tar
         external=given.get("External", False),
         remote=remote,
         down=given["Datacenter"] in down,
+        strict=key in strict,
     )
 
 

@@ -6,7 +6,7 @@ import asyncio
 import errno
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -111,6 +111,7 @@ from raftreg.server.mesh.ca_routes import ConnectAuthority
 from raftreg.server.mesh.call_records import CallRecords
 from raftreg.server.mesh.certificate_issuer import CertificateIssuer
 from raftreg.server.mesh.gateway_routes import Gateways
+from raftreg.server.mesh.reach import MeshReach
 from raftreg.server.mesh.root_expiry import ending_root
 from raftreg.server.mesh.routes import CallRecordRoutes
 from raftreg.server.mesh.service_history import ServiceHistory
@@ -354,6 +355,10 @@ class RegistryServer:
         self.problems = ProblemKeeper(self._context, self.own_problems, self._rules())
         self._collect_metrics()
 
+    @cached_property
+    def _reach(self) -> MeshReach:
+        return MeshReach(self._context, self.records, self.datacenters)
+
     def _rules(self) -> Sequence[Rule]:
         """Return the rules of problems, in the order of the list."""
         remotes = self.datacenters.nearest_first
@@ -373,6 +378,7 @@ class RegistryServer:
                 ),
             ),
             Rule("hosts", lambda now: catalog_problems(now.state, members(), now.wall_s)),
+            Rule("routes", self._reach.problems, from_memory=True),
             Rule(
                 "limits", partial(full_tables, lambda: len(self._context.replica.status().servers))
             ),
@@ -543,7 +549,7 @@ class RegistryServer:
             Events(context),
             UserInterface(context),
             ConfigEntries(context),
-            ConfigHistory(context),
+            ConfigHistory(context, self._reach),
             Intentions(context),
             DiscoveryChains(context, self._issuer),
             Gateways(context),

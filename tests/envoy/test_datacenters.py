@@ -242,6 +242,15 @@ async def test_no_get_fails_when_all_local_instances_die(
             await served_by(west)
             for task in calls:
                 task.cancel()
+        if kind == "proxy":
+            await west.ask("DELETE", "config/service-resolver/api")
+            await east.ask("PUT", "datacenter/west", Services=[])
+            await becomes(True, names_the_grant, west, far)
+
+
+async def names_the_grant(site: Site, port: int) -> bool:
+    """Return whether the error of a call names the missing grant."""
+    return "east does not grant api" in await get(site.http, f"http://127.0.0.1:{port}")
 
 
 def caller(root: Root, *uris: str, chain: str = "") -> ssl.SSLContext:

@@ -172,6 +172,7 @@ class _Compilation:
         #: Whether each datacenter with a target is down.
         self._called: dict[str, bool] = {}
         self._pending: set[str] = set()
+        self._strict: set[str] = set()
 
     def run(self) -> Steps[Compiled]:
         """Compile all parts. Equal content has the same revision at every agent."""
@@ -208,6 +209,7 @@ class _Compilation:
             peers=self._peer_bodies(),
             down=tuple(sorted(name for name, is_down in self._called.items() if is_down)),
             pending=tuple(sorted(self._pending)),
+            strict=tuple(sorted(self._strict)),
             **{
                 field: {key: part.value for key, part in own.items()}
                 for field, own in parts.items()
@@ -337,6 +339,8 @@ class _Compilation:
         wanted = instances_of(target, self._entries, self._settings[target["Service"]].value.blocks)
         if target["Datacenter"] != self._context.datacenter:
             return (yield from self._remote_endpoints(target, wanted))
+        if wanted.strict and self._context.shows(wanted.service):
+            self._strict.add(target["ID"])
         readable = self._context.readable
         if readable is not None and readable is not catalog:
             return part_of((yield from Endpoints(wanted).read(readable)))  # not shared with others

@@ -12,6 +12,7 @@ from raftreg.client.options import Read, segment
 from raftreg.errors import Conflict, Forbidden, NotFound
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.config.cut_calls import warn_of_write
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
 
@@ -49,10 +50,11 @@ async def create(
             raise Conflict(f"there is an intention {source} => {destination}: use --replace")
     action = "allow" if allow else "deny"
     body = {"Action": action, "Description": description}
-    await call.client.request(
+    response = await call.client.request(
         "PUT", f"{_PATH}/exact", params=pair, json=body, headers=author_headers
     )
     call.show({**pair, "action": action}, f"Created: {source} => {destination} ({action})")
+    await warn_of_write(call, response)
 
 
 @intention.command("check")
@@ -122,8 +124,9 @@ async def delete(
     known = await call.client.request("GET", path, params=pair, accept=(200, 404))
     if known.status == 404:
         raise NotFound(f"there is no intention {what}")
-    await call.client.request("DELETE", path, params=pair, headers=author_headers)
+    response = await call.client.request("DELETE", path, params=pair, headers=author_headers)
     call.show({"Deleted": what}, f"Deleted intention {what}.")
+    await warn_of_write(call, response)
 
 
 def _is_id(text: str) -> bool:

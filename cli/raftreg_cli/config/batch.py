@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from raftreg.client.http import Response
 from raftreg.client.options import flag
 from raftreg.errors import RaftregError
 from raftreg_cli.call import Call
@@ -21,8 +22,8 @@ async def send(
     *,
     places: Sequence[str] = (),
     dry_run: bool = False,
-) -> dict[str, Any]:
-    """Send operations to `PUT /v1/mesh/config`; return the JSON of the response.
+) -> Response:
+    """Send operations to `PUT /v1/mesh/config`.
 
     Args:
         call: The running command.
@@ -43,8 +44,7 @@ async def send(
     except RaftregError as error:
         text = _PLACE.sub(lambda found: _prefix(places, int(found[1])), error.message, count=1)
         raise type(error)(text) from error
-    found: dict[str, Any] = response.json()
-    return found
+    return response
 
 
 def change_lines(result: Mapping[str, Any]) -> list[str]:

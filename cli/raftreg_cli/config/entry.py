@@ -12,12 +12,12 @@ import click
 from raftreg.client.options import Read, segment
 from raftreg.errors import Conflict, RaftregError
 from raftreg.schema.config.files import FILE_BYTES_MAX, FiledEntry, entries_in, read_entries
-from raftreg.schema.config.warnings import config_warnings, datacenters
-from raftreg.schema.datacenters import DATACENTERS_PATH, DatacentersJson
+from raftreg.schema.config.warnings import config_warnings
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.config import by_call
 from raftreg_cli.config.batch import change_lines, send
+from raftreg_cli.config.cut_calls import warn_of_trial, warn_of_write
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns, json_text, printable
 
@@ -58,7 +58,8 @@ async def write(
 
     A file holds an entry as JSON, HCL (as Consul's files) or TOML, or a JSON list of entries. All
     entries take effect or none; their order does not matter. Entries that would break a discovery
-    chain are refused, and the error names file and field.
+    chain are refused, and the error names file and field. A warning names the calls that the
+    entries cut off, also with --check.
     """
     entries = _entries(paths)
     if cas is not None and len(entries) > 1:
@@ -67,26 +68,11 @@ async def write(
         await _write_one(call, entries[0], cas, author_headers)
     else:
         await _write_all(call, entries, cas, author_headers, check=check)
-    known = await _known(call, {name for entry in entries for _, name in datacenters(entry.body)})
     for entry in entries:
-        for sentence in config_warnings(entry.body, known):
+        for sentence in config_warnings(entry.body):
             click.echo(printable(f"Warning: {entry.place}: {sentence}"), err=True)
     for line in await by_call.warnings(call, (entry.body for entry in entries)):
         click.echo(printable(line), err=True)
-
-
-async def _known(call: Call, named: set[str]) -> list[str]:
-    """Return the names of all datacenters; empty if none is named, or if they can't be read."""
-    if not named:
-        return []
-    try:
-        known = list(await call.client.catalog.datacenters())
-        if len(known) > 1:  # the list lacks the public name of this datacenter
-            response = await call.client.request("GET", DATACENTERS_PATH)
-            known.append(response.json(DatacentersJson).name)
-    except RaftregError:
-        return []
-    return known
 
 
 async def _write_all(
@@ -100,9 +86,11 @@ async def _write_all(
     only = {} if cas is None else {"Cas": cas}
     operations = [{"Write": entry.body, **only} for entry in entries]
     places = [entry.place for entry in entries]
-    result = await send(call, operations, author_headers, places=places, dry_run=check)
+    response = await send(call, operations, author_headers, places=places, dry_run=check)
+    result = response.json()
     done = "Nothing was written." if check else f"Written as revision {result['Revision']}."
     call.show({**result, "Written": not check}, "\n".join([*change_lines(result), done]))
+    await (warn_of_trial(call, operations) if check else warn_of_write(call, response))
 
 
 async def _write_one(
@@ -121,6 +109,7 @@ async def _write_one(
     named = {name.lower(): value for name, value in entry.body.items()}
     kind, name = named.get("kind"), named.get("name") or ""
     call.show({"Kind": kind, "Name": name, "Written": True}, f"Wrote {kind} {name}".rstrip() + ".")
+    await warn_of_write(call, response)
 
 
 @config.command("read")
@@ -166,6 +155,7 @@ async def delete(
     if response.json() is False:
         raise Conflict(f"the index of {kind} {name} is not {cas}: read it again")
     call.show({"Kind": kind, "Name": name, "Deleted": True}, f"Deleted {kind} {name}.")
+    await warn_of_write(call, response)
 
 
 def _path(kind: str, name: str) -> str:

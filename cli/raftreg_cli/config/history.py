@@ -13,6 +13,7 @@ from raftreg.errors import Conflict, NotFound
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.config.batch import summary
+from raftreg_cli.config.cut_calls import warn_of_write
 from raftreg_cli.output import columns, json_text, printable
 
 #: Fields that differ between any two versions.
@@ -114,6 +115,7 @@ async def restore(
         raise Conflict(f"the index of {kind} {name} is not {cas}: read it again")
     shape = {"Kind": kind, "Name": name, "Restored": revision}
     call.show(shape, f"Restored {kind} {name} to revision {revision}.")
+    await warn_of_write(call, response)
 
 
 async def versions_of(call: Call, kind: str, name: str, read: Read) -> list[dict[str, Any]]:

@@ -10,6 +10,7 @@ from raftreg.client.options import segment
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.config.batch import change_lines
+from raftreg_cli.config.cut_calls import warn_of_write
 from raftreg_cli.mesh.split import shares_text
 
 
@@ -33,3 +34,4 @@ async def rollback(call: Call, service: str, author_headers: Mapping[str, str]) 
     shares = [f"{service}: {shares_text(service, legs)}" for legs in splits if legs]
     done = f"Written as revision {result['Revision']}."
     call.show(result, "\n".join([*change_lines(result), done, *shares]))
+    await warn_of_write(call, response)

@@ -9,11 +9,12 @@ import click
 
 from raftreg.client.options import segment
 from raftreg.client.requester import ANY_STATUS
-from raftreg.errors import Forbidden, InvalidRequest
+from raftreg.errors import InvalidRequest
 from raftreg.mesh.rollout.split_plan import plan
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.config.batch import send
+from raftreg_cli.config.cut_calls import warn_of_write
 from raftreg_cli.output import printable
 
 _HTTP = frozenset({"http", "http2", "grpc"})
@@ -69,23 +70,13 @@ async def split(
     operations = [_write("splitter", service, splitter, Splits=found.splits)]
     if found.subsets is not None:
         operations.append(_write("resolver", service, resolver, Subsets=found.subsets))
-    result = await send(call, operations, author_headers)
+    response = await send(call, operations, author_headers)
+    result = response.json()
     shown = f"{service}: {shares_text(service, found.splits)} (revision {result['Revision']})"
     if await _can_roll_back(call, service):
         shown += f"\nTo undo: raftreg mesh rollback {service}"
     call.show({"Revision": result["Revision"], "Splits": found.splits}, shown)
-    chosen = found.subsets if found.subsets is not None else resolver.get("Subsets", {})
-    try:
-        empty = await _without_instances(call, service, found.splits, chosen)
-    except Forbidden as error:  # the split is written, so the command has succeeded
-        click.echo(f"Warning: the health of the subsets is unknown. {error.message}", err=True)
-        return
-    for name in empty:
-        click.echo(
-            f"Warning: subset {name} of {service} has no healthy instance "
-            f"({chosen[name].get('Filter', '')}): its share of the calls fails.",
-            err=True,
-        )
+    await warn_of_write(call, response)
 
 
 async def _can_roll_back(call: Call, service: str) -> bool:
@@ -93,25 +84,6 @@ async def _can_roll_back(call: Call, service: str) -> bool:
     path = f"/v1/mesh/rollback/{segment(service)}"
     response = await call.client.request("PUT", path, params={"dry-run": ""}, accept=ANY_STATUS)
     return response.status == 200
-
-
-async def _without_instances(
-    call: Call, service: str, legs: list[Entry], subsets: Mapping[str, Entry]
-) -> list[str]:
-    """Return the subsets that get calls, but have no healthy instance."""
-    empty = []
-    for leg in legs:
-        name = leg.get("ServiceSubset", "")
-        if not leg["Weight"] or leg.get("Service", "") not in ("", service) or name not in subsets:
-            continue
-        params = {"filter": subsets[name].get("Filter", ""), "passing": ""}
-        # A service may have registered only its sidecars, which are its Connect instances.
-        for kind in ("service", "connect"):
-            if await call.get(f"/v1/health/{kind}/{segment(service)}", **params):
-                break
-        else:
-            empty.append(name)
-    return empty
 
 
 async def entry_of(call: Call, kind: str, name: str) -> Entry:

@@ -37,9 +37,13 @@ class Peer(msgspec.Struct, frozen=True, kw_only=True):
 
     def may_call(self, service: str) -> bool:
         """Return whether its sidecars may call a local service, as far as intentions allow."""
-        name = fold(service)
-        granted = map(fold, self.services)
-        return any(name.startswith(g[:-1]) if g.endswith("*") else name == g for g in granted)
+        return is_granted(self.services, service)
+
+
+def is_granted(grants: tuple[str, ...], service: str) -> bool:
+    """Return whether a service is among names, and prefixes with `*`."""
+    name = fold(service)
+    return any(name.startswith(g[:-1]) if g.endswith("*") else name == g for g in map(fold, grants))
 
 
 class Directory(msgspec.Struct, frozen=True, kw_only=True):

@@ -52,7 +52,7 @@ class TargetPool:
         uses: Number of calls that use the pool.
     """
 
-    __slots__ = ("_identity", "session", "uses")
+    __slots__ = ("_identity", "_target", "session", "uses")
 
     def __init__(
         self,
@@ -60,7 +60,7 @@ class TargetPool:
         identity: ServiceCertificates | None,
         tls: ssl.SSLContext | bool = True,
     ) -> None:
-        self._identity = identity
+        self._identity, self._target = identity, target
         connector = tcp_connector(
             limit=0,
             socket_factory=lambda row: probing(socket.socket(*row[:3])),
@@ -105,7 +105,8 @@ class TargetPool:
             not isinstance(cause, ssl.SSLError) or isinstance(cause, aiohttp.ClientError)
         ):
             cause = cause.__cause__
-        return "" if cause is None or self._identity is None else self._identity.explain(cause)
+        identity = self._identity
+        return "" if cause is None or identity is None else identity.explain(cause, self._target)
 
 
 class ConnectionPools:

@@ -6,12 +6,8 @@ users choose the names of services and keys.
 
 from __future__ import annotations
 
-import json
-import shlex
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypedDict
-
-import msgspec
 
 from raftreg.core import reads
 from raftreg.core.changes import fold
@@ -25,6 +21,7 @@ from raftreg.core.state import State
 from raftreg.durations import format_duration
 from raftreg.mesh.by_call import passed_as_tcp
 from raftreg.mesh.chaos.gates import chaos_settings, service_of
+from raftreg.mesh.remedies import command, write_command
 from raftreg.mesh.settings import DEFAULTS
 from raftreg.mesh.settings_reader import service_settings
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, KVEntry, Status
@@ -169,7 +166,7 @@ def _long_critical(state: State, services: Sequence[Service], now_ms: int) -> _R
                 and (check.service_id or not has_agent)
                 for check in entry.checks
             ):
-                by_agent = f"On {row.node}: {_command('services', 'deregister', row.id)}"
+                by_agent = f"On {row.node}: {command('services deregister', row.id)}"
                 yield _of_service(
                     "long-critical",
                     service.name,
@@ -177,7 +174,7 @@ def _long_critical(state: State, services: Sequence[Service], now_ms: int) -> _R
                     "Nobody needs it, or nobody has noticed.",
                     by_agent
                     if has_agent
-                    else _command("services", "deregister", f"--node={row.node}", row.id),
+                    else command("services deregister", row.id, node=[row.node]),
                 )
 
 
@@ -283,13 +280,7 @@ def _write_command(
         for key, fields in group.items():
             changed = {**(block.get(key) or {}), **fields}
             block[key] = {field: value for field, value in changed.items() if value is not None}
-    wanted = {"Kind": SERVICE_DEFAULTS, "Name": name, **body, "Raftreg": block}
-    text = msgspec.json.encode(wanted).decode()
-    if not text.isprintable():
-        text = json.dumps(wanted, separators=(",", ":"))  # escapes all but ASCII
-    # Some shells' echo replaces backslashes.
-    write = "printf %s" if "\\" in text else "echo"
-    return f"{write} {shlex.quote(text)} | raftreg config write -"
+    return write_command({"Kind": SERVICE_DEFAULTS, "Name": name, **body, "Raftreg": block})
 
 
 def _empty_schedules(state: State, services: Sequence[Service], now_ms: int) -> _Rows:
@@ -341,7 +332,7 @@ def _old_keys(state: State, keys: Iterable[KVEntry], now_ms: int) -> _Rows:
             Key=key,
             What=f"The key {key} was not written for {UNWRITTEN_DAYS} days, and has no TTL.",
             Why="It may be left over. Reads are not recorded: ask its owner.",
-            Fix=_command("kv", "delete", key),
+            Fix=command("kv delete", key),
         )
 
 
@@ -362,29 +353,6 @@ def _index_before(state: State, now_ms: int, days: int) -> int:
     if found is None:
         raise Undated(f"the registry has dated its changes for less than {days} days")
     return found
-
-
-def _command(*words: str) -> str:
-    """Return a command line. A name that looks like an option comes after `--`."""
-    *rest, name = words
-    end = ["--"] if name.startswith("-") else []
-    return " ".join(map(_quoted, ["raftreg", *rest, *end, name]))
-
-
-def _quoted(word: str) -> str:
-    """Quote a word for a shell. Terminals don't show control characters, so these are escaped.
-
-    Only shells such as bash and zsh know the quotes for that.
-    """
-    if word.isprintable():
-        return shlex.quote(word)
-    escaped = (
-        each
-        if each.isprintable() and each not in "\\'"
-        else "".join(f"\\{byte:03o}" for byte in each.encode())
-        for each in word
-    )
-    return f"$'{''.join(escaped)}'"
 
 
 _Finder = Callable[[State, Sequence[Service], int], _Rows]

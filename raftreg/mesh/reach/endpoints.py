@@ -21,7 +21,7 @@ This module decides for all proxies which instances get calls (ADR 44):
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator, Mapping
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from typing import Any, Final, TypedDict
 
 import msgspec
@@ -87,7 +87,7 @@ class Instances(msgspec.Struct, frozen=True):
 
 
 def instances_of(
-    target: ChainTarget, entries: ConfigTable, blocks: Iterable[Mapping[str, Any]]
+    target: ChainTarget, entries: ConfigTable, blocks: Sequence[Mapping[str, Any]]
 ) -> Instances:
     """Return the selection for a target whose service has these `settings_blocks`."""
     return Instances(

@@ -18,6 +18,7 @@ from raftreg.mesh.rollout.legs import LegRow
 from raftreg.mesh.settings import ServiceSettings
 from raftreg.mesh.stats.breaker_table import BreakerTable
 from raftreg.mesh.stats.breaker_view import BreakersJson, breakers_json
+from raftreg.mesh.stats.callers import RecentCallers
 from raftreg.mesh.stats.failing_calls import FailingCalls
 from raftreg.mesh.stats.history import CallHistory
 from raftreg.mesh.stats.instance_view import InstanceCallsView
@@ -83,6 +84,7 @@ class CallStatistics:
             needs the next report of this agent soon.
 
     Attributes:
+        callers: The pairs of services with recent calls.
         history: Calls of the last minutes by service.
         failing: Services whose calls keep failing.
     """
@@ -97,6 +99,7 @@ class CallStatistics:
         self._on_legs = on_legs
         self._on_traffic = on_traffic
         self._traffic = TrafficView(TRAFFIC)
+        self.callers = RecentCallers()
         self._legs = LegView(TRAFFIC.slot_s, TRAFFIC.slots)
         self._instances = InstanceCallsView(TRAFFIC.slot_s, TRAFFIC.slots)
         self.history = CallHistory(now_s)
@@ -126,6 +129,7 @@ class CallStatistics:
             self.failing.add(report, node, now_s, self._routine.pause_s(now_s))
             self._instances.add(report.instances, now_s)
             self._breakers.put(node or report.reporter, report.breakers, now_s, node)
+            self.callers.add(report.traffic.rows, now_s)
             if report.legs:
                 self._legs.add(report.legs, now_s)
                 if self._on_legs is not None:
@@ -144,7 +148,7 @@ class CallStatistics:
         pause_s = min(schedules, key=lambda each: each.pause_s(now_s)).book(now_s)
         longest_s = self._routine.pause_s(now_s)
         self._traffic.cover(longest_s)
-        self._breakers.pause_s = longest_s - REPORT_EVERY_S
+        self._breakers.pause_s = self.callers.pause_s = longest_s - REPORT_EVERY_S
         return pause_s
 
     def traffic(self, now_s: float, service: str = "") -> TrafficJson:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -43,19 +43,13 @@ _CONFIG: Final = frozenset(
         "max_inbound_connections",
     }
 )
-_DATACENTERS: Final = frozenset({"datacenter", "datacenters"})
 _TENANCY: Final = frozenset({"namespace", "partition"})
 _FOLDED: Final = MappingProxyType({fold(name): name for name in _FIELDS})
 _WITH_FIELDS: Final = frozenset({"service-defaults", "proxy-defaults", "service-resolver", "mesh"})
 
 
-def config_warnings(entry: Mapping[str, Any], known: Sequence[str] = ()) -> Iterator[str]:
-    """Describe each setting without effect in a sentence.
-
-    Args:
-        entry: A valid entry, as written.
-        known: Names of this datacenter and of the joined ones; empty omits warnings about others.
-    """
+def config_warnings(entry: Mapping[str, Any]) -> Iterator[str]:
+    """Describe each setting without effect of a valid entry, as written, in a sentence."""
     named = {fold(key): value for key, value in entry.items()}
     kind = named.get("kind", "")
     if kind in _KINDS:
@@ -63,18 +57,9 @@ def config_warnings(entry: Mapping[str, Any], known: Sequence[str] = ()) -> Iter
         yield f"{kind} is stored, but has no effect on requests{why}."
     if kind in _WITH_FIELDS:
         yield from _fields(kind, named)
-    if kind == "service-resolver" and known:
-        yield from _other_datacenters(named, known)
-    spaces = {name for each in named.values() for _, name in _texts(each, "", _TENANCY)}
+    spaces = {name for each in named.values() for name in _spaces(each)}
     if others := sorted(spaces - {"default"}):
         yield f"{kind}: there is only one namespace and partition; {', '.join(others)} is ignored."
-
-
-def datacenters(entry: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """Iterate over the datacenters that a resolver sends calls to, with their fields."""
-    named = {fold(key): value for key, value in entry.items()}
-    for field in ("Redirect", "Failover"):
-        yield from _texts(named.get(fold(field)), field, _DATACENTERS)
 
 
 def _fields(kind: str, named: Mapping[str, Any]) -> Iterator[str]:
@@ -99,25 +84,15 @@ def _fields(kind: str, named: Mapping[str, Any]) -> Iterator[str]:
             yield f"{kind}: {name} has no effect{instead}."
 
 
-def _other_datacenters(named: Mapping[str, Any], known: Sequence[str]) -> Iterator[str]:
-    """Describe redirects and failovers to datacenters that are not joined."""
-    for field, other in datacenters(named):
-        if other.lower() not in map(str.lower, known):
-            yield (
-                f"service-resolver: {field} leads to the datacenter {other}; there is only "
-                f"{', '.join(dict.fromkeys(filter(None, known)))}, and such calls fail."
-            )
-
-
-def _texts(value: Any, field: str, names: frozenset[str]) -> Iterator[tuple[str, str]]:
-    """Iterate over the texts in fields with one of these names, at any depth."""
+def _spaces(value: Any) -> Iterator[str]:
+    """Iterate over the namespaces and partitions in a value, at any depth."""
     if isinstance(value, list):
         for item in value:
-            yield from _texts(item, field, names)
+            yield from _spaces(item)
     elif isinstance(value, Mapping):
         for key, inner in value.items():
-            if fold(key) in names:
+            if fold(key) in _TENANCY:
                 found = inner if isinstance(inner, list) else [inner]
-                yield from ((field, text) for text in found if isinstance(text, str) and text)
+                yield from (text for text in found if isinstance(text, str) and text)
             else:
-                yield from _texts(inner, field, names)
+                yield from _spaces(inner)

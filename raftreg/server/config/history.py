@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from heapq import nlargest
-from typing import Any, Final, TypedDict
+from typing import Any, Final, NotRequired, TypedDict
 
 from aiohttp import web
 from msgspec.structs import replace
@@ -53,7 +53,8 @@ from raftreg.server.config.json import (
     version_json,
 )
 from raftreg.server.config.routes import log_ineffective, require_entry_read
-from raftreg.server.handlers import Endpoints, ReadRequest
+from raftreg.server.handlers import Context, Endpoints, ReadRequest
+from raftreg.server.mesh.reach import MeshReach
 from raftreg.server.writes import RefusedByRules, write_head
 
 PREFIX = "/v1/mesh/config"
@@ -93,6 +94,13 @@ class BatchJson(TypedDict):
 
     Revision: int
     Changes: list[ChangeJson]
+    Warnings: NotRequired[list[str]]
+
+
+class WriteWarningsJson(TypedDict):
+    """The calls that a write has cut off, in sentences."""
+
+    Warnings: list[str]
 
 
 class RestoredJson(ChangeJson):
@@ -120,11 +128,16 @@ class RollbackJson(TypedDict):
 class ConfigHistory(Endpoints):
     """Endpoints of versions and batches."""
 
+    def __init__(self, context: Context, reach: MeshReach) -> None:
+        super().__init__(context)
+        self._reach = reach
+
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
         return [
             web.put(PREFIX, self.write),
             web.get(f"{PREFIX}/versions", self.recent),
+            web.get(f"{PREFIX}/warnings", self.warnings),
             web.get(f"{_ENTRY}/versions", self.versions),
             web.get(f"{_ENTRY}/versions/{{revision}}", self.version),
             web.put(f"{_ENTRY}/restore", self.restore),
@@ -165,6 +178,25 @@ class ConfigHistory(Endpoints):
                 for row in newest
             ],
         )
+
+    @operation(
+        "Names the calls that a write of entries or intentions has cut off",
+        tag="mesh",
+        needs=BY_HANDLER,
+        about="Compares the present entries with their versions before the write, for the present "
+        "instances and callers. Services that the caller may not read are left out.",
+        query=(
+            DATACENTER,
+            Param("revision", "`X-Consul-Index` of the write", Unsigned, required=True),
+        ),
+        answer=WriteWarningsJson,
+    )
+    async def warnings(self, request: web.Request) -> Reply:
+        """Return the warnings; none if no entry has this revision."""
+        revision = _revision(query_of(request).get("revision", ""))
+        await self._context.reads.ready(ReadOptions())
+        found = await self._reach.of_revision(revision, authorization_of(request).rights)
+        return Reply(dumps(WriteWarningsJson(Warnings=found)))
 
     @operation(
         "Lists the versions of a configuration entry",
@@ -261,6 +293,7 @@ class ConfigHistory(Endpoints):
         query=(
             DATACENTER,
             Param("dry-run", "validate and return the changes, but write nothing", Flag),
+            Param("warnings", "with `dry-run`: name the calls that would be cut off", Flag),
             *STAMP,
         ),
         body=BatchBody,
@@ -345,14 +378,19 @@ class ConfigHistory(Endpoints):
             trial, result = dry_run(self._context.reads.state, command)
             if isinstance(result, Refused):
                 raise RefusedByRules(result)
-            return _batch_json(trial, batch, trial.index), b""
+            found = _batch_json(trial, batch, trial.index)
+            if "warnings" in query_of(request):
+                keys = [(each["Kind"], each["Name"]) for each in found["Changes"]]
+                rights = authorization_of(request).rights
+                found["Warnings"] = await self._reach.of_trial(trial.config, keys, rights)
+            return found, b""
         # Older servers do not know batches, so a single operation is written without one.
         outcome = await self._run(request, batch[0] if len(batch) == 1 else command)
         if outcome.result is False:
             raise Conflict(f"Operations[0]: the entry is not at index {batch[0].cas}")
         for one in batch:
             if isinstance(one, ConfigSet):
-                log_ineffective(one.entry, self._datacenter, self._context.machine.state.config)
+                log_ineffective(one.entry)
         return _batch_json(self._context.reads.state, batch, outcome.index), write_head(outcome)
 
     async def _run(self, request: web.Request, command: Operation | ConfigBatch) -> Outcome:

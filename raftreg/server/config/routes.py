@@ -12,8 +12,6 @@ from raftreg.core import reads
 from raftreg.core.access.rights import Level
 from raftreg.core.commands import ConfigDelete, ConfigSet
 from raftreg.core.config.entries import KINDS
-from raftreg.core.config.entry_table import ConfigTable
-from raftreg.core.datacenters.directory import directory_of
 from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.operation import DATACENTER, AnyOf, Param, Unsigned, operation
 from raftreg.http.params import parse_uint
@@ -45,11 +43,9 @@ _CAS = Param(
 _ENTRY = AnyOf(tuple(KINDS.values()))
 
 
-def log_ineffective(entry: ConfigEntry, datacenter: str, config: ConfigTable) -> None:
+def log_ineffective(entry: ConfigEntry) -> None:
     """Log the settings of an entry that have no effect. `raftreg config write` prints them."""
-    written = {**entry.body, "Kind": entry.kind}
-    directory = directory_of(config)
-    for sentence in config_warnings(written, (datacenter, directory.name, *directory.peers)):
+    for sentence in config_warnings({**entry.body, "Kind": entry.kind}):
         _log.warning("config_entry_without_effect", name=entry.name, reason=sentence)
 
 
@@ -99,7 +95,7 @@ class ConfigEntries(Endpoints):
         command = ConfigSet(entry=entry, cas=self._cas(request), stamp=stamp)
         outcome = await self._context.writes.run(request, command)
         if outcome.result:
-            log_ineffective(entry, self._datacenter, self._context.machine.state.config)
+            log_ineffective(entry)
         return Reply(TRUE if outcome.result else FALSE, head=write_head(outcome))
 
     @operation(

@@ -88,13 +88,15 @@ class Guests(Endpoints):
         except NoLeader:
             return Reply(msgspec.json.encode(Polled()))
         own, feed = self._remotes.own, self._feed
-        profile = own.get(self._row(request).terms)
+        terms = self._row(request).terms
+        profile = own.get(terms)
         is_new = own.is_known and protocol.digest(profile) != request.query.get("digest")
         polled = Polled(
             epoch=feed.epoch(),
             newest=feed.newest,
             index=feed.index,
             profile=profile if is_new else None,
+            services=terms.services,
         )
         return Reply(msgspec.json.encode(polled))
 

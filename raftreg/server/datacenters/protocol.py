@@ -77,12 +77,14 @@ class Polled(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         epoch, newest: A copy at this position has all changes from before the request.
         index: The present index.
         profile: None if the sender has named its `digest`.
+        services: The services that the sidecars of the sender may call; None from version 0.4.
     """
 
     epoch: Annotated[str, msgspec.Meta(max_length=64)] = ""
     newest: Index = 0
     index: Index = 0
     profile: Profile | None = None
+    services: Services | None = None
 
 
 def is_forwarded(method: str, route: str) -> bool:

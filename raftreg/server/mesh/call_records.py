@@ -8,7 +8,7 @@ a new leader starts without any.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, Literal, TypeVar
 
@@ -18,6 +18,7 @@ from raftreg.clock import Clock
 from raftreg.errors import NoLeader, NotProposed, RaftregError
 from raftreg.mesh.settings_reader import stored_settings
 from raftreg.mesh.stats.call_statistics import CallStatistics, LegsListener, TrafficListener
+from raftreg.mesh.stats.callers import Called
 from raftreg.mesh.stats.history import Series
 from raftreg.mesh.stats.report import decode_report
 from raftreg.problems import Found
@@ -189,6 +190,11 @@ class CallRecords:
         """
         statistics = self._leading()
         return await self.in_thread(lambda: statistics.history.series(service, now_s))
+
+    def callers(self) -> Iterator[Called]:
+        """Yield the pairs of services with recent calls; none unless this server leads."""
+        if self._statistics is not None:
+            yield from self._statistics.callers.recent(self._clock.monotonic())
 
     async def instance_rates(self, service: str) -> dict[str, float]:
         """Return the present calls a second to a service, by key of the instance.

@@ -103,7 +103,7 @@ def test_settings_without_effect_cause_warnings(raftreg_here: Raftreg) -> None:
         'failover "*" { targets { datacenter = "dc2" } }',
     ):
         text = warned(resolver + elsewhere)
-        assert text.count("leads to the datacenter dc2; there is only dc1") == 1, text
+        assert text.count("no datacenter dc2 is joined") == 1, text
     assert warned(resolver + 'failover "*" { datacenters = "dc1" }') == ""
     spaced = warned(resolver + 'redirect { service = "x" namespace = "eng" }')
     assert "there is only one namespace and partition; eng is ignored" in spaced

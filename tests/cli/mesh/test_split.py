@@ -149,7 +149,7 @@ def test_a_rollout_and_back_by_single_commands(raftreg_here: Raftreg) -> None:
     assert (ran.code, "--subset 'v2=" in ran.err) == (2, True)
     ran = raftreg_here("mesh", "split", service, "v2=10", "--subset", subset)
     assert ran.out.startswith(f"{service}: 90 % others, 10 % v2 (revision "), ran.err
-    assert f"subset v2 of {service} has no healthy instance" in ran.err
+    assert f"10 % of the calls to {service} would fail: no instance of" in ran.err
     assert raftreg_here("mesh", "split", service, "v2=50%", "-m", "looks good").code == 0
     assert raftreg_here("mesh", "split", service).out == f"{service}: 50 % others, 50 % v2\n"
     assert raftreg_here("mesh", "rollback", service).code == 0

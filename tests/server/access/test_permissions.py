@@ -325,6 +325,7 @@ ELSEWHERE = (
     "/v1/datacenters/",
     "/v1/internal/",
     "/v1/mesh/chaos",
+    "/v1/mesh/config/warnings",
     "GET /v1/agent/metrics/stream",
     "GET /v1/history",
     "GET /v1/problems",

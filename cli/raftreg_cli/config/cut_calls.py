@@ -1,0 +1,40 @@
+"""Warnings about the calls that a change of entries cuts off. They never fail a command."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import click
+
+from raftreg.client.http import Response
+from raftreg.errors import RaftregError
+from raftreg_cli.call import Call
+from raftreg_cli.output import printable
+
+_ANSWER_S: Final = 5.0
+
+
+async def warn_of_write(call: Call, response: Response) -> None:
+    """Print the warnings about the write that has this response."""
+    params = {"revision": response.headers.get("X-Consul-Index", "0")}
+    await _warn(call, "GET", "/v1/mesh/config/warnings", params=params)
+
+
+async def warn_of_trial(call: Call, operations: Sequence[Mapping[str, Any]]) -> None:
+    """Print the warnings about a batch that is not written."""
+    params = {"dry-run": "", "warnings": ""}
+    await _warn(call, "PUT", "/v1/mesh/config", params=params, json={"Operations": operations})
+
+
+async def _warn(call: Call, method: str, path: str, **options: Any) -> None:
+    try:
+        response = await call.client.request(
+            method, path, accept=(200, 404), deadline_s=_ANSWER_S, repeat_s=0.0, **options
+        )
+        # Servers of 0.4 know neither the route nor the field.
+        lines = response.json().get("Warnings", ()) if response.status == 200 else ()
+    except RaftregError as error:
+        lines = [f"It is unknown whether this change cuts off calls: {error.message}"]
+    for line in lines:
+        click.echo(printable(f"Warning: {line}"), err=True)

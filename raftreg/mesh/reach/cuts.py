@@ -1,0 +1,234 @@
+"""Finds the calls that the state cuts off: by entries, instances, intentions and grants. Pure.
+
+The callers of a service are the running sidecars that have it as an upstream, and the services
+with recent calls. The list of problems and the warnings of writes both use `Reach.cuts`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Mapping
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from raftreg.core.catalog.sidecars import is_sidecar
+from raftreg.core.catalog.table import Catalog
+from raftreg.core.changes import fold
+from raftreg.core.config import intentions
+from raftreg.core.config.entries import SERVICE_INTENTIONS
+from raftreg.core.datacenters.directory import is_granted
+from raftreg.core.mesh.reads import topics_health_connected
+from raftreg.core.state import State
+from raftreg.mesh.reach.endpoints import topics_endpoints
+from raftreg.mesh.reach.paths import Path, Place, Routing
+from raftreg.mesh.reach.supply import Cause, Supply, supply_of
+from raftreg.mesh.reach.upstreams import Upstream, registered_upstreams
+from raftreg.mesh.stats.callers import Called
+from raftreg.model import Check, Status
+
+#: Results that are kept, of entries and of catalogs each. Then all are computed anew.
+KEPT_MAX: Final = 50_000
+DENIALS: Final = (Cause.INTENTION, Cause.JWT)
+OF_DATACENTERS: Final = (Cause.NOT_JOINED, Cause.NOT_GRANTED)
+
+
+class Other(NamedTuple):
+    """Another datacenter: its catalog, and the services that it grants; None while unknown."""
+
+    catalog: Catalog | None = None
+    granted: tuple[str, ...] | None = None
+
+
+class Caller(msgspec.Struct, frozen=True):
+    """A calling service. `is_declared`: a sidecar has the upstream. See also `Called`."""
+
+    name: str
+    is_declared: bool = False
+    is_failing: bool = False
+    was_allowed: bool = True
+
+
+class Gap(NamedTuple):
+    """A target that calls can't use; see `Supply`."""
+
+    place: Place
+    cause: Cause
+    check: Check | None = None
+
+
+class Cut(NamedTuple):
+    """A path whose calls fail. `is_latent`: only its failover would fail."""
+
+    upstream: Upstream
+    path: Path
+    gaps: tuple[Gap, ...]
+    callers: tuple[Caller, ...]
+    is_latent: bool = False
+
+    @property
+    def is_denial(self) -> bool:
+        """True if an instance is there, and refuses the callers."""
+        return self.gaps[0].cause in DENIALS
+
+
+class Kept:
+    """Results that hold from one `Reach` to the next, while their indexes are unchanged."""
+
+    def __init__(self) -> None:
+        self.of_entries: dict[object, Any] = {}
+        self.of_catalogs: dict[object, tuple[object, Any]] = {}
+        self._version: object = None
+
+    def use(self, state: State) -> None:
+        """Drop the results of other entries."""
+        indexes = [entry.modify_index for entry in state.config.values()]
+        version = state.index_floor, state.level, len(indexes), sum(indexes), max([0, *indexes])
+        if version != self._version or len(self.of_entries) > KEPT_MAX:
+            self._version, self.of_entries = version, {}
+        if len(self.of_catalogs) > KEPT_MAX:
+            self.of_catalogs = {}
+
+
+class Reach:
+    """The calls of one frozen state.
+
+    Attributes:
+        of_entries: Results that depend only on the entries.
+    """
+
+    def __init__(
+        self, state: State, datacenter: str, others: Mapping[str, Other], kept: Kept
+    ) -> None:
+        kept.use(state)
+        self.state, self.datacenter, self.others = state, datacenter, others
+        self.routing = Routing(state.config, datacenter)
+        self.of_entries, self._of_catalogs = kept.of_entries, kept.of_catalogs
+
+    def cuts(
+        self, calls: Iterable[Called], also: Iterable[str]
+    ) -> Generator[None, None, list[Cut]]:
+        """Return the cuts of all called services, and `also` of some without callers."""
+        callers = yield from self._callers(calls)
+        for service in also:
+            callers.setdefault(Upstream(key="", service=service), {})
+            yield
+        found: list[Cut] = []
+        for upstream, by_name in callers.items():
+            if (paths := self.of_entries.get(upstream)) is None:
+                paths = self.of_entries[upstream] = self.routing.paths(upstream)
+            for path in paths:
+                own = tuple(by_name.values())
+                if path.sources:
+                    own = tuple(each for each in own if fold(each.name) in path.sources)
+                found += yield from self.cuts_of(upstream, path, own)
+                yield
+        return found
+
+    def cuts_of(
+        self, upstream: Upstream, path: Path, callers: tuple[Caller, ...]
+    ) -> Generator[None, None, list[Cut]]:
+        """Return the cuts of one path. Calls go to its first target that has an instance."""
+        gaps: list[Gap] = []
+        found: list[Cut] = []
+        is_served = False
+        for place in path.places:
+            supply = yield from self._supply(place)
+            if not self._is_granted(place):
+                gaps.append(Gap(place, Cause.NOT_GRANTED))
+            elif supply.cause is not None:
+                gaps.append(Gap(place, supply.cause, supply.check))
+            elif not is_served:
+                is_served = True
+                if supply.has_sidecar and not place.datacenter:
+                    cause, denied = yield from self._denied(place.service, callers)
+                    found += [Cut(upstream, path, (Gap(place, cause),), denied)] if denied else []
+        if not is_served:
+            return [Cut(upstream, path, tuple(gaps), callers)]
+        if gaps and (latent := tuple(each for each in gaps if each.cause in OF_DATACENTERS)):
+            found.append(Cut(upstream, path, latent, callers, is_latent=True))
+        return found
+
+    def _callers(
+        self, calls: Iterable[Called]
+    ) -> Generator[None, None, dict[Upstream, dict[str, Caller]]]:
+        found: dict[Upstream, dict[str, Caller]] = {}
+        declared: dict[str, list[tuple[str, Upstream]]] = {}
+        for name in self.state.catalog.connected_names():
+            index = self.state.catalog.last_change(topics_health_connected(name))
+            known = self.of_entries.get(name)
+            if known is None or known[0] != index:
+                given = yield from self._declared(name, index)
+                resolved = [(each.key, self.routing.resolved(name, each)) for each in given]
+                known = self.of_entries[name] = index, resolved
+            caller, declared[name] = Caller(name, is_declared=True), known[1]
+            for _, upstream in known[1]:
+                found.setdefault(upstream, {})[name] = caller
+            yield
+        for call in calls:
+            name = call.caller
+            own = [each for key, each in declared.get(name, ()) if key == call.upstream]
+            named = Upstream(key="", service=call.upstream.partition(":")[0])
+            caller = Caller(name, bool(own), call.is_failing, call.was_allowed)
+            for upstream in own or (self.routing.resolved(name, named),):
+                found.setdefault(upstream, {})[name] = caller
+            yield
+        return found
+
+    def _declared(self, service: str, index: int) -> Generator[None, None, tuple[Upstream, ...]]:
+        """Return the upstreams of a service's running sidecars, whose rows have this index."""
+        known = self._of_catalogs.get(service)
+        if known is not None and known[0] == index:
+            return tuple(known[1])
+        catalog, read = self.state.catalog, None
+        found: dict[Upstream, None] = {}
+        for row in catalog.connected(service):
+            given = row.proxy.get("Upstreams")
+            if given and given != read and is_sidecar(row) and _runs(catalog.health_checks(row)):
+                read = given
+                found |= dict.fromkeys(registered_upstreams(row))
+            yield
+        self._of_catalogs[service] = index, tuple(found)
+        return tuple(found)
+
+    def _is_granted(self, place: Place) -> bool:
+        other = self.others.get(place.datacenter)
+        return other is None or other.granted is None or is_granted(other.granted, place.service)
+
+    def _supply(self, place: Place) -> Generator[None, None, Supply]:
+        catalog: Catalog | None = self.state.catalog
+        peer = self.routing.directory.peers.get(place.datacenter)
+        if place.datacenter:
+            if peer is None:
+                return Supply(Cause.NOT_JOINED)
+            catalog = self.others.get(place.datacenter, Other()).catalog
+        if catalog is None:
+            return Supply()
+        version = peer and peer.id, catalog.last_change(topics_endpoints(place.service))
+        known = self._of_catalogs.get(place)
+        if known is None or known[0] != version:
+            steps = supply_of(catalog, place.wanted, is_remote=peer is not None)
+            known = self._of_catalogs[place] = version, (yield from steps)
+        supply: Supply = known[1]
+        return supply
+
+    def _denied(
+        self, service: str, callers: tuple[Caller, ...]
+    ) -> Generator[None, None, tuple[Cause, tuple[Caller, ...]]]:
+        """Return the callers of which the sidecars of a service deny all calls, and the cause."""
+        entries = self.state.config
+        if (entries.body(SERVICE_INTENTIONS, service) or {}).get("JWT"):
+            return Cause.JWT, callers
+        denied = []
+        for each in callers:
+            if (action := self.of_entries.get((each.name, service))) is None:
+                found = intentions.deciding(entries, each.name, service)
+                action = self.of_entries[each.name, service] = found.action if found else ""
+                yield
+            if action == "deny":
+                denied.append(each)
+        return Cause.INTENTION, tuple(denied)
+
+
+def _runs(checks: Iterable[Check]) -> bool:
+    """Return whether a sidecar makes calls. Its service may fail just because an upstream does."""
+    return all(each.status is not Status.CRITICAL or each.type == "alias" for each in checks)

@@ -1,0 +1,220 @@
+"""Problems of calls that the state cuts off, and warnings of writes that would do so. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
+from copy import copy
+from typing import Final
+
+from msgspec.structs import replace
+
+from raftreg.core.changes import fold
+from raftreg.core.config import intentions
+from raftreg.core.config.entries import (
+    PROXY_DEFAULTS,
+    SERVICE_DEFAULTS,
+    SERVICE_INTENTIONS,
+    SERVICE_RESOLVER,
+)
+from raftreg.core.config.entry_history import Version, body_of, in_force
+from raftreg.core.config.entry_table import CHAIN_KINDS, GLOBAL, Key
+from raftreg.core.state import State
+from raftreg.mesh.reach import texts
+from raftreg.mesh.reach.cuts import OF_DATACENTERS, Caller, Cut, Reach
+from raftreg.mesh.reach.endpoints import topics_endpoints
+from raftreg.mesh.reach.paths import Routing
+from raftreg.mesh.reach.supply import Cause
+from raftreg.mesh.remedies import command
+from raftreg.mesh.stats.callers import Called
+from raftreg.model import ConfigEntry
+from raftreg.problems import SETTLE_S, Found, Problem, Read
+
+WARNINGS_MAX: Final = 20
+#: Problems of one pass for which an undo is searched: each search copies the entries.
+_UNDOS_MAX: Final = 20
+#: A wrong name or filter in an entry has one of these causes.
+_OF_ENTRIES: Final = (Cause.UNREGISTERED, Cause.FILTER, Cause.NOT_JOINED)
+
+
+def reach_problems(reach: Reach, calls: Iterable[Called]) -> Found:
+    """Yield the worst cut of each kind for each service.
+
+    A caller that does not declare its upstream counts only while its calls fail.
+    """
+    failing = [each for each in calls if each.is_failing]
+    cuts = yield from reach.cuts(failing, reach.state.config.names(SERVICE_RESOLVER))
+    worst: dict[object, Cut] = {}
+    for found in cuts:
+        if (cut := _harmful(reach, found)) is not None:
+            key = fold(cut.upstream.service), cut.is_latent, cut.is_denial
+            worst[key] = min(worst.get(key, cut), cut, key=_may_be_unused)
+        yield None
+    for at, cut in enumerate(worst.values()):
+        undo = (yield from _undo(reach, cut)) if at < _UNDOS_MAX else ""
+        yield _problem(reach, cut, undo)
+
+
+def write_warnings(
+    before: Reach,
+    after: Reach,
+    changed: Collection[Key],
+    calls: Sequence[Called],
+    shows: Callable[[Read], bool],
+    *,
+    is_trial: bool,
+) -> Generator[None, None, list[str]]:
+    """Describe the calls that a change of entries cuts off, as far as the writer may read.
+
+    Services whose routing it changes count without callers, too. A trial gets no remedies.
+    """
+    routed = [name for kind, name in changed if kind in CHAIN_KINDS]
+    old: dict[object, float] = {}
+    for cut in (yield from before.cuts(calls, routed)):
+        for name in ("", *(each.name for each in cut.callers)):
+            old[_key(cut, name)] = max(cut.path.percent, old.get(_key(cut, name), 0.0))
+        yield
+    chained = set(after.state.config.chained())
+    lines: dict[str, None] = {}
+    for found in (yield from after.cuts(calls, [name for name in routed if name in chained])):
+        yield
+        names = [each.name for each in found.callers] or [""]
+        new = [name for name in names if old.get(_key(found, name), 0.0) < found.path.percent]
+        if not new or not all(map(shows, texts.reads(found._replace(callers=())))):
+            continue
+        if len(lines) == WARNINGS_MAX:
+            return [*lines, "More calls are cut off."]
+        shown = tuple(Caller(name) for name in new if name and shows(("service", name)))
+        cut = found._replace(callers=shown)
+        line = texts.fact(after, cut, is_trial=is_trial)
+        if not is_trial and all(map(shows, texts.remedy_reads(after, cut))):
+            line += " " + texts.remedy(after, cut, (yield from _undo(after, cut)))
+        lines[line.rstrip()] = None
+    return list(lines)
+
+
+def _key(cut: Cut, caller: str) -> object:
+    """Return the identity of a cut in two states. A write may change its filter."""
+    gaps = tuple((gap.place[:3], gap.cause) for gap in cut.gaps)
+    return cut.upstream.service, cut.is_latent, gaps, caller
+
+
+def _harmful(reach: Reach, cut: Cut) -> Cut | None:
+    """Return the part of a cut that nobody is likely to have meant; None if there is none."""
+    if cut.is_denial:
+        callers = tuple(each for each in cut.callers if _is_expected(reach, cut, each))
+        return cut._replace(callers=callers) if callers else None
+    if not cut.callers:
+        gaps = tuple(each for each in cut.gaps if each.cause in OF_DATACENTERS)
+        return cut._replace(gaps=gaps, is_latent=True) if gaps else None
+    # A name that only routes to other services has no instances.
+    is_virtual = cut.path.is_rest and cut.gaps[0].cause is Cause.UNREGISTERED
+    is_own = cut.gaps[0].place.service == cut.upstream.service
+    return None if is_virtual and is_own and not _fails(cut) else cut
+
+
+def _is_expected(reach: Reach, cut: Cut, caller: Caller) -> bool:
+    """Return whether a denied caller is no stranger to the service."""
+    if caller.is_declared:
+        return caller.is_failing or not cut.path.is_routed
+    entries, service = reach.state.config, cut.gaps[0].place.service
+    found = intentions.deciding(entries, caller.name, service)
+    if caller.was_allowed or found is None:
+        return True
+    # An intention was probably forgotten if the caller is registered, or the service has none.
+    is_registered = bool(reach.state.catalog.instances(caller.name))
+    has_none = entries.of_service(SERVICE_INTENTIONS, service) is None
+    return found.source == intentions.WILDCARD and (is_registered or has_none)
+
+
+def _fails(cut: Cut) -> bool:
+    return any(each.is_failing for each in cut.callers)
+
+
+def _may_be_unused(cut: Cut) -> bool:
+    return cut.path.is_routed and not _fails(cut)
+
+
+def _problem(reach: Reach, cut: Cut, undo: str) -> Problem:
+    fact, remedy = texts.fact(reach, cut), texts.remedy(reach, cut, undo)
+    if cut.is_latent:
+        found = Problem("datacenter_unusable", fact, remedy, warning=True)
+    elif cut.is_denial:
+        found = Problem("calls_denied", fact, remedy)
+    else:
+        found = Problem("no_usable_instance", fact, remedy, warning=_may_be_unused(cut))
+    return replace(
+        found,
+        subject=f"service {cut.upstream.service}",
+        reads=tuple(dict.fromkeys((*texts.reads(cut), *texts.remedy_reads(reach, cut)))),
+        after_s=0.0 if cut.is_latent or _is_lasting(reach, cut) else SETTLE_S,
+    )
+
+
+def _is_lasting(reach: Reach, cut: Cut) -> bool:
+    """Return whether a setting is the cause, rather than a restart or a few stray calls."""
+    state, gap = reach.state, cut.gaps[0]
+    if not any(each.is_declared for each in cut.callers):
+        return False
+    if gap.cause not in (Cause.FILTER, Cause.NO_SIDECAR) or gap.place.datacenter:
+        return cut.is_denial or gap.cause in OF_DATACENTERS
+    keys = (*_entries(state, cut), (SERVICE_DEFAULTS, gap.place.service), (PROXY_DEFAULTS, GLOBAL))
+    changed = state.catalog.last_change(topics_endpoints(gap.place.service))
+    return any(state.config[key].modify_index > changed for key in keys if key in state.config)
+
+
+# -- earlier versions of entries -------------------------------------------------------------------
+
+
+def before_revision(
+    state: State, keys: Iterable[Key], revision: int
+) -> Generator[None, None, State]:
+    """Return a state in which some entries are as they were before a revision."""
+    found = copy(state)
+    found.config = state.config.fork()
+    for key in keys:
+        yield
+        former = _former(state, key, revision)
+        if former and (body := body_of(former, state.config.get(key))) is not None:
+            found.config[key] = ConfigEntry(
+                kind=key[0], name=key[1], body=body, modify_index=former.revision
+            )
+        elif key in found.config:
+            del found.config[key]
+    return found
+
+
+def _former(state: State, key: Key, revision: int) -> Version | None:
+    return in_force(state.config_history.versions(key, state.config.get(key)), revision - 1)
+
+
+def _entries(state: State, cut: Cut) -> Iterator[Key]:
+    """Yield the keys of the entries that route the calls of a cut."""
+    for service in dict.fromkeys((cut.upstream.service, cut.gaps[0].place.service)):
+        for kind in CHAIN_KINDS:
+            yield kind, state.config.spelling(kind, service)
+
+
+def _undo(reach: Reach, cut: Cut) -> Generator[None, None, str]:
+    """Return the command that reverts the last change of an entry; "" if that ends no cut."""
+    if cut.gaps[0].cause not in _OF_ENTRIES:
+        return ""
+    state = reach.state
+    known = (
+        state.config_history.versions(key, state.config.get(key)) for key in _entries(state, cut)
+    )
+    for last in sorted((each[0] for each in known if each), key=lambda each: -each.revision):
+        key = last.kind, last.name
+        if (paths := reach.of_entries.get((key, cut.upstream))) is None:
+            before = yield from before_revision(state, (key,), last.revision)
+            paths = Routing(before.config, reach.datacenter).paths(cut.upstream)
+            reach.of_entries[key, cut.upstream] = paths
+        left: list[Cut] = []
+        for path in paths:
+            left += yield from reach.cuts_of(cut.upstream, path, ())
+        if not paths or left:
+            continue
+        if last.is_first:
+            return command("config delete", *key)
+        if former := _former(state, key, last.revision):
+            return command("config restore", *key, str(former.revision))
+    return ""

@@ -1,0 +1,169 @@
+"""Fact and remedy of calls that are cut off, and the permissions to read them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from raftreg.core.catalog.reserved_checks import is_maintenance
+from raftreg.core.catalog.sidecars import is_sidecar
+from raftreg.core.config import intentions
+from raftreg.core.config.entries import SERVICE_DEFAULTS, SERVICE_INTENTIONS
+from raftreg.mesh.advice import STRICT_TEXT
+from raftreg.mesh.reach.cuts import DENIALS, OF_DATACENTERS, Cut, Gap, Reach
+from raftreg.mesh.reach.endpoints import STRICT
+from raftreg.mesh.reach.supply import Cause
+from raftreg.mesh.remedies import command, write_command
+from raftreg.model import SERF_HEALTH, Check
+from raftreg.problems import Read
+
+#: Callers, and targets, that one text names.
+_NAMED_MAX: Final = 5
+_FILTER_CHARS_MAX: Final = 200
+_FACTS: Final = {
+    Cause.UNREGISTERED: "no instance of {service}{there} is registered",
+    Cause.NO_PORT: "{service} is registered without a port",
+    Cause.NO_SIDECAR: "no instance of {target} has a sidecar",
+    Cause.FILTER: "{target} is empty, as no instance matches its filter ({filter})",
+    Cause.UNHEALTHY: "{target} has no healthy instance",
+    Cause.NO_WEIGHT: "all instances of {target} have the weight 0",
+    Cause.NOT_JOINED: "no datacenter {other} is joined",
+    Cause.NOT_GRANTED: "{other} does not grant {service} to {own}",
+    Cause.INTENTION: "an intention denies calls to {service}",
+    Cause.JWT: "the intentions of {service} require a JWT, which sidecars can't check",
+}
+_REMEDIES: Final = {
+    Cause.UNREGISTERED: "Start {service}{there}, or correct the name: "
+    "`{services}` shows the registered ones.",
+    Cause.NO_PORT: "Register it with its port.",
+    Cause.NO_SIDECAR: "Start a sidecar beside each instance.",
+    Cause.FILTER: "Start an instance that matches, or correct the filter.",
+    Cause.UNHEALTHY: "`{why}` tells more.",
+    Cause.NO_WEIGHT: "Register them with a weight above 0.",
+    Cause.NOT_JOINED: "Join {other}, or correct the name: `raftreg datacenter list` shows the "
+    "joined ones.",
+    Cause.JWT: "Remove JWT from the entry that `{intentions}` shows.",
+}
+
+
+def fact(reach: Reach, cut: Cut, *, is_trial: bool = False) -> str:
+    """Say whose calls fail, and why."""
+    path, callers = cut.path, _callers(cut)
+    reasons = "; ".join(dict.fromkeys(_reason(reach, cut, gap) for gap in cut.gaps[:_NAMED_MAX]))
+    if cut.is_latent and cut.gaps[0].place != path.places[0]:
+        return f"The failover of {cut.upstream.service} can't work: {reasons}."
+    calls = "Calls" if path.percent >= 100 else f"{path.percent:g} % of the calls"
+    more = len(cut.callers) - len(callers)
+    source = f" from {', '.join(callers)}{f' and {more} more' if more else ''}" if callers else ""
+    route = " on one route" if path.is_routed else ""
+    verb = "fail" if callers and not is_trial else "would fail"
+    verb += " over" if cut.is_latent and len(cut.gaps) < len(path.places) else ""
+    return f"{calls}{source} to {cut.upstream.service}{route} {verb}: {reasons}."
+
+
+def remedy(reach: Reach, cut: Cut, undo: str) -> str:
+    """Return the next steps. `undo` is a command that reverts the wrong entry, or ""."""
+    gaps = (cut.gaps[0], *(gap for gap in cut.gaps[1:_NAMED_MAX] if gap.cause in OF_DATACENTERS))
+    steps = " ".join(dict.fromkeys(_step(reach, cut, gap) for gap in gaps))
+    return f"{steps} To undo the last change of the entry: `{undo}`." if undo else steps
+
+
+def reads(cut: Cut) -> Iterator[Read]:
+    """Yield the permissions for `fact`. The lack of an instance is a fact about all nodes."""
+    for name in (cut.upstream.service, *_callers(cut)):
+        yield "service", name
+    for gap in cut.gaps:
+        yield "service", gap.place.service
+        if gap.cause not in OF_DATACENTERS:
+            yield ("intention", gap.place.service) if gap.cause in DENIALS else ("node", "")
+
+
+def remedy_reads(reach: Reach, cut: Cut) -> Iterator[Read]:
+    """Yield the further permissions for `remedy`."""
+    for gap in cut.gaps:
+        for name in _granted(reach, gap) if gap.cause is Cause.NOT_GRANTED else ():
+            yield "service", "" if name.endswith("*") else name
+
+
+def _callers(cut: Cut) -> list[str]:
+    return sorted(each.name for each in cut.callers)[:_NAMED_MAX]
+
+
+def _granted(reach: Reach, gap: Gap) -> tuple[str, ...]:
+    return reach.others[gap.place.datacenter].granted or ()
+
+
+def _words(reach: Reach, gap: Gap) -> dict[str, str]:
+    """Return the values for `_FACTS` and `_REMEDIES`."""
+    service, subset, other, wanted = gap.place
+    there = other and f" in {other}"
+    return {
+        "service": service,
+        "target": f"subset {subset} of {service}{there}" if subset else service + there,
+        "filter": wanted.filter[:_FILTER_CHARS_MAX],
+        "other": other,
+        "there": there,
+        "services": command("services list", datacenter=[other] if other else []),
+        "own": reach.routing.directory.name,
+        "why": command("health", service=[service], datacenter=[other])
+        if other
+        else command("why", service),
+        "intentions": command("config read", SERVICE_INTENTIONS, service),
+    }
+
+
+def _reason(reach: Reach, cut: Cut, gap: Gap) -> str:
+    text = _FACTS[gap.cause].format_map(_words(reach, gap))
+    if gap.place.datacenter:  # its rows are untrusted
+        return text
+    if gap.check is not None:
+        return f"{text} ({_failure(reach, gap.check)})"
+    if gap.cause is Cause.INTENTION:
+        entries, service = reach.state.config, gap.place.service
+        found = (intentions.deciding(entries, name, service) for name in _callers(cut))
+        pairs = dict.fromkeys(f"{each.source} => {each.destination}" for each in found if each)
+        return f"{text} ({', '.join(pairs)})" if pairs else text
+    return f"{text}, and {STRICT_TEXT}" if gap.cause is Cause.NO_SIDECAR else text
+
+
+def _failure(reach: Reach, check: Check) -> str:
+    """Describe the check that takes an instance out."""
+    row = reach.state.catalog.service(check.node, check.service_id)
+    owner = f"host {check.node}"
+    if row is not None:
+        owner = f"{'the sidecar' if is_sidecar(row) else row.id} on {check.node}"
+    if is_maintenance(check.check_id):
+        return f"{owner} is in maintenance"
+    if check.check_id == SERF_HEALTH:
+        return f"{owner} is silent"
+    if row is not None and is_sidecar(row):
+        is_alone = check.type == "alias"
+        return f"{owner} has no instance" if is_alone else f"{owner} is down, or its instance is"
+    return f"the check {check.name or check.check_id!r} of {owner} is {check.status.value}"
+
+
+def _step(reach: Reach, cut: Cut, gap: Gap) -> str:
+    (service, _, other, _), check = gap.place, gap.check
+    if gap.cause is Cause.INTENTION:
+        allow = (command("intention create --replace", c, service) for c in _callers(cut))
+        return f"To allow them: `{' && '.join(allow)}`." if cut.callers else ""
+    if gap.cause is Cause.NOT_GRANTED:
+        grants = (*_granted(reach, gap), service)
+        update = command("datacenter update", reach.routing.directory.name, service=grants)
+        return f"In {other}, run `{update}`."
+    if check is not None and is_maintenance(check.check_id) and not other:
+        instance = [check.service_id] if check.service_id else []
+        return f"On {check.node}, run `{command('maint --disable', service=instance)}`."
+    text = _REMEDIES[gap.cause].format_map(_words(reach, gap))
+    if gap.cause is Cause.NO_SIDECAR and not other:
+        return f"{text} To allow plaintext calls instead: `{_not_strict(reach, service)}`."
+    return text
+
+
+def _not_strict(reach: Reach, service: str) -> str:
+    """Return the command that ends the strict mode of one service."""
+    entries = reach.state.config
+    name = entries.spelling(SERVICE_DEFAULTS, service)
+    mode = "permissive" if entries.proxy_defaults().get("MutualTLSMode") == STRICT else ""
+    body = {**entries.defaults(name), "MutualTLSMode": mode}
+    return write_command({"Kind": SERVICE_DEFAULTS, "Name": name, **body})

@@ -1,0 +1,85 @@
+"""Gives the rules of `raftreg.mesh.reach` their input: recent calls and other datacenters."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from copy import copy
+from functools import partial
+from typing import Final
+
+from raftreg.core.access.rights import Rights
+from raftreg.core.config.entries import OF_THE_MESH
+from raftreg.core.config.entry_table import CHAIN_KINDS, ConfigTable, Key
+from raftreg.core.state import State
+from raftreg.errors import RaftregError
+from raftreg.mesh.reach.cuts import Kept, Other, Reach
+from raftreg.mesh.reach.problems import before_revision, reach_problems, write_warnings
+from raftreg.mesh.stats.callers import Called
+from raftreg.problems import Found
+from raftreg.server.cluster.leader_channel import LeaderRequest
+from raftreg.server.datacenters.remotes import Remotes
+from raftreg.server.handlers import Context, frozen_state
+from raftreg.server.mesh.call_records import CallRecords
+from raftreg.server.problems.routes import may_read
+from raftreg.server.problems.rule import Moment
+from raftreg.slices import finish, listed
+
+_CALLERS: Final = LeaderRequest(b"callers\n", type(None), list[Called])
+_CALLERS_S: Final = 1.0
+_UNKNOWN: Final = "It is unknown whether the targets have instances: that needs read on all nodes."
+
+
+class MeshReach:
+    """Finds the calls that the state cuts off, or that a write does."""
+
+    def __init__(self, context: Context, records: CallRecords, remotes: Remotes) -> None:
+        self._context, self._records, self._remotes = context, records, remotes
+        self._kept = Kept()
+        context.leader.handle(_CALLERS, lambda _: finish(listed(records.callers())))
+
+    def problems(self, moment: Moment) -> Found:
+        """Yield the present problems, on the leader."""
+        return reach_problems(self._reach(moment.state, self._kept), self._records.callers())
+
+    async def of_revision(self, revision: int, rights: Rights) -> list[str]:
+        """Describe the calls that are cut off now, and would not be without a past write."""
+        state = frozen_state(self._context.reads.state)
+        rows = state.config_history.rows()
+        keys = await finish(
+            listed((row.kind, row.name) if row.revision == revision else None for row in rows)
+        )
+        before = await finish(before_revision(state, keys, revision))
+        return await self._warnings(before, state, keys, rights, is_trial=False)
+
+    async def of_trial(
+        self, entries: ConfigTable, changed: Collection[Key], rights: Rights
+    ) -> list[str]:
+        """Describe the calls that these entries would cut off, in place of the present ones."""
+        before = frozen_state(self._context.reads.state)
+        after = copy(before)
+        after.config = entries
+        return await self._warnings(before, after, changed, rights, is_trial=True)
+
+    async def _warnings(
+        self, before: State, after: State, keys: Collection[Key], rights: Rights, *, is_trial: bool
+    ) -> list[str]:
+        if not any(kind in OF_THE_MESH for kind, _ in keys):
+            return []
+        try:
+            calls = await self._context.leader.send(_CALLERS, None, timeout_s=_CALLERS_S)
+        except RaftregError:  # an older leader, or none: the declared upstreams remain
+            calls = []
+        shows = partial(may_read, rights)
+        kept = Kept()
+        kept.of_catalogs |= self._kept.of_catalogs
+        old, new = (self._reach(state, kept) for state in (before, after))
+        found = await finish(write_warnings(old, new, keys, calls, shows, is_trial=is_trial))
+        is_routed = any(kind in CHAIN_KINDS and shows(("service", name)) for kind, name in keys)
+        return [*found, _UNKNOWN] if is_routed and not rights.reads_nodes else found
+
+    def _reach(self, state: State, kept: Kept) -> Reach:
+        others = {
+            name: Other(None if each.copy.age_s is None else each.copy.catalog, each.granted)
+            for name, each in self._remotes.by_name.items()
+        }
+        return Reach(state, self._context.settings.datacenter, others, kept)
