@@ -230,7 +230,9 @@ class LocalAgent:
         self.problems.add_source(self.limits.problems)
         self.problems.add_source(lambda: self.start_files.problems(self._reload_error))
         self.problems.add_source(self.certificates.problems)
-        if self.settings.tls != TlsSettings():
+        # In a server without HTTPS, `tls` may only repeat the files of the Raft port.
+        uses_https = self.settings.https_port >= 0 or not self.settings.server
+        if uses_https and self.settings.tls != TlsSettings():
             self.problems.add_source(lambda: certificate_files(self.settings).problems())
 
     @property

@@ -224,7 +224,7 @@ def _right_of_others(file: File) -> str:
 
 def _certificates(facts: Facts) -> Iterator[Finding]:
     """Look for certificates that end soon, or that clients will refuse because of their names."""
-    yield from dict.fromkeys(map(_finding, _expiries(facts)))
+    yield from map(_finding, _expiries(facts))
     yield from _listed_expiries(facts)
     found = known(facts.certificates)
     if not found:
@@ -250,10 +250,13 @@ def _uncovered(certificate: Certificate, allowed_hosts: tuple[str, ...]) -> Iter
 
 def _expiries(facts: Facts) -> Iterator[Problem | HostProblem]:
     """Yield the ends of the certificates that the process uses, and of those in its files."""
-    if not isinstance(facts.problems, Unknown):
-        yield from (each for each in facts.problems if each.code == _EXPIRY)
+    own = () if isinstance(facts.problems, Unknown) else facts.problems
+    reported = [each for each in own if each.code == _EXPIRY]
+    yield from reported
     for each in () if isinstance(facts.certificates, Unknown) else facts.certificates:
-        yield from certificate_problems(each.use, [End(each.path, each.ends_s)], facts.now_s)
+        # The process may know the file by a relative path.
+        if not any(PurePath(each.path).name in problem.fact for problem in reported):
+            yield from certificate_problems(each.use, [End(each.path, each.ends_s)], facts.now_s)
 
 
 def _misnamed(certificate: Certificate) -> Iterator[Finding]:
