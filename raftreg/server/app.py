@@ -46,7 +46,7 @@ from raftreg.server.access.authority import AuthorityRoutes
 from raftreg.server.access.denials import AccessModes
 from raftreg.server.access.first_tables import FirstTables
 from raftreg.server.access.joining import Joining
-from raftreg.server.access.problems import ending_invitations
+from raftreg.server.access.problems import ending_invitations, lost_tokens
 from raftreg.server.access.reports import AccessReports
 from raftreg.server.access.routes import AccessControl
 from raftreg.server.access.upkeep import AccessUpkeep
@@ -377,6 +377,7 @@ class RegistryServer:
                     now.state.catalog, enabled=self.settings.external_checks.enabled
                 ),
             ),
+            Rule("host tokens", lost_tokens),
             Rule("hosts", lambda now: catalog_problems(now.state, members(), now.wall_s)),
             Rule("routes", self._reach.problems, from_memory=True),
             Rule(

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
+
+import msgspec
 
 from raftreg.errors import NoLeader
 from raftreg.problems import Found, Problem, clock_problems, disk_problems
@@ -14,6 +17,8 @@ from raftreg_cli.durations import age_text
 from raftreg_cli.hidden_rows import OLD_S
 from raftreg_cli.status.host import NO_LEADER
 from raftreg_cli.status.observation import Observation
+
+_SEPARATING: Final = ("certificate_expiry", "peer_refused")
 
 
 def exit_code(seen: Observation) -> int:
@@ -38,8 +43,21 @@ def warnings(seen: Observation) -> list[str]:
 def rows(seen: Observation) -> list[ListedProblemJson]:
     """Return all problems and warnings. A fault that several sources know is told by the first.
 
-    Without a complete list, the servers' rules run here, on what this command could read.
+    If the host knows why the servers can't connect, that comes first, and no recovery is advised.
     """
+    found = _merged(seen)
+    causes = [each for each in found if each.code in _SEPARATING and not each.warning]
+    if seen.leader is not None or not causes:
+        return found
+    return causes + [
+        msgspec.structs.replace(each, remedy="") if each.code == "servers_missing" else each
+        for each in found
+        if each not in causes
+    ]
+
+
+def _merged(seen: Observation) -> list[ListedProblemJson]:
+    """Merge all sources. Without a complete list, the servers' rules run here."""
     own = list(map(problem_json, _own(seen)))
     if seen.failure_code:
         return own

@@ -1,12 +1,14 @@
-"""Problems of invitations: the text of an invitation has the addresses of its servers. Pure."""
+"""Problems of joined hosts, and of invitations, whose texts have the servers' addresses. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Final
 
+from raftreg.core.access.host_tokens import accessors_of
 from raftreg.core.access.invitations import Invitation, Standing
 from raftreg.core.catalog.table import Catalog
+from raftreg.model import SERF_HEALTH, Status
 from raftreg.problems import SETTLE_S, Found, Problem
 from raftreg.raft.api import ReplicaStatus
 from raftreg.server.cluster.server_list import listed_servers
@@ -16,6 +18,23 @@ from raftreg.thresholds import expiry, notice_for
 #: An invitation that lasts longer is taken to be in an image or a script.
 _SHORT_MS: Final = 24 * 3_600_000
 _ACL: Final = (("acl", ""),)
+
+
+def lost_tokens(now: Moment) -> Found:
+    """Find joined hosts that are silent and have lost their token, so that they can't report."""
+    catalog, tokens = now.state.catalog, now.state.acl.tokens
+    for name in catalog.nodes if tokens and catalog.count_by_state(Status.CRITICAL) else ():
+        yield None
+        if (lease := catalog.check(name, SERF_HEALTH)) and lease.status is Status.CRITICAL:
+            own, lookup = accessors_of(name)
+            if own not in tokens and lookup in tokens:
+                yield Problem(
+                    "token_refused",
+                    f"The token of host {name} was deleted, so the servers refuse its agent.",
+                    "Run `sudo raftreg invite` on a server, and its `join` line on that host.",
+                    subject=f"host {name}",
+                    reads=(*_ACL, ("node", name)),
+                )
 
 
 def server_addresses(status: ReplicaStatus, catalog: Catalog) -> set[str]:

@@ -151,7 +151,7 @@ def loopback_hosts(hosts: Iterable[str], servers: Iterable[Member]) -> Iterator[
         yield Problem(
             "loopback_announced",
             f"Host {host} announces a loopback address: other hosts can't reach its services.",
-            "Set `advertise` there, and restart it.",
+            "Set `advertise` there, and restart it. Without an agent, register another address.",
             subject=f"host {host}",
             reads=(("node", host),),
         )

@@ -265,3 +265,10 @@ def test_the_asked_host_speaks_for_itself_and_others_are_named():
 
 def test_a_frequent_code_hides_no_other_one():
     assert "  - Listed. [rare]" in lines(_listed(*[_row()] * 40, _row("rare")))
+
+
+def test_an_expired_certificate_comes_first_and_needs_no_recovery():
+    own = HostProblem("certificate_expiry", "The certificate has expired.")
+    found = problems(_with(servers=(_server("a", address=""), _DEAD), own_problems=(own,)))
+    assert found[0] == own.fact
+    assert "recover" not in " ".join(found)

@@ -3,6 +3,7 @@
 import pytest
 from structlog.testing import capture_logs
 
+from raftreg.core.access.host_tokens import accessors_of
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.server import app
 from tests.server.access_rig import MANAGEMENT, by, token, turn_on
@@ -68,3 +69,14 @@ async def test_a_rule_that_raises_is_listed_and_logged_once(api, monkeypatch):
     with capture_logs() as logs:
         assert await codes(api) == await codes(api) == ["rule_failed", "check_critical"]
     assert [line["event"] for line in logs].count("problem_rule_failed") == 1
+
+
+async def test_a_silent_host_that_has_lost_its_token_is_named_with_that_cause(api):
+    await api.register("n1", Check={"CheckID": "serfHealth", "Name": "c", "Status": "critical"})
+    await turn_on(api)
+    api.http.headers.update(by(MANAGEMENT)["headers"])
+    for accessor in accessors_of("n1"):
+        await api.json("PUT", "/v1/acl/token", json={"AccessorID": accessor})
+    assert await codes(api) == ["host_silent"]
+    await api.json("DELETE", f"/v1/acl/token/{accessors_of('n1')[0]}")
+    assert await codes(api) == ["token_refused", "host_silent"]
