@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 import structlog
 
 from raftreg.problems import Problem
-from raftreg.thresholds import Failures
+from raftreg.problems.thresholds import Failures
 
 RESTART_AFTER_S: Final = 1.0
 #: Longer than the period of the slowest loop.

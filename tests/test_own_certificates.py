@@ -132,7 +132,7 @@ async def test_a_running_server_renews_and_uses_its_certificates(settings, monke
 
 async def test_a_renewal_that_keeps_failing_is_a_problem(settings, tmp_path, monkeypatch):
     monkeypatch.setattr(own_certificates, "CHECK_EVERY_S", 0.01)
-    monkeypatch.setattr("raftreg.thresholds.LASTING_S", 0.0)
+    monkeypatch.setattr("raftreg.problems.thresholds.LASTING_S", 0.0)
     certificates, key = OwnCertificates(settings(), MovedClock()), tmp_path / "ca/ca-key.pem"
     moved = key.rename(tmp_path / "moved")
     async with asyncio.TaskGroup() as tasks:

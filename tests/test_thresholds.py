@@ -6,7 +6,7 @@ import pytest
 
 from raftreg.background import logged_errors, watch_crashes
 from raftreg.clock import ManualClock
-from raftreg.thresholds import KEYS_MAX, Failures
+from raftreg.problems.thresholds import KEYS_MAX, Failures
 
 
 @pytest.mark.parametrize(

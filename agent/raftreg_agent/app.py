@@ -35,6 +35,7 @@ from raftreg.http.operation import undocumented
 from raftreg.http.readiness import Readiness
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.http.ui.routes import page_routes
+from raftreg.problems.thresholds import LimitUse
 from raftreg.remote.forwarding.current_server import CurrentServer
 from raftreg.remote.forwarding.first_attempts import ForwardingClient
 from raftreg.remote.forwarding.forwarder import WATCH_BACKOFF, WATCHES_MAX, Forwarder
@@ -43,7 +44,6 @@ from raftreg.remote.links import Links
 from raftreg.remote.servers import ServerFinder
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.remote.view.saved_view import SavedView
-from raftreg.thresholds import LimitUse
 from raftreg.tls.reloading import CertificateCollector
 from raftreg_agent.access.decisions import AgentAuthorizer, DnsIdentity
 from raftreg_agent.access.host_rights import HostRights

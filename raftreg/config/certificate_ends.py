@@ -13,7 +13,7 @@ from raftreg.config.text_files import read_plain_pem
 from raftreg.errors import ConfigurationError
 from raftreg.late_imports import NotLoaded, late_import
 from raftreg.problems import Problem
-from raftreg.thresholds import expiry
+from raftreg.problems.thresholds import expiry
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate
@@ -65,11 +65,11 @@ def certificate_problems(use: str, ends: Iterable[End], now_s: float) -> Iterato
     """Yield the certificates that expire soon, or have expired. `use` is "HTTPS" or "Raft"."""
     for each in ends:
         if end := expiry(each.ends_s, now_s):
-            kind, command = ("CA in", "ca") if each.is_ca else ("certificate", "cert")
+            kind = "CA in" if each.is_ca else "certificate"
             yield Problem(
                 "certificate_expiry",
                 f"The {use} {kind} {each.path} {end.text}. From then on, new connections fail.",
-                f"Replace the file (see `raftreg tls {command} create --help`), and run "
+                "Replace the file (see `raftreg tls --help`), and run "
                 "`sudo raftreg reload` on that host.",
                 warning=end.is_ahead,
                 part=f"{use} {kind} {each.path}",

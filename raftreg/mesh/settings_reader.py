@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final, TypeVar
 
@@ -78,12 +78,15 @@ def service_settings(*blocks: Block | None) -> ServiceSettings:
         raise MeshConfigError(f"{BLOCK}: {error}") from error
 
 
-def stored_settings(entries: ConfigTable, service: str) -> ServiceSettings:
-    """Return the settings of a service; the defaults if its entries can't be read."""
+def stored_settings(
+    entries: ConfigTable, service: str, unreadable: Callable[[str], object] = str
+) -> ServiceSettings:
+    """Return the settings of a service; the defaults after an error, which `unreadable` gets."""
     shared, own = entries.proxy_defaults(), entries.defaults(service)
     try:
         return service_settings(shared.get("Raftreg"), own.get("Raftreg"))
-    except MeshConfigError:  # possible after the restore of an old snapshot
+    except MeshConfigError as error:  # possible after the restore of an old snapshot
+        unreadable(error.message)
         return DEFAULTS
 
 

@@ -40,6 +40,7 @@ from raftreg.http.reads.service_pages import service_pages_routes
 from raftreg.http.reads.watch import WatchHub
 from raftreg.http.ui.routes import page_routes
 from raftreg.problems import Problems
+from raftreg.problems.thresholds import LimitUse
 from raftreg.raft.api import ReplicaAPI
 from raftreg.raft.metrics import Distribution
 from raftreg.server.access.authority import AuthorityRoutes
@@ -143,7 +144,6 @@ from raftreg.server.upkeep import Upkeep
 from raftreg.server.view import ViewFeed
 from raftreg.server.view.writer import ViewWriter
 from raftreg.server.writes import Writes
-from raftreg.thresholds import LimitUse
 from raftreg.tls.reloading import CertificateCollector
 from raftreg.version import build
 

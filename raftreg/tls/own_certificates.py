@@ -29,7 +29,7 @@ from raftreg.config.authority import (
 )
 from raftreg.errors import ConfigurationError
 from raftreg.problems import Problem
-from raftreg.thresholds import Failures
+from raftreg.problems.thresholds import Failures
 from raftreg.tls.authority import (
     Pair,
     Role,

@@ -9,7 +9,7 @@ from typing import Final
 from raftreg.core.access.records import Mode, hash_secret
 from raftreg.core.access.table import AclTable
 from raftreg.problems import Problem
-from raftreg.thresholds import Failures, expiry, notice_for
+from raftreg.problems.thresholds import Failures, expiry, notice_for
 from raftreg_agent.access.decisions import how_to_set
 from raftreg_agent.access.tokens import TokenKind
 from raftreg_agent.local import LocalAgent

@@ -12,7 +12,7 @@ import msgspec
 from raftreg.client import RegistryClient
 from raftreg.errors import NotFound, RaftregError
 from raftreg.problems import LOOK_EVERY_S, Problems
-from raftreg.schema.problems import REPORT_PATH, Receipt, report_of
+from raftreg.problems.json import REPORT_PATH, Receipt, report_of
 
 #: Rate of reports if all hosts start together, or get the same problem.
 _FIRST_REPORTS_PER_S: Final = 100

@@ -32,8 +32,8 @@ from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.http.reads.watch import WatchHub
 from raftreg.mesh.clock_offset import BACKDATED_S
 from raftreg.problems import Problem
+from raftreg.problems.thresholds import Failures
 from raftreg.schema.certificate_json import LeafJson, RootsJson
-from raftreg.thresholds import Failures
 from raftreg.wording import listed
 from raftreg_agent.mesh.leaf_keys import new_key, validity_s
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from raftreg.config.descriptors import MORE_FILES, descriptor_limit
 from raftreg.problems import Problem
-from raftreg.thresholds import Failures, LimitUse, is_near
+from raftreg.problems.thresholds import Failures, LimitUse, is_near
 
 #: Clients come and go, so a process that refuses some is rarely exactly at its limit.
 _FULL_SHARE: Final = 0.98

@@ -14,7 +14,7 @@ from raftreg.config.certificates import client_context, server_context
 from raftreg.config.processes import ProcessSettings
 from raftreg.errors import ConfigurationError
 from raftreg.problems import Problem
-from raftreg.thresholds import Failures
+from raftreg.problems.thresholds import Failures
 from raftreg_agent.process.reloading import SettingsReloader
 
 #: Mode, inode and time of the last change, by path. A missing file has no entry.

@@ -10,8 +10,8 @@ import msgspec
 
 from raftreg.config import AgentSettings, ServerSettings, is_loopback
 from raftreg.config.addresses import join_host_port
+from raftreg.problems.json import ProblemListJson
 from raftreg.schema.datacenters import DatacenterJson
-from raftreg.schema.problems import ProblemListJson
 from raftreg.server.cluster.members import Member
 from raftreg_cli.status.host import HostProblem
 

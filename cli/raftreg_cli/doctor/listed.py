@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from raftreg.schema.problems import ListedProblemJson, problem_json
+from raftreg.problems.json import ListedProblemJson, problem_json
 from raftreg.server.cluster.problems import server_problems
 from raftreg.server.datacenters.outages import outages
 from raftreg_cli.doctor.diagnosis import Finding, Severity

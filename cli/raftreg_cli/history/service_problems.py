@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Final
 
 from raftreg.client.api import RegistryClient
-from raftreg.schema.problems import ListedProblemJson, ProblemListJson
+from raftreg.problems.json import ListedProblemJson, ProblemListJson
 from raftreg_cli.history import reading
 from raftreg_cli.status.listing import cluster_problems
 

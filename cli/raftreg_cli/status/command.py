@@ -20,7 +20,7 @@ from raftreg.comparisons import ages_s
 from raftreg.config.addresses import is_loopback
 from raftreg.errors import NoLeader, RaftregError
 from raftreg.model import CLUSTER_META, KUBERNETES_TIMES, SERF_HEALTH
-from raftreg.schema.problems import ProblemListJson
+from raftreg.problems.json import ProblemListJson
 from raftreg.server.catalog.problems import MAINTENANCE, FailingCheck, short_output
 from raftreg.server.cluster.members import Member, members_of
 from raftreg_cli.call import Call, with_client

@@ -6,7 +6,7 @@ from typing import Final
 
 from raftreg.client.api import RegistryClient
 from raftreg.errors import RaftregError
-from raftreg.schema.problems import PROBLEMS_PATH, ProblemListJson
+from raftreg.problems.json import PROBLEMS_PATH, ProblemListJson
 
 _ANSWER_S: Final = 3.0
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from raftreg.client.history.records import HistoryStatus
-from raftreg.schema.problems import ProblemListJson
+from raftreg.problems.json import ProblemListJson
 from raftreg.server.catalog.problems import FailingCheck
 from raftreg.server.cluster.members import Member
 from raftreg_cli.hidden_rows import OLD_S

@@ -9,7 +9,7 @@ import msgspec
 
 from raftreg.errors import NoLeader
 from raftreg.problems import Found, Problem, clock_problems, disk_problems
-from raftreg.schema.problems import ListedProblemJson, problem_json
+from raftreg.problems.json import ListedProblemJson, problem_json
 from raftreg.server.catalog import problems as catalog
 from raftreg.server.cluster.problems import RECOVERY_REMEDY, server_problems
 from raftreg.server.datacenters.outages import outages

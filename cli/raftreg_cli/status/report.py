@@ -10,7 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from raftreg.problems import CLOCK_OFF_S, clock_offset_text
-from raftreg.schema.problems import ListedProblemJson
+from raftreg.problems.json import ListedProblemJson
 from raftreg.server.cluster.members import newest_backup, state
 from raftreg.wording import counted, duration_text
 from raftreg_cli.datacenters.text import summary

@@ -18,7 +18,8 @@ _KEY: Final = re.compile(r"(?:^|[ '])app/(\w[\w.-]*)(?:[/ ']|$)", re.ASCII)
 #: Commands in a text that need root: on this host, or else on a server.
 _PRIVILEGED: Final = re.compile(
     r"(?<!after )`raftreg (?:(leave|join|reload|maint|operator recover|acl reset)|acl|chaos on"
-    r"|datacenter (?:invite|join|remove)|forget|invite|operator raft remove|snapshot)\b[^`]*`"
+    r"|datacenter (?:invite|join|remove)|forget|invite|operator raft remove|snapshot"
+    r"|mesh rotate-root)\b[^`]*`"
     r"( on (?:a|another) server)?"
 )
 

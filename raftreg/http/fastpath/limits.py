@@ -8,7 +8,7 @@ from typing import Final
 
 from raftreg.config import HttpLimits
 from raftreg.http.reply import TEXT, head_bytes
-from raftreg.thresholds import LimitUse
+from raftreg.problems.thresholds import LimitUse
 
 #: Lower bound of the default limit, for processes that may open very few files.
 _DESCRIPTORS_MIN: Final = 32

@@ -16,7 +16,7 @@ from typing import Protocol, TypeVar
 from raftreg.core.changes import Topic
 from raftreg.errors import RaftregError
 from raftreg.http.error_responses import TooManyWatches
-from raftreg.thresholds import LimitUse
+from raftreg.problems.thresholds import LimitUse
 
 WATCHERS_MAX = 100_000
 #: Calls of `WatchHub.wait` that return in one turn of the event loop. Each may take 0.3 ms to

@@ -10,12 +10,12 @@ from collections.abc import Callable
 
 from raftreg import resolver
 from raftreg.errors import RaftregError
+from raftreg.problems.thresholds import Failures
 from raftreg.raft.network.connection import Connection, Disconnected
 from raftreg.raft.network.handshake import AuthenticationFailed, HandshakeTimeout
 from raftreg.raft.network.peer_errors import Refused
 from raftreg.raft.network.peers import Address, TransportLimits
 from raftreg.raft.network.security import tls_failure
-from raftreg.thresholds import Failures
 
 
 class SelfConnected(RaftregError):

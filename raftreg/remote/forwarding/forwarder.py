@@ -49,6 +49,7 @@ from raftreg.http.reads.source_age import CURRENT_S, Wait
 from raftreg.http.reply import AGENT_HEADER, Reply, wants_gzip
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import FORWARDED_HEADER, address_of
+from raftreg.problems.thresholds import LimitUse
 from raftreg.remote.forwarding.current_server import (
     CurrentServer,
     ForwardedRead,
@@ -64,7 +65,6 @@ from raftreg.remote.forwarding.first_attempts import (
 from raftreg.remote.forwarding.responses import ServerResponse, end_to_end
 from raftreg.schema import json
 from raftreg.schema.config.author import AUTHOR_HEADER, MESSAGE_HEADER
-from raftreg.thresholds import LimitUse
 
 KV_PREFIX = "/v1/kv/"
 HISTORY_PREFIX = "/v1/history"

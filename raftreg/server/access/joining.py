@@ -35,13 +35,13 @@ from raftreg.http.operation import DATACENTER, PLAIN, operation
 from raftreg.http.params import DEFAULT_READ
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.problems import Problem
+from raftreg.problems.thresholds import Failures
 from raftreg.schema.access.joining import CA_PATH, HOSTS_PATH, JOIN_PATH, JoinBody, Welcome
 from raftreg.server.access.base import OFF, AclEndpoints, while_on
 from raftreg.server.access.invitations import ca_of, check_can_admit, decoded_body, https_addresses
 from raftreg.server.access.recent_counts import RecentCounts
 from raftreg.server.handlers import Context
 from raftreg.server.writes import RefusedByRules
-from raftreg.thresholds import Failures
 from raftreg.tls.authority import certificates_only
 from raftreg.tls.rotation import rotation_of
 

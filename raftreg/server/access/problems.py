@@ -10,10 +10,10 @@ from raftreg.core.access.invitations import Invitation, Standing
 from raftreg.core.catalog.table import Catalog
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.problems import SETTLE_S, Found, Problem
+from raftreg.problems.thresholds import expiry, notice_for
 from raftreg.raft.api import ReplicaStatus
 from raftreg.server.cluster.server_list import listed_servers
 from raftreg.server.problems.rule import Moment
-from raftreg.thresholds import expiry, notice_for
 
 #: An invitation that lasts longer is taken to be in an image or a script.
 _SHORT_MS: Final = 24 * 3_600_000

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from raftreg.config.certificate_ends import last_end_s
 from raftreg.problems import Found, Problem
+from raftreg.problems.thresholds import expiry
 from raftreg.server.mesh.certificates import is_generated_pem
 from raftreg.server.problems.rule import Moment
-from raftreg.thresholds import expiry
 
 
 def expiring_anchors(now: Moment) -> Found:

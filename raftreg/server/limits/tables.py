@@ -24,11 +24,11 @@ from raftreg.core.login import writes as login
 from raftreg.core.prepared_queries.operations import QUERIES_MAX
 from raftreg.mesh.rollout.entries import stored_rollouts
 from raftreg.problems import Found, Problem
+from raftreg.problems.thresholds import is_near
 from raftreg.quota import WARNING_SHARE
 from raftreg.raft.cluster.membership import SERVERS_MAX
 from raftreg.server.problems.rule import Moment
 from raftreg.server.rollout.json import ROLLOUTS_MAX
-from raftreg.thresholds import is_near
 
 #: Owners that are reported for one limit, the fullest first.
 OWNERS_SHOWN_MAX: Final = 5

@@ -15,13 +15,13 @@ from raftreg.client.transport.aiohttp_connector import tcp_connector
 from raftreg.clock import Clock
 from raftreg.core.login.records import AuthMethod
 from raftreg.problems import Problem
+from raftreg.problems.thresholds import Failures
 from raftreg.server.login.configs import JwtConfig, config_of
 from raftreg.server.login.issuer_client import IssuerClient
 from raftreg.server.login.key_sets import KeySet
 from raftreg.server.login.proxies import Proxies
 from raftreg.server.login.token_reviews import TokenReviews
 from raftreg.server.machine import RegistryMachine
-from raftreg.thresholds import Failures
 
 PERIOD_S: Final = 10.0
 

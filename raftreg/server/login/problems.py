@@ -12,9 +12,9 @@ from raftreg.core.login.records import AuthMethod
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import InvalidRequest
 from raftreg.problems import Found, Problem
+from raftreg.problems.thresholds import expiry
 from raftreg.server.login.configs import REVIEWER, KubernetesConfig, config_of
 from raftreg.server.problems.rule import Moment
-from raftreg.thresholds import expiry
 
 
 class _Claims(msgspec.Struct):

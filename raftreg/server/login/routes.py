@@ -22,6 +22,7 @@ from raftreg.http.operation import DATACENTER, operation
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_origin import address_of
 from raftreg.problems import Problem
+from raftreg.problems.thresholds import Failures
 from raftreg.raft.api import RequestId
 from raftreg.raft.dedup import owned
 from raftreg.schema import json
@@ -38,7 +39,6 @@ from raftreg.server.login.issuers import Issuers
 from raftreg.server.login.json import DryRunJson, LoginBody, description_of
 from raftreg.server.login.jwts import JWT_BYTES_MAX, check_form
 from raftreg.server.writes import REQUEST_ID_HEADER, parse_request_id, write_head
-from raftreg.thresholds import Failures
 
 #: Logins with one JWT, in a minute at one server.
 REPEATS_MAX: Final = 100
@@ -90,13 +90,13 @@ class Logins(AclEndpoints):
         yield from self._issuers.problems(node)
         for key, cause in sorted(self._failures.lasting().items()):
             if key == self._key(name := key[0]):
-                shown = f"read {shlex.quote(name)}" if name else "list"
+                read = f"`sudo raftreg acl auth-method read {shlex.quote(name)}`"
+                shown = read if name else "`sudo raftreg acl auth-method list`"
                 yield Problem(
                     "logins_failing",
                     f"Logins by {name or 'an unknown auth method'} keep failing at server {node}: "
                     f"{cause}.",
-                    f"Compare the logins with `sudo raftreg acl auth-method {shown}` and "
-                    "`sudo raftreg acl binding-rule list`.",
+                    f"Compare the logins with {shown} and `sudo raftreg acl binding-rule list`.",
                     part=name,
                 )
 

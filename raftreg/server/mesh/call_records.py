@@ -13,9 +13,11 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final, Literal, TypeVar
 
 import msgspec
+import structlog
 
 from raftreg.clock import Clock
 from raftreg.errors import NoLeader, NotProposed, RaftregError
+from raftreg.mesh.settings import ServiceSettings
 from raftreg.mesh.settings_reader import stored_settings
 from raftreg.mesh.stats.call_statistics import CallStatistics, LegsListener, TrafficListener
 from raftreg.mesh.stats.callers import Called
@@ -37,6 +39,7 @@ IDLE_S: Final = 1.0
 REST_SHARE: Final = 9
 
 _T = TypeVar("_T")
+_log = structlog.get_logger("raftreg.server.call_records")
 
 
 class _Request(msgspec.Struct, frozen=True):
@@ -179,7 +182,7 @@ class CallRecords:
                 return await self.in_thread(lambda: _json(statistics.breakers(now_s, unix_s)))
             case "retries":
                 service = request.text.decode(errors="replace")
-                settings = stored_settings(self._machine.state.config, service)
+                settings = self._settings(service)
                 return await self.in_thread(lambda: _json(statistics.retries(service, settings)))
 
     async def history(self, service: str, now_s: float) -> Series:
@@ -240,6 +243,13 @@ class CallRecords:
             self._waiting -= 1
             self._waiting_bytes -= size_bytes
 
+    def _settings(self, service: str) -> ServiceSettings:
+        return stored_settings(
+            self._machine.state.config,
+            service,
+            lambda reason: _log.info("settings_not_read", service=service, reason=reason),
+        )
+
     async def run(self) -> None:
         """Plan retries from the reports, until cancelled."""
         while True:
@@ -259,6 +269,6 @@ class CallRecords:
             service = await self.in_thread(lambda: statistics.due(now_s))
         if statistics is None or service is None:
             return None
-        learn = stored_settings(self._machine.state.config, service).learn
+        learn = self._settings(service).learn
         await self.in_thread(lambda: statistics.learn(service, learn, now_s))
         return self._clock.monotonic() - now_s

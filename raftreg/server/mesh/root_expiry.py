@@ -13,8 +13,8 @@ from raftreg.core.state import State
 from raftreg.mesh.chaos.findings import ROTATE_ROOT
 from raftreg.mesh.clock_offset import BACKDATED_S
 from raftreg.problems import Problem
+from raftreg.problems.thresholds import expiry
 from raftreg.server.mesh.certificates import is_generated
-from raftreg.thresholds import expiry
 
 
 def dated(command: AuthoritySet, state: State, wall_s: float) -> AuthoritySet:

@@ -16,8 +16,8 @@ from prometheus_client.registry import Collector
 
 from raftreg.errors import RaftregError
 from raftreg.problems import LOOK_EVERY_S, Problem, Problems
+from raftreg.problems.json import Receipt, Report, report_of
 from raftreg.raft.api import Role
-from raftreg.schema.problems import Receipt, Report, report_of
 from raftreg.server.cluster.leader_channel import LeaderRequest
 from raftreg.server.handlers import Context, frozen_state
 from raftreg.server.problems.ledger import Entry, Ledger, Listing, first_of

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from raftreg.problems import SETTLE_S, Problem
-from raftreg.schema.problems import Report
+from raftreg.problems.json import Report
 from raftreg.slices import Steps
 
 #: Hosts whose reports are kept; the oldest report gives way.

@@ -20,8 +20,7 @@ from raftreg.http.reply import Reply
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import agent_of
 from raftreg.problems import OPERATOR, Problem, Read
-from raftreg.raft.network.leader_requests import RemoteError
-from raftreg.schema.problems import (
+from raftreg.problems.json import (
     PROBLEMS_PATH,
     REPORT_PATH,
     ListedProblemJson,
@@ -29,6 +28,7 @@ from raftreg.schema.problems import (
     Report,
     problem_json,
 )
+from raftreg.raft.network.leader_requests import RemoteError
 from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.problems.keeper import ProblemKeeper
 from raftreg.server.problems.ledger import Listing

@@ -12,8 +12,8 @@ import pytest
 from raftreg.config import AgentSettings, HttpLimits, ServerSettings
 from raftreg.core import levels
 from raftreg.problems import Problem
+from raftreg.problems.json import ProblemListJson, problem_json
 from raftreg.quota import StoreUsage
-from raftreg.schema.problems import ProblemListJson, problem_json
 from raftreg.server.cluster.members import Member
 from raftreg.version import build
 from raftreg_cli.doctor.checks import ALL

@@ -102,7 +102,7 @@ async def _join(cluster, secret, source):
 
 
 async def test_refused_joins_of_two_hosts_are_a_problem_until_one_joins(cluster, monkeypatch):
-    monkeypatch.setattr("raftreg.thresholds.LASTING_S", 0.0)
+    monkeypatch.setattr("raftreg.problems.thresholds.LASTING_S", 0.0)
     for _ in range(4):
         assert await _join(cluster, bytes(16), "127.0.0.1") == []
     assert await _join(cluster, bytes(16), "127.0.0.2") == ["joins_failing"]

@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from raftreg.problems.json import ListedProblemJson, ProblemListJson
 from raftreg.quota import StoreUsage
-from raftreg.schema.problems import ListedProblemJson, ProblemListJson
 from raftreg.server.catalog.problems import FailingCheck
 from raftreg.server.cluster.members import Member
 from raftreg.server.cluster.problems import RECOVERY_REMEDY

@@ -203,7 +203,7 @@ def test_a_failed_reload_keeps_what_was_loaded(files: Files) -> None:
     "fault", ["certificate has expired", "different CAs", "another shared key"]
 )
 async def test_a_handshake_that_keeps_failing_is_a_problem(files, fault, monkeypatch) -> None:
-    monkeypatch.setattr("raftreg.thresholds.LASTING_S", 0.0)
+    monkeypatch.setattr("raftreg.problems.thresholds.LASTING_S", 0.0)
     if "expired" in fault:
         files.issue("foreign", _ROLE, not_after=datetime(2020, 1, 1, tzinfo=UTC))
     own, other = files.security("role"), files.security("foreign")

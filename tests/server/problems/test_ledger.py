@@ -1,7 +1,7 @@
 """Ages, order and length of the list of problems."""
 
 from raftreg.problems import SETTLE_S, Problem
-from raftreg.schema.problems import Reported
+from raftreg.problems.json import Reported
 from raftreg.server.problems.ledger import (
     HOSTS_MAX,
     INHERITED_S,

@@ -13,7 +13,7 @@ from raftreg.config.acl import AclTokens
 from raftreg.config.certificate_ends import End, certificate_problems
 from raftreg.config.descriptors import MORE_FILES
 from raftreg.problems import DISK_FREE_MIN, Problem
-from raftreg.thresholds import is_near
+from raftreg.problems.thresholds import is_near
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
 from raftreg_cli.doctor.facts import (
     Answer,

@@ -161,6 +161,7 @@ EXCEPTIONS: dict[str, Callable[[World, Rules, Request], bool]] = {
 _VARYING_FIELDS = re.compile(
     r"Index$|Revision|Offered|LastChange|RestoredFrom|Time$|At$|LastSeen|Seconds|AheadS|Now$|Ms$"
     r"|Valid(After|Before)|Not(After|Before)|Serial|Cert|PrivateKey|RootID|SigningKey|Roots"
+    r"|Since$|wall_s"
     r"|FilteredByACLs"  # the same as the header
 )
 #: The same in texts: random ids, ports, and indexes in errors.
