@@ -37,6 +37,7 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
         after_s: The leader lists it once a rule has found its `key` for this long.
         settles: Ordinary work causes it for a moment, and scripts wait for its end. It is listed
             at once, but raises no alarm for `SETTLE_S`.
+        effect_of: Code of a problem that replaces this symptom, if its subject has that one too.
     """
 
     code: str
@@ -49,6 +50,7 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
     reads: tuple[Read, ...] = (OPERATOR,)
     after_s: float = 0.0
     settles: bool = False
+    effect_of: str = ""
 
     def __str__(self) -> str:
         return f"{self.fact} {self.remedy}".rstrip()

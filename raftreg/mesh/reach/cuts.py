@@ -168,7 +168,8 @@ class Reach:
             name = call.caller
             own = [each for key, each in declared.get(name, ()) if key == call.upstream]
             named = Upstream(key="", service=call.upstream.partition(":")[0])
-            caller = Caller(name, bool(own), call.is_failing, call.was_allowed)
+            is_failing = call.is_failing or (call.has_failed and bool(own))
+            caller = Caller(name, bool(own), is_failing, call.was_allowed)
             for upstream in own or (self.routing.resolved(name, named),):
                 found.setdefault(upstream, {})[name] = caller
             yield

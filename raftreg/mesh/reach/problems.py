@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
 from copy import copy
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -41,13 +42,13 @@ def reach_problems(reach: Reach, calls: Iterable[Called]) -> Found:
 
     A caller that does not declare its upstream counts only while its calls fail.
     """
-    failing = [each for each in calls if each.is_failing]
+    failing = [each for each in calls if each.is_failing or each.has_failed]
     cuts = yield from reach.cuts(failing, reach.state.config.names(SERVICE_RESOLVER))
     worst: dict[object, Cut] = {}
     for found in cuts:
         if (cut := _harmful(reach, found)) is not None:
             key = fold(cut.upstream.service), cut.is_latent, cut.is_denial
-            worst[key] = min(worst.get(key, cut), cut, key=_may_be_unused)
+            worst[key] = min(worst.get(key, cut), cut, key=partial(_may_be_unused, reach))
         yield None
     for at, cut in enumerate(worst.values()):
         undo = (yield from _undo(reach, cut)) if at < _UNDOS_MAX else ""
@@ -100,6 +101,7 @@ def _key(cut: Cut, caller: str) -> object:
 
 def _harmful(reach: Reach, cut: Cut) -> Cut | None:
     """Return the part of a cut that nobody is likely to have meant; None if there is none."""
+    cut = cut._replace(callers=tuple(it for it in cut.callers if it.is_declared or it.is_failing))
     if cut.is_denial:
         callers = tuple(each for each in cut.callers if _is_expected(reach, cut, each))
         return cut._replace(callers=callers) if callers else None
@@ -130,18 +132,31 @@ def _fails(cut: Cut) -> bool:
     return any(each.is_failing for each in cut.callers)
 
 
-def _may_be_unused(cut: Cut) -> bool:
-    return cut.path.is_routed and not _fails(cut)
+def _may_be_unused(reach: Reach, cut: Cut) -> bool:
+    """Return whether no call has failed, and the callers may have stopped on purpose."""
+    gap = cut.gaps[0]
+    is_retired = gap.cause is Cause.UNREGISTERED and gap.place.service == cut.upstream.service
+    rules = (
+        intentions.deciding(reach.state.config, it.name, gap.place.service) for it in cut.callers
+    )
+    is_named = gap.cause is Cause.INTENTION and all(
+        it and it.source != intentions.WILDCARD for it in rules
+    )
+    return (cut.path.is_routed or is_named or is_retired) and not _fails(cut)
 
 
 def _problem(reach: Reach, cut: Cut, undo: str) -> Problem:
-    fact, remedy = texts.fact(reach, cut), texts.remedy(reach, cut, undo)
+    is_unused = _may_be_unused(reach, cut)
+    fact, remedy = (
+        texts.fact(reach, cut, is_trial=is_unused),
+        texts.remedy(reach, cut, undo),
+    )
     if cut.is_latent:
         found = Problem("datacenter_unusable", fact, remedy, warning=True)
     elif cut.is_denial:
-        found = Problem("calls_denied", fact, remedy)
+        found = Problem("calls_denied", fact, remedy, warning=is_unused)
     else:
-        found = Problem("no_usable_instance", fact, remedy, warning=_may_be_unused(cut))
+        found = Problem("no_usable_instance", fact, remedy, warning=is_unused)
     return replace(
         found,
         subject=f"service {cut.upstream.service}",
@@ -195,14 +210,20 @@ def _entries(state: State, cut: Cut) -> Iterator[Key]:
 
 
 def _undo(reach: Reach, cut: Cut) -> Generator[None, None, str]:
-    """Return the command that reverts the last change of an entry; "" if that ends no cut."""
+    """Return the command that reverts the last change of an entry; "" if that ends no cut.
+
+    An entry that is older than the last change of the instances may be right, and is kept.
+    """
     if cut.gaps[0].cause not in _OF_ENTRIES:
         return ""
     state = reach.state
     known = (
         state.config_history.versions(key, state.config.get(key)) for key in _entries(state, cut)
     )
-    for last in sorted((each[0] for each in known if each), key=lambda each: -each.revision):
+    place = cut.gaps[0].place
+    changed = 0 if place.datacenter else state.catalog.last_change(topics_endpoints(place.service))
+    newer = (each[0] for each in known if each and each[0].revision > changed)
+    for last in sorted(newer, key=lambda each: -each.revision):
         key = last.kind, last.name
         if (paths := reach.of_entries.get((key, cut.upstream))) is None:
             before = yield from before_revision(state, (key,), last.revision)

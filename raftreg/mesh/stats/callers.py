@@ -26,12 +26,14 @@ class Called(msgspec.Struct, frozen=True, array_like=True):
         upstream: The name that it calls.
         is_failing: Calls have just failed or been denied.
         was_allowed: Its first calls were not denied.
+        has_failed: Some of its last calls have failed, however long ago.
     """
 
     caller: str
     upstream: str
     is_failing: bool = False
     was_allowed: bool = True
+    has_failed: bool = False
 
 
 class _Times(msgspec.Struct):
@@ -77,4 +79,5 @@ class RecentCallers:
             if now_s - times.last_s <= KEPT_S:
                 is_failing = now_s - times.failed_s <= FAILING_S + self.pause_s
                 was_allowed = times.denied_s - times.first_s > _DENIAL_S + self.pause_s
-                yield Called(caller, upstream, is_failing, was_allowed)
+                has_failed = times.failed_s == times.last_s
+                yield Called(caller, upstream, is_failing, was_allowed, has_failed)

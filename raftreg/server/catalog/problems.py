@@ -20,6 +20,7 @@ from raftreg.model import (
     NODE_MAINTENANCE,
     SERF_HEALTH,
     SERVICE_MAINTENANCE_PREFIX,
+    Check,
     Status,
 )
 from raftreg.problems import Found, Problem
@@ -86,7 +87,7 @@ def _of_checks(state: State, servers: Sequence[Member]) -> Found:
             silent.append(row.node)
         if row.check_id == SERF_HEALTH or row.check_id.startswith(MAINTENANCE):
             excused.add((row.node, row.service_id))
-        else:
+        elif not _follows_its_instance(state, row):
             checks.append(
                 FailingCheck(
                     status=row.status.value,
@@ -101,6 +102,17 @@ def _of_checks(state: State, servers: Sequence[Member]) -> Found:
     yield from failing_checks(
         each for each in checks if excused.isdisjoint([(each.host, ""), (each.host, each.instance)])
     )
+
+
+def _follows_its_instance(state: State, check: Check) -> bool:
+    """Return whether a check is that of a sidecar whose instance is critical or deregistered."""
+    catalog, node = state.catalog, check.node
+    row = catalog.service(node, check.service_id)
+    if row is None or not (named := row.proxy.get("DestinationServiceID")):
+        return False
+    if catalog.service(node, named) is None:
+        return True
+    return any(each.status is Status.CRITICAL for each in catalog.checks_of_instance(node, named))
 
 
 def silent_hosts(silent: Iterable[str], servers: Iterable[Member]) -> Iterator[Problem]:

@@ -28,7 +28,7 @@ _TEXTS: Final[Mapping[Cause | None, tuple[str, str]]] = {
     None: ("They get status 5xx or no response.", f"Read the program's log. {_TOP}"),
     Cause.STATUS: (
         "The program itself responds with status 5xx.",
-        f"Read the log of the program at {{at}}. {_TOP}",
+        f"Read the log of the program that is called at {{at}}. {_TOP}",
     ),
     Cause.CONNECT: (
         "Callers can't connect to {at}, although no check of it fails: a firewall blocks the port, "
@@ -69,6 +69,12 @@ _TEXTS: Final[Mapping[Cause | None, tuple[str, str]]] = {
     Cause.RATE_LIMIT: ("They exceed its rate limit.", "Call it less, or raise RateLimit{entry}."),
     Cause.DENIED: ("An intention denies them.", "`raftreg intention list` shows the intentions."),
     Cause.FAULT: ("A fault is injected for a test.", "Remove it from Faults{entry}."),
+}
+#: Problems of the state that explain a cause. Proxies may report none for lack of an instance.
+_EFFECT_OF: Final[Mapping[Cause | None, str]] = {
+    None: "no_usable_instance",
+    Cause.NO_INSTANCE: "no_usable_instance",
+    Cause.DENIED: "calls_denied",
 }
 #: Groups of the `Raftreg` block.
 _GROUPS: Final[Mapping[Cause | None, str]] = {
@@ -149,6 +155,7 @@ def _problem(
         warning=first.is_avoided or bool(experiment and first.scope.instance),
         subject=f"service {service}",
         reads=tuple(sorted(each for each in reads if each[1])),
+        effect_of=_EFFECT_OF.get(cause, ""),
     )
 
 

@@ -23,8 +23,8 @@ ENTRIES_MAX: Final = 500
 OF_A_CODE_MAX: Final = 50
 #: A new leader has counted calls again within this time.
 INHERITED_S: Final = 25.0
-#: A symptom is left out while one of its causes is listed for the same subject.
-_CAUSES: Final = {"calls_failing": ("no_usable_instance", "calls_denied")}
+#: A symptom that is measured outlasts its cause by at most this time.
+AFTERMATH_S: Final = 25.0
 
 Key = tuple[str, ...]
 
@@ -75,6 +75,8 @@ class Ledger:
         self._began: dict[Key, tuple[float, int]] = {}
         #: End and entries of the report of each host; under "" those of the former leader.
         self._reports: dict[str, tuple[float, list[Entry]]] = {}
+        #: Time until which a cause, by code and subject, explains its symptom.
+        self._causes: dict[tuple[str, str], float] = {}
         for entry in inherited:
             self._began[entry.key] = now_s - entry.age_s, entry.since_ms
             if entry.host or (entry.from_memory and entry.is_listed):
@@ -94,7 +96,8 @@ class Ledger:
         self._reports = {host: kept for host, kept in self._reports.items() if kept[0] > now_s}
         reported = [entry for _, entries in self._reports.values() for entry in entries]
         began: dict[Key, tuple[float, int]] = {}
-        causes, dated = set(), []
+        causes = {key: end_s for key, end_s in self._causes.items() if end_s > now_s}
+        dated = []
         for at, entry in enumerate((*found, *reported)):
             yield
             key = entry.key
@@ -103,13 +106,13 @@ class Ledger:
             first_s, since_ms = began[key] = self._began.get(key, (now_s, int(wall_s * 1000)))
             dated.append(msgspec.structs.replace(entry, since_ms=since_ms, age_s=now_s - first_s))
             if dated[-1].is_listed and not entry.host and not entry.problem.warning:
-                causes.add((entry.problem.code, entry.problem.subject))
-        self._began = began
+                causes[entry.problem.code, entry.problem.subject] = now_s + AFTERMATH_S
+        self._began, self._causes = began, causes
         ranks: dict[tuple[bool, bool, bool], list[Entry]] = {}
         for entry in dated:
             yield
             problem = entry.problem
-            if causes.isdisjoint((code, problem.subject) for code in _CAUSES.get(problem.code, ())):
+            if (problem.effect_of, problem.subject) not in causes:
                 rank = not entry.is_listed, problem.warning, not entry.is_lasting
                 ranks.setdefault(rank, []).append(entry)
         return [entry for rank in sorted(ranks) for entry in ranks[rank]]

@@ -31,7 +31,7 @@ from raftreg.problems.json import (
 from raftreg.raft.network.leader_requests import RemoteError
 from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.problems.keeper import ProblemKeeper
-from raftreg.server.problems.ledger import Listing
+from raftreg.server.problems.ledger import Entry, Listing
 
 _REPORT_BYTES_MAX: Final = 128 << 10
 _HOST_CHARS_MAX: Final = 256
@@ -116,7 +116,7 @@ def shown(listing: Listing, rights: Rights) -> ProblemListJson:
 def _rows(listing: Listing, rights: Rights, *, is_complete: bool) -> Iterator[ListedProblemJson]:
     for entry in listing.entries:
         lacking = [read for read in entry.problem.reads if not may_read(rights, read)]
-        if entry.is_listed and (is_complete or not lacking):
+        if entry.is_listed and (is_complete or not lacking or _lacks_only_peers(entry, lacking)):
             yield problem_json(
                 _without_texts(entry.problem, lacking[0][0]) if lacking else entry.problem,
                 host=entry.host,
@@ -125,8 +125,14 @@ def _rows(listing: Listing, rights: Rights, *, is_complete: bool) -> Iterator[Li
             )
 
 
+def _lacks_only_peers(entry: Entry, lacking: list[Read]) -> bool:
+    """Return whether a reader of a service lacks only its callers or targets."""
+    kind, _, name = entry.problem.subject.partition(" ")
+    return all(kind == resource == "service" and other != name for resource, other in lacking)
+
+
 def _without_texts(problem: Problem, resource: str) -> Problem:
-    """Return what a reader of catalog and servers may know of any problem."""
+    """Return a problem for a reader who may know only that it exists."""
     is_known = problem.subject.startswith(("service ", "host ", "server ", "datacenter "))
     subject = problem.subject if is_known else ""
     return msgspec.structs.replace(

@@ -80,7 +80,7 @@ def failing(check_id, service_id=API.id):
 def test_a_cause_in_the_instances_is_named_and_ends(rig, rows, checks, text):
     rig.run(Deregister(node="n1"))
     rig.host("n1", *rows, checks=checks)
-    (found,) = rig.problems()
+    (found,) = rig.problems(Called("web", "api", is_failing=True))
     assert (found.key[:2], found.after_s) == (("no_usable_instance", "service api"), SETTLE_S)
     assert found.fact.startswith("Calls from web to api fail: ")
     assert text in str(found)
@@ -126,6 +126,19 @@ def test_an_empty_subset_counts_if_it_gets_calls_and_has_no_failover(rig):
     assert "undo" not in rig.problems()[0].remedy
 
 
+def test_an_entry_that_worked_is_not_undone(rig):
+    rig.host("n2", instance(2, meta={"version": "v2"}))
+    rig.configure("service-resolver", "api", Subsets=SUBSETS, DefaultSubset="v1")
+    rig.run(Deregister(node="n1"))
+    assert "undo" not in rig.problems()[0].remedy
+
+
+def test_a_retired_service_is_a_warning_until_a_declared_caller_fails(rig):
+    rig.run(Deregister(node="n1"))
+    assert rig.problems(Called("web", "api"), Called("job", "api", has_failed=True))[0].warning
+    assert not rig.problems(Called("web", "api", has_failed=True))[0].warning
+
+
 def test_a_route_that_may_be_unused_is_a_warning(rig):
     rig.route("admn")
     assert rig.problems()[0].warning
@@ -147,6 +160,8 @@ def test_intentions_count_behind_a_sidecar_and_not_for_strangers(rig):
     assert found.code == "calls_denied"
     assert found.fact.startswith("Calls from job, web to api fail: an intention")
     assert {("service", "job"), ("intention", "api")} < set(found.reads)
+    rig.deny("web")
+    assert rig.problems()[0].warning
     rig.deny("stranger")
     assert rig.problems(Called("stranger", "api", True, False)) == []
 
@@ -176,6 +191,9 @@ def test_failures_and_callers_are_forgotten():
     denied = replace(good, denied=1)
     callers.add([good], 0.0)
     callers.add([denied, replace(denied, key=replace(good.key, source="x"))], 10.0)
-    assert list(callers.recent(11)) == [Called("web", "api", True), Called("x", "api", True, False)]
+    assert list(callers.recent(11)) == [
+        Called("web", "api", True, True, True),
+        Called("x", "api", True, False, True),
+    ]
     assert [each.is_failing for each in callers.recent(11 + FAILING_S)] == [False, False]
     assert list(callers.recent(11 + KEPT_S)) == []

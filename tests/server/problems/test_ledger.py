@@ -3,6 +3,7 @@
 from raftreg.problems import SETTLE_S, Problem
 from raftreg.problems.json import Reported
 from raftreg.server.problems.ledger import (
+    AFTERMATH_S,
     HOSTS_MAX,
     INHERITED_S,
     OF_A_CODE_MAX,
@@ -48,9 +49,19 @@ def test_a_new_leader_keeps_only_what_it_can_not_know_yet():
 def test_a_cause_replaces_its_symptom_unless_a_host_claims_it():
     ledger = Ledger((), 0, 30)
     ledger.take("a1", (Reported("calls_denied", "Fact.", subject="service db"),), 30)
-    web, db = (entry("calls_failing", subject=f"service {name}") for name in ("web", "db"))
+    web, db = (
+        entry("calls_failing", effect_of="calls_denied", subject=f"service {name}")
+        for name in ("web", "db")
+    )
     found = update(ledger, 0, web, db, entry("calls_denied", subject="service web"))
     assert [it.problem for it in found if it.problem.code == "calls_failing"] == [db.problem]
+
+
+def test_a_symptom_returns_only_if_it_outlasts_its_cause_or_has_another_one():
+    ledger, symptom = Ledger((), 0, 30), entry("symptom", effect_of="cause")
+    assert len(update(ledger, 0, entry("symptom"), entry("cause"))) == 2
+    assert update(ledger, 10, symptom) == []
+    assert len(update(ledger, AFTERMATH_S, symptom)) == 1
 
 
 def test_a_flood_is_bounded_and_hides_no_other_problem():

@@ -5,6 +5,7 @@ from structlog.testing import capture_logs
 
 from raftreg.core.access.host_tokens import accessors_of
 from raftreg.http.reply import AGENT_HEADER
+from raftreg.problems import Problem
 from raftreg.server import app
 from tests.server.access_rig import MANAGEMENT, by, token, turn_on
 
@@ -80,3 +81,28 @@ async def test_a_silent_host_that_has_lost_its_token_is_named_with_that_cause(ap
     assert await codes(api) == ["host_silent"]
     await api.json("DELETE", f"/v1/acl/token/{accessors_of('n1')[0]}")
     assert await codes(api) == ["token_refused", "host_silent"]
+
+
+async def test_a_sidecar_is_listed_only_while_its_instance_could_serve(api):
+    async def subjects():
+        return [each["Subject"] for each in (await api.json("GET", "/v1/problems"))["Problems"]]
+
+    proxy = {"DestinationServiceName": "web", "DestinationServiceID": "web"}
+    check = {"Name": "p", "ServiceID": "p", "Status": "critical"}
+    await api.register("n1", "p", Service={"Kind": "connect-proxy", "Proxy": proxy}, Check=check)
+    assert await subjects() == []
+    await api.register("n1", "web")
+    assert await subjects() == ["service p"]
+    await fail(api, "n1", "web")
+    assert await subjects() == ["service web"]
+
+
+@pytest.mark.parametrize(("name", "count"), [("db", 1), ("shop", 0)])
+async def test_an_owner_learns_of_its_outage_but_not_of_the_callers(api, monkeypatch, name, count):
+    reads = (("service", "db"), ("service", "shop"))
+    problem = Problem("calls_failing", "From shop.", "", subject="service db", reads=reads)
+    monkeypatch.setattr(app, "server_problems", lambda *_: [problem])
+    await turn_on(api)
+    secret = await token(api, f'service "{name}" {{ policy = "read" }}')
+    found = await api.json("GET", "/v1/problems", **by(secret))
+    assert (len(found["Problems"]), "shop" in str(found)) == (count, False)
