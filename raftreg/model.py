@@ -41,6 +41,8 @@ CLUSTER_META = "raftreg-kubernetes-cluster"
 FORGET_AFTER_META = "raftreg-forget-after-s"
 NODE_MAINTENANCE = "_node_maintenance"
 SERVICE_MAINTENANCE_PREFIX = "_service_maintenance:"
+#: Start of the id of the TTL check that a sidecar keeps passing.
+SIDECAR_CHECK_PREFIX = "raftreg-proxy:"
 
 
 class Status(enum.Enum):

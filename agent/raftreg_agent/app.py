@@ -47,7 +47,7 @@ from raftreg.remote.view.saved_view import SavedView
 from raftreg.tls.reloading import CertificateCollector
 from raftreg_agent.access.decisions import AgentAuthorizer, DnsIdentity
 from raftreg_agent.access.host_rights import HostRights
-from raftreg_agent.access.problems import HeldTokens
+from raftreg_agent.access.problems import HeldTokens, narrowed_tokens
 from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.catalog.discovery import ViewSource, agent_discovery_routes
 from raftreg_agent.catalog.dns_backends import (
@@ -179,12 +179,14 @@ class AgentApp:
         self.local.problems.add_source(partial(host_problems, self.local, self.view))
         self.local.problems.add_source(self._rights.problems)
         self.local.problems.add_source(HeldTokens(self.local, lambda: self.view.acl).problems)
+        self.local.problems.add_source(partial(narrowed_tokens, self.access))
         self.local.limits.sources.append(self._usage)
         if settings.dns_port >= 0:
             self.local.problems.add_source(self._dns_identity.problems)
         self._dns_view = VisibleView(lambda: self.view.catalog, self._dns_identity.rights)
         self._dns = self._dns_server(clock, rng, freshness)
         self.local.problems.add_source(self._dns.problems)
+        self.local.looks.append(self._dns.look)
         watch_refused_reports(self.access, self.local)
         self.readiness = Readiness(partial(why_not_ready, self.local, self.view))
         self.dns_ready = asyncio.Event()

@@ -49,6 +49,7 @@ from raftreg_agent.mesh.certificates import MeshCertificates
 from raftreg_agent.mesh.reports import ReportForwarder
 from raftreg_agent.process.background_tasks import BackgroundTasks
 from raftreg_agent.process.limits import ProcessLimits, count_open_files
+from raftreg_agent.process.own_address import OwnAddress
 from raftreg_agent.process.reloading import TOKENS, SettingsReloader
 from raftreg_agent.process.start_files import StartFiles
 from raftreg_agent.process.stopping import begin_stop
@@ -92,6 +93,7 @@ class LocalAgent:
         catalog: See the argument.
         denied: Registrations that lacked the permission.
         limits: Limits of this process.
+        looks: Collect facts for problems; called every `WATCH_EVERY_S`.
         start_files: Files that its next start needs.
         problems: What is wrong on this host now.
         remote: Services and nodes of other datacenters.
@@ -222,6 +224,9 @@ class LocalAgent:
         """Add the problems of the limits, files and certificates of this process."""
         self.limits, self.start_files = ProcessLimits(self.now), StartFiles(self.now)
         self._reload_error = ""
+        address = OwnAddress(self.node.address, self.now)
+        self.looks: list[Callable[[], None]] = [address.look]
+        self.problems.add_source(address.problems)
         self.start_files.checks.append(
             lambda new: new.config_dir and self.registrations.read_files(Path(new.config_dir))
         )
@@ -460,6 +465,8 @@ class LocalAgent:
 
     async def _watch(self) -> None:
         while self._reloader.read is not None:  # otherwise another program owns the process
+            for look in self.looks:
+                look()
             self.limits.observe(await asyncio.to_thread(count_open_files))
             await self.start_files.look(self._reloader)
             await asyncio.sleep(WATCH_EVERY_S)

@@ -69,7 +69,7 @@ def certificate_problems(use: str, ends: Iterable[End], now_s: float) -> Iterato
             yield Problem(
                 "certificate_expiry",
                 f"The {use} {kind} {each.path} {end.text}. From then on, new connections fail.",
-                "Replace the file (see `raftreg tls --help`), and run "
+                "Replace the file (see docs/operations/tls.md), and run "
                 "`sudo raftreg reload` on that host.",
                 warning=end.is_ahead,
                 part=f"{use} {kind} {each.path}",

@@ -24,6 +24,10 @@ _LABEL_CHARS_MAX: Final = 63
 SocketHandler = Callable[[socket.socket, ssl.SSLContext | None], Awaitable[None]]
 
 
+class HandshakeStalled(TimeoutError):
+    """An instance has accepted the connection, but not finished the TLS handshake in time."""
+
+
 def protocol_handler(factory: Callable[[], asyncio.Protocol]) -> SocketHandler:
     """Return a handler that connects each accepted socket to a protocol.
 
@@ -53,6 +57,7 @@ async def connect(
     instance: Instance,
     target: Target,
     identity: ServiceCertificates | None,
+    timeout_s: float,
 ) -> None:
     """Connect a protocol to an instance, and check the instance's identity.
 
@@ -61,30 +66,38 @@ async def connect(
         instance: The instance.
         target: The target that the instance belongs to.
         identity: Certificates for mutual TLS; None without them.
+        timeout_s: Limit for connection and handshake together.
 
     Raises:
-        OSError: The connection or the TLS handshake failed.
+        OSError: The connection or the TLS handshake failed, or took too long.
         RaftregError: There is no certificate, or the instance belongs to another service.
         ValueError: The address is not a valid host name.
     """
     if not instance.secure:
-        await _connect(protocol, instance)
+        async with asyncio.timeout(timeout_s):
+            await _connect(protocol, instance)
         return
     if identity is None:
         raise NoCertificate("the instance needs mutual TLS, and this proxy has no certificate")
     channel = TlsChannel(identity.outgoing(target.peer), server=False, name=_server_name(target))
     secured = TlsTransport(channel, lambda: protocol, lambda why: identity.explain(why, target))
-    await _connect(secured, instance)
+    async with asyncio.timeout(timeout_s) as limit:
+        await _connect(secured, instance)
     try:
-        await secured.ready
+        async with asyncio.timeout_at(limit.when()):
+            await secured.ready
         identity.check(channel.certificate, target.service, target.peer)
-    except BaseException:
+    except BaseException as error:
         secured.abort()
+        if isinstance(error, TimeoutError):
+            raise HandshakeStalled from error
         raise
 
 
 def cause_of(error: BaseException | None) -> Cause | None:
-    """Return `Cause.TLS` if TLS or a certificate has caused an error; otherwise None."""
+    """Return the cause of an error of TLS or of a certificate; None for other errors."""
+    if isinstance(error, HandshakeStalled):
+        return Cause.STALLED
     while error is not None:
         if isinstance(error, ssl.SSLError | NoCertificate | WrongPeer):
             return Cause.TLS

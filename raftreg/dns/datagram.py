@@ -26,6 +26,7 @@ BUFFER_BYTES = 1 << 20  #: socket buffers, so that a burst of queries is not dro
 #: See ip(7). Python has the constant since version 3.12.
 _IP_PKTINFO = 8 if sys.platform == "linux" else getattr(socket, "IP_PKTINFO", 0)
 _PKTINFO_BYTES = socket.CMSG_SPACE(20)  #: `in6_pktinfo`, which is larger than `in_pktinfo`
+_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 Address = tuple[Any, ...]
 #: Level, type and data of a control message; see cmsg(3).
@@ -102,8 +103,16 @@ class UdpListener:
         self._responder = responder
         self._respond = responder.for_transport(Transport.UDP).respond
         self._socket: socket.socket | None = sock
-        self._loop = loop
+        self._loop, self._is_reached = loop, True
         loop.add_reader(sock.fileno(), self._readable)
+
+    def probe(self) -> bool:
+        """Send this socket an empty datagram; return whether any arrived since the last call."""
+        was_reached, self._is_reached = self._is_reached, False
+        if self._socket is not None:
+            host, *rest = self._socket.getsockname()
+            self._send((_LOOPBACK.get(host, host), *rest), b"")
+        return was_reached
 
     def close(self) -> None:
         """Stop listening and close the socket."""
@@ -117,6 +126,7 @@ class UdpListener:
         sock, respond = self._socket, self._respond
         if sock is None:
             return
+        self._is_reached = True
         receive, send = sock.recvfrom, sock.sendto
         for _ in range(BURST_MAX):
             try:
@@ -155,6 +165,7 @@ class WildcardListener(UdpListener):
         sock, respond = self._socket, self._respond
         if sock is None:
             return
+        self._is_reached = True
         receive, send = sock.recvmsg, sock.sendmsg
         for _ in range(BURST_MAX):
             try:

@@ -37,6 +37,7 @@ from raftreg.dns.external_data import (
     RowsKey,
 )
 from raftreg.dns.fastpath.packets import NotReady, PacketCache
+from raftreg.dns.missed_names import QUESTIONS_MAX
 from raftreg.dns.recursor import Recursors
 from raftreg.errors import RaftregError
 from raftreg.slices import Busy, finish
@@ -47,6 +48,8 @@ CONTENT_WAIT_S = 2.0  #: longest wait of a query for the first content of a view
 #: A limit of this size, ten years (the default), counts as no limit.
 FOREVER_S = 315_360_000.0
 RCODE = 0x0F  #: mask of the fourth byte
+_NXDOMAIN = int(dns.rcode.NXDOMAIN)
+_NAME_BYTES_MAX = 255
 
 _log = structlog.get_logger(__name__)
 
@@ -103,6 +106,7 @@ class Responder:
     Attributes:
         recursors: Resolvers for other domains.
         counts: Number of answers by transport and response code.
+        missed: Some of the questions that have got NXDOMAIN, until their reader clears them.
         remote_tasks: Tasks of the queries that wait for another datacenter.
     """
 
@@ -120,6 +124,7 @@ class Responder:
         self._rng = rng
         self._confirming = Coalescer(self._confirm)
         self.counts = AnswerCounts()
+        self.missed: set[bytes] = set()
         self._by_transport = {each: TransportResponder(self, view, each) for each in Transport}
         self._group = asyncio.TaskGroup()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -214,7 +219,15 @@ class Responder:
         """Count and send a reply; do nothing for None."""
         if reply is not None:
             self.counts.add(reply, request.transport)
+            if reply[3] & RCODE == _NXDOMAIN:
+                self.note_missed(request.query)
             request.send(reply)
+
+    def note_missed(self, query: bytes) -> None:
+        """Add the name in a query to `missed`."""
+        if len(self.missed) < QUESTIONS_MAX:
+            end = query.find(0, HEADER_BYTES, HEADER_BYTES + _NAME_BYTES_MAX)
+            self.missed.add(query[HEADER_BYTES : end + 1])
 
     def servfail(self, query: bytes, transport: Transport) -> bytes | None:
         """Return a SERVFAIL reply, or None when the query deserves no reply."""
@@ -416,7 +429,9 @@ class TransportResponder:
         except Exception:  # noqa: BLE001 (a bug must not stop the DNS server)
             found = self._responder.internal_error(query, self._transport)
         if isinstance(found, bytes):
-            self._counts[found[3] & RCODE] += 1
+            self._counts[rcode := found[3] & RCODE] += 1
+            if rcode == _NXDOMAIN:
+                self._responder.note_missed(query)
         return found
 
     def _is_stale(self) -> bool:

@@ -16,11 +16,13 @@ from raftreg.config.descriptors import descriptor_limit
 from raftreg.core.catalog.table import Catalog
 from raftreg.dns import datagram
 from raftreg.dns.backends import Backends
+from raftreg.dns.missed_names import MissedNames
 from raftreg.dns.responder import Responder
 from raftreg.dns.stream import QUERY_BYTES_MAX, Stream
 from raftreg.errors import ConfigurationError
 from raftreg.listening import stop_accepting
 from raftreg.problems import Problem
+from raftreg.problems.thresholds import Failures
 
 PORT_TRIES = 20
 _BACKLOG = 256
@@ -62,6 +64,8 @@ class DnsServer:
         self._hosts = (host,) if isinstance(host, str) else tuple(host)
         self.port = port
         self._responder = Responder(view, settings, backends, clock, rng)
+        self._view, self._missed = view, MissedNames(clock.monotonic)
+        self._blocked = Failures[None](clock.monotonic)
         self._streams: set[Stream] = set()
         #: Each connection takes a file descriptor, and the log needs some, too.
         self._streams_max = min(settings.tcp_connections_max, descriptor_limit() // 8)
@@ -75,9 +79,26 @@ class DnsServer:
         """The addresses with their port, for the log."""
         return " ".join(join_host_port(host, self.port) for host in self._hosts)
 
+    def look(self) -> None:
+        """Collect the facts for `problems`. Call this every few seconds."""
+        domains = self._settings.domain, self._settings.alt_domain
+        self._missed.look(self._view(), self._responder.missed, domains)
+        self._responder.missed.clear()
+        # One address is enough: a host may have no IPv6 on its loopback.
+        are_reached = [each.probe() for each in self._udp] or [True]
+        self._blocked.note(None, "" if any(are_reached) else "blocked")
+
     def problems(self) -> Iterator[Problem]:
-        """Yield the lasting failures of the present recursors."""
-        return self._responder.recursors.problems()
+        """Yield the lasting failures of lookups, of the port and of the present recursors."""
+        yield from self._missed.problems()
+        yield from self._responder.recursors.problems()
+        if self._blocked.lasting():
+            yield Problem(
+                "dns_port_blocked",
+                f"No datagram reaches DNS at {self.address}, not even from this process: a "
+                "firewall drops them.",
+                f"Allow UDP port {self.port} in the firewall of that host.",
+            )
 
     async def start(self) -> None:
         """Open the sockets.

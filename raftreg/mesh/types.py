@@ -72,6 +72,7 @@ class Cause(enum.Enum):
     CONNECT = "connect"
     NOT_LISTENING = "not-listening"  #: the called sidecar can't connect to its program
     TLS = "tls"
+    STALLED = "stalled"  #: TCP connects, but the TLS handshake does not end
     PROTOCOL = "protocol"  #: the response is not HTTP
     RESET = "reset"
     TIMEOUT = "timeout"

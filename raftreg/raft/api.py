@@ -76,6 +76,8 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     level_holds: dict[str, int] = {}
     #: Fingerprints of the keys or CAs of this server and its connected peers, as a text by id.
     credentials: dict[str, str] = {}
+    #: "refused" or "unreachable", by the Raft addresses whose last dial got no connection.
+    dial_failures: dict[str, str] = {}
 
 
 class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):

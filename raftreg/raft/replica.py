@@ -554,6 +554,7 @@ class Replica:
             replacements=cluster.replacements,
             level_holds=self._changes.level_holds,
             detours=self._detours.relays,
+            dial_failures=self.transport.dial_failures,
             credentials=self.transport.credentials,
         )
 

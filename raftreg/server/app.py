@@ -66,7 +66,7 @@ from raftreg.server.cluster.keyring import Keyring
 from raftreg.server.cluster.leader_channel import LeaderChannel
 from raftreg.server.cluster.leadership import Leadership
 from raftreg.server.cluster.members import Member
-from raftreg.server.cluster.problems import server_problems
+from raftreg.server.cluster.problems import server_problems, without_a_spare
 from raftreg.server.cluster.status import Operator, why_not_ready
 from raftreg.server.config.bootstrap_entries import BootstrapEntries
 from raftreg.server.config.chain import DiscoveryChains
@@ -369,6 +369,7 @@ class RegistryServer:
 
         return (
             Rule("servers", lambda _: server_problems(members(), self.settings.node)),
+            Rule("the number of servers", lambda _: without_a_spare(members())),
             Rule("calls", self.records.problems, from_memory=True),
             Rule("rollouts", lambda _: self.rollouts.problems()),
             Rule(

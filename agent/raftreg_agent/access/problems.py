@@ -1,4 +1,4 @@
-"""Problems of the tokens that this process holds."""
+"""Problems of the tokens that this process holds or refuses."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Final
 
 from raftreg.core.access.records import Mode, hash_secret
 from raftreg.core.access.table import AclTable
+from raftreg.http.access.authorizer import Authorizer
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures, expiry, notice_for
 from raftreg_agent.access.decisions import how_to_set
@@ -15,6 +16,22 @@ from raftreg_agent.access.tokens import TokenKind
 from raftreg_agent.local import LocalAgent
 
 _SHOWN_MAX: Final = 5
+
+
+def narrowed_tokens(authorizer: Authorizer) -> Iterator[Problem]:
+    """Yield warnings of tokens whose requests keep being refused after a change of their rights."""
+    lasting = authorizer.denials.after_changes.lasting()
+    for (accessor, index), permission in sorted(lasting.items())[:_SHOWN_MAX]:
+        principal = authorizer.principals.of_accessor(accessor, authorizer.now_ms())
+        if principal is not None and principal.changed_index == index:
+            yield Problem(
+                "requests_denied",
+                f"The token {accessor[:8]} or one of its policies was changed, and its requests "
+                f"keep being refused for lack of {permission}.",
+                "`raftreg acl denials --rules` prints the rules that would allow them.",
+                warning=True,
+                part=accessor,
+            )
 
 
 class HeldTokens:

@@ -39,6 +39,7 @@ class ProxyProblems:
         if troubles.ports:
             fact = f"The sidecar of {service} can't listen on {_sentence(troubles.ports)}"
             remedy = "Use another port, or stop the program that has it: `sudo ss -ltnp` shows it."
+            remedy += " If the address of the host has changed, restart the sidecar."
             self._see(service, Problem("sidecar_port_unusable", fact, remedy), now_s)
 
     def token_refused(self, service: str, now_s: float) -> None:

@@ -57,7 +57,8 @@ class StartFiles:
                 "`sudo raftreg snapshot save rescue.snap` and see docs/operations/recovery.md.",
             )
         elif (error := lasting.get("files")) and not known.startswith(error):
-            fact = f"The process runs, but would not start again: {error}."
+            fact = f"The process runs, but would not start again: {error}"
+            fact += "" if error.endswith("?") else "."
             yield Problem("start_file_unusable", fact, "Restore or correct the file.")
 
     def _lost(self) -> str:

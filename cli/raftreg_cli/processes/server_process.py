@@ -34,7 +34,7 @@ from raftreg.remote.forwarding.other_datacenters import DatacenterClient
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.access.decisions import DnsIdentity
-from raftreg_agent.access.problems import HeldTokens
+from raftreg_agent.access.problems import HeldTokens, narrowed_tokens
 from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.catalog.dns_backends import backends_elsewhere
 from raftreg_agent.checks.written_statuses import WrittenStatuses
@@ -296,6 +296,7 @@ async def _start(
             ),
         )
         agent.problems.add_source(dns.problems)
+        agent.looks.append(dns.look)
         await _start_part(stack, dns.start, dns.stop)
         reloader.on(DNS, lambda new: dns.configure(reloaded_dns(settings.dns, new.dns)))
     replica.begin()
@@ -307,6 +308,7 @@ def _add_problems(agent: LocalAgent, server: RegistryServer, parts: ServerParts)
     agent.problems.add_source(parts.problems)
     agent.problems.add_source(watch_crashes(agent.now))
     agent.problems.add_source(HeldTokens(agent, lambda: parts.machine.state.acl).problems)
+    agent.problems.add_source(partial(narrowed_tokens, server.authorizer))
     agent.limits.sources.append(server.usage)
     agent.start_files.checks += parts.start_checks
     agent.start_files.data += parts.data

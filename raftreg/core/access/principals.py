@@ -49,6 +49,7 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
             a link to a deleted row it is `AclTable.removed_index`.
         topics: Topics of these rows.
         limit: For a caller in another datacenter. `rights` are within it.
+        create_index: Registry index at which the token was created.
     """
 
     accessor: str
@@ -58,6 +59,7 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
     changed_index: int = 0
     topics: tuple[Topic, ...] = ()
     limit: Limit | None = None
+    create_index: int = 0
 
     @property
     def is_anonymous(self) -> bool:
@@ -165,6 +167,7 @@ class Principals:
                 table.removed_index if row is None else row.modify_index for row in rows
             ),
             topics=_topics_of(table, token),
+            create_index=token.create_index,
         )
 
     def _rights_of(self, table: AclTable, token: AclToken) -> Rights:

@@ -118,10 +118,9 @@ class Pools:
         """Return a connection, or None with the reason and its cause."""
         connection = UpstreamConnection(self._parse_head, self._limits.head_bytes_max, pool)
         try:
-            async with asyncio.timeout(target.connect_timeout_s):
-                await connect(connection, instance, target, self._identity)
-        except TimeoutError:
-            return None, "connecting took too long", None
+            await connect(connection, instance, target, self._identity, target.connect_timeout_s)
+        except TimeoutError as error:
+            return None, "connecting took too long", cause_of(error)
         except (OSError, RaftregError, ValueError) as error:  # ValueError: an invalid host name
             return None, _explained(error, self._identity), cause_of(error)
         pool.opened += 1

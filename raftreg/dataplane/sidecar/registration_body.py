@@ -8,6 +8,7 @@ from raftreg.client.records import duration_text
 from raftreg.config import is_wildcard
 from raftreg.dataplane.sidecar.service_registration import MARK
 from raftreg.dataplane.sidecar.settings import SidecarSettings
+from raftreg.model import SIDECAR_CHECK_PREFIX
 from raftreg.schema.catalog.proxies import ASIDE, CONNECT_PROXY, OWN_SIDECAR
 
 CHECK_TTL_S: Final = 10.0
@@ -70,7 +71,7 @@ def marked_aside(body: dict[str, Any]) -> dict[str, Any]:
 
 def check_id(proxy_id: str) -> str:
     """Return the id of a sidecar's TTL check."""
-    return f"raftreg-proxy:{proxy_id}"
+    return SIDECAR_CHECK_PREFIX + proxy_id
 
 
 def ttl_check(proxy_id: str, *, is_envoy: bool) -> dict[str, Any]:

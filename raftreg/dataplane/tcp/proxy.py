@@ -270,8 +270,8 @@ class TcpProxy:
         failure = cause = None
         server = Stream()
         try:
-            async with asyncio.timeout(min(step.timeout_s, step.target.connect_timeout_s)):
-                await connect(server, step.instance, step.target, self._identity)
+            timeout_s = min(step.timeout_s, step.target.connect_timeout_s)
+            await connect(server, step.instance, step.target, self._identity, timeout_s)
             connection.server = server
         except (OSError, RaftregError, ValueError) as error:
             failure, cause = Failure.CONNECT, cause_of(error)

@@ -10,6 +10,8 @@ import msgspec
 
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.rights import Level, Resource
+from raftreg.problems import SETTLE_S
+from raftreg.problems.thresholds import Failures
 
 GROUPS_MAX: Final = 1000
 #: Denials of which the last one is older are no longer listed.
@@ -76,10 +78,14 @@ class Denials:
 
     Args:
         now_ms: Returns milliseconds since the Unix epoch.
+
+    Attributes:
+        after_changes: Refusals of tokens whose rights have changed, by accessor and that index.
     """
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
+        self.after_changes = Failures[tuple[str, int]](lambda: now_ms() / 1000, SETTLE_S)
         #: Number of denials and time of the last one, in the order of that time.
         self._groups: OrderedDict[_Group, tuple[int, int]] = OrderedDict()
 
@@ -92,6 +98,12 @@ class Denials:
         self._groups[group] = (times + 1, self._now_ms())
         if len(self._groups) > GROUPS_MAX:
             self._groups.popitem(last=False)
+
+    def refused(self, principal: Principal, resource: Resource, level: Level) -> None:
+        """Note a refused request. A token that never had the right is its client's own mistake."""
+        if principal.changed_index > principal.create_index and not principal.is_anonymous:
+            key = principal.accessor, principal.changed_index
+            self.after_changes.note(key, f"{resource.value}:{level.name.lower()}")
 
     def forget(self, source: str) -> None:
         """Drop the denials of a source that has another token now."""

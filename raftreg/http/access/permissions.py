@@ -223,6 +223,8 @@ class Authorization:
 
     def _refusal(self, resource: Resource, name: str, level: Level) -> PermissionDenied:
         assert self.principal is not None
+        if self._denials is not None and self.source != AGENT_SOURCE:
+            self._denials.refused(self.principal, resource, level)
         return PermissionDenied(denial_text(self.principal, resource, name, level))
 
     # -- rows of a response --------------------------------------------------------------------

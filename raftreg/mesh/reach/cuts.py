@@ -94,12 +94,19 @@ class Reach:
 
     Attributes:
         of_entries: Results that depend only on the entries.
+        departed: By the name of a service in lower case, the host with which it was removed.
     """
 
     def __init__(
-        self, state: State, datacenter: str, others: Mapping[str, Other], kept: Kept
+        self,
+        state: State,
+        datacenter: str,
+        others: Mapping[str, Other],
+        kept: Kept,
+        departed: Mapping[str, str] | None = None,
     ) -> None:
         kept.use(state)
+        self.departed = departed or {}
         self.state, self.datacenter, self.others = state, datacenter, others
         self.routing = Routing(state.config, datacenter)
         self.of_entries, self._of_catalogs = kept.of_entries, kept.of_catalogs

@@ -7,6 +7,7 @@ from typing import Final
 
 from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.catalog.sidecars import is_sidecar
+from raftreg.core.changes import fold
 from raftreg.core.config import intentions
 from raftreg.core.config.entries import SERVICE_DEFAULTS, SERVICE_INTENTIONS
 from raftreg.mesh.advice import STRICT_TEXT
@@ -116,6 +117,8 @@ def _reason(reach: Reach, cut: Cut, gap: Gap) -> str:
     text = _FACTS[gap.cause].format_map(_words(reach, gap))
     if gap.place.datacenter:  # its rows are untrusted
         return text
+    if host := _departed(reach, gap):
+        return f"{text}, since its host {host} has left: its agent was stopped, or it was removed"
     if gap.check is not None:
         return f"{text} ({_failure(reach, gap.check)})"
     if gap.cause is Cause.INTENTION:
@@ -124,6 +127,13 @@ def _reason(reach: Reach, cut: Cut, gap: Gap) -> str:
         pairs = dict.fromkeys(f"{each.source} => {each.destination}" for each in found if each)
         return f"{text} ({', '.join(pairs)})" if pairs else text
     return f"{text}, and {STRICT_TEXT}" if gap.cause is Cause.NO_SIDECAR else text
+
+
+def _departed(reach: Reach, gap: Gap) -> str:
+    """Return the host that has taken the last instance with it, and is still away; "" if none."""
+    is_missing = gap.cause is Cause.UNREGISTERED and not gap.place.datacenter
+    host = reach.departed.get(fold(gap.place.service), "") if is_missing else ""
+    return "" if host in reach.state.catalog.nodes else host
 
 
 def _failure(reach: Reach, check: Check) -> str:
@@ -154,7 +164,9 @@ def _step(reach: Reach, cut: Cut, gap: Gap) -> str:
     if check is not None and is_maintenance(check.check_id) and not other:
         instance = [check.service_id] if check.service_id else []
         return f"On {check.node}, run `{command('maint --disable', service=instance)}`."
+    host = _departed(reach, gap)
     text = _REMEDIES[gap.cause].format_map(_words(reach, gap))
+    text = f"Start the agent of {host}, or {service} on another host." if host else text
     if gap.cause is Cause.NO_SIDECAR and not other:
         return f"{text} To allow plaintext calls instead: `{_not_strict(reach, service)}`."
     return text

@@ -65,6 +65,8 @@ class Dialler:
         self.connection: Connection | None = None
         self.peer_id: str | None = None
         self.refusals = 0
+        #: Why the last dial got no connection: "refused" or "unreachable"; "" if it got one.
+        self.failure = ""
         self.handshakes = Failures[None](clock)
         self.task: asyncio.Task[None] | None = None
         self._limits = limits
@@ -160,11 +162,15 @@ class Dialler:
                     connection, self.address.host, self.address.port, ssl=context
                 )
         except TimeoutError:
+            self.failure = "unreachable"
             raise Disconnected(f"not connected within {limits.connect_s_max} s") from None
         except ssl.SSLError as error:
+            self.failure = ""
             raise tls_failure(error) from error
         except (OSError, OverflowError, UnicodeError) as error:
+            self.failure = "refused" if isinstance(error, ConnectionError) else "unreachable"
             raise Disconnected(f"cannot connect: {error}") from error
+        self.failure = ""
         try:
             async with asyncio.timeout(limits.handshake_s_max):
                 await connection.established

@@ -310,6 +310,11 @@ class PeerTransport:
         addresses = {at for seed in self._seeds for at in self._names.expand([seed]) or [seed]}
         return sorted(addresses - answered)
 
+    @property
+    def dial_failures(self) -> dict[str, str]:
+        """`Dialler.failure` by address, if there is one."""
+        return {str(at): each.failure for at, each in self._diallers.items() if each.failure}
+
     def refusals(self) -> dict[Address, str]:
         """Return why handshakes keep failing, by dialled address, while a server is missing."""
         needed = self._names.expand([*self._wanted.values(), *(self._seeds if self._seeks else ())])

@@ -20,6 +20,7 @@ from raftreg.model import (
     NODE_MAINTENANCE,
     SERF_HEALTH,
     SERVICE_MAINTENANCE_PREFIX,
+    SIDECAR_CHECK_PREFIX,
     Check,
     Status,
 )
@@ -79,7 +80,7 @@ def catalog_problems(state: State, servers: Sequence[Member], wall_s: float) -> 
 
 def _of_checks(state: State, servers: Sequence[Member]) -> Found:
     """Yield silent hosts, and the failing checks of all that is not silent or in maintenance."""
-    silent, checks, excused = [], [], set()
+    silent, checks, sidecars, excused = [], [], [], set()
     statuses = (Status.CRITICAL, Status.WARNING)
     for row in chain.from_iterable(map(state.catalog.checks_by_state, statuses)):
         yield None
@@ -87,7 +88,11 @@ def _of_checks(state: State, servers: Sequence[Member]) -> Found:
             silent.append(row.node)
         if row.check_id == SERF_HEALTH or row.check_id.startswith(MAINTENANCE):
             excused.add((row.node, row.service_id))
-        elif not _follows_its_instance(state, row):
+        elif _follows_its_instance(state, row):
+            continue
+        elif row.check_id.startswith(SIDECAR_CHECK_PREFIX) and row.output.startswith("TTL expired"):
+            sidecars.append(row)
+        else:
             checks.append(
                 FailingCheck(
                     status=row.status.value,
@@ -99,6 +104,8 @@ def _of_checks(state: State, servers: Sequence[Member]) -> Found:
                 )
             )
     yield from silent_hosts(silent, servers)
+    for row in sidecars:
+        yield None if (row.node, "") in excused else _silent_sidecar(state, row)
     yield from failing_checks(
         each for each in checks if excused.isdisjoint([(each.host, ""), (each.host, each.instance)])
     )
@@ -113,6 +120,21 @@ def _follows_its_instance(state: State, check: Check) -> bool:
     if catalog.service(node, named) is None:
         return True
     return any(each.status is Status.CRITICAL for each in catalog.checks_of_instance(node, named))
+
+
+def _silent_sidecar(state: State, check: Check) -> Problem:
+    row = state.catalog.service(check.node, check.service_id)
+    service = str((row and row.proxy.get("DestinationServiceName")) or check.service_name)
+    return Problem(
+        "sidecar_silent",
+        f"The sidecar of {service} on {check.node} no longer reports to its agent: it has ended "
+        "or hangs, unless its token is refused. Calls through it fail.",
+        "Read its log, and start it again.",
+        subject=f"service {service}",
+        part=f"{check.node}/{check.service_id}",
+        reads=(("node", check.node), ("service", service), ("service", check.service_name)),
+        settles=True,
+    )
 
 
 def silent_hosts(silent: Iterable[str], servers: Iterable[Member]) -> Iterator[Problem]:

@@ -335,6 +335,8 @@ def _health_of(
         "Healthy": healthy,
         "Voter": server.voter,
     }
+    if health["SerfStatus"] != "alive" and server.address in status.dial_failures:
+        health["DialFailure"] = status.dial_failures[server.address]
     if server.id in status.copies_at:
         health["CopiesAt"] = status.copies_at[server.id]
     if server.id in status.replacements:

@@ -56,6 +56,7 @@ class ServerHealthJson(TypedDict):
     `feature_level_max` holds the cluster. `SyncMs` is the time that its log syncs take now, and
     `RoundTripMs` that of a message from the leader and back. `ReachedThrough` names the server that
     passes these on while the direct path is cut. `HistoryProblem` says why its history fails.
+    `DialFailure` is `refused` or `unreachable` while no connection to it can be opened.
     """
 
     ID: str
@@ -76,6 +77,7 @@ class ServerHealthJson(TypedDict):
     QuotaBytes: NotRequired[int]
     QuotaByDisk: NotRequired[bool]
     QuotaByMemory: NotRequired[bool]
+    DialFailure: NotRequired[str]
     CopiesAt: NotRequired[list[str]]
     ReplacementAt: NotRequired[str]
     SyncMs: NotRequired[int]

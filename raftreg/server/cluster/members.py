@@ -53,6 +53,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         contact_s: Seconds since the leader last heard from it; None: unknown.
+        dial_failure: "refused" or "unreachable" if no connection to it can be opened.
         disk_free: Free share of its disk, 0 to 1; None: unknown.
         store: Size and quota of its store; None: unknown.
         backup: Its scheduled backups; None: they are off, or unknown.
@@ -73,6 +74,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     voter: bool = True
     alive: bool = True
     contact_s: float | None = None
+    dial_failure: str = ""
     disk_free: float | None = None
     store: StoreUsage | None = None
     backup: Backup | None = None
@@ -131,6 +133,7 @@ def _member(server: Mapping[str, Any], hold: ExpiryHold | None) -> Member:
         voter=bool(server.get("Voter", True)),
         alive=connected and (contact_s or 0.0) < SILENT_S,
         contact_s=contact_s,
+        dial_failure=server.get("DialFailure", ""),
         disk_free=server["DiskFreeBytes"] / disk_bytes if disk_bytes else None,
         store=_store(server),
         backup=Backup(age_s=backup["AgeSeconds"], problem=backup["Problem"]) if backup else None,

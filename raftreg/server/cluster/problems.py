@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from raftreg.core import levels
-from raftreg.problems import Problem, disk_problems
+from raftreg.problems import SETTLE_S, Problem, disk_problems
 from raftreg.quota import WARNING_SHARE
 from raftreg.server.cluster.members import Member, fullest_store, state
 
@@ -23,6 +23,17 @@ RECOVERY_REMEDY: Final = (
     "recover` there. Without a survivor, use `sudo raftreg init --restore FILE` or `raftreg server "
     "--restore FILE`. See docs/operations/recovery.md."
 )
+#: Cause and remedy, by `Member.dial_failure`.
+_OF_DIALS: Final = {
+    "refused": (
+        ": {} refuses connections, so its process does not run, or a firewall rejects them",
+        "Read its log, and start it.",
+    ),
+    "unreachable": (
+        ": {} does not answer, so a firewall drops the packets, or its host is down",
+        "Open that port, or repair the network or the host.",
+    ),
+}
 
 
 def server_problems(servers: Sequence[Member], asked: str) -> Iterator[Problem]:
@@ -47,6 +58,20 @@ def server_problems(servers: Sequence[Member], asked: str) -> Iterator[Problem]:
     yield from _held_level(servers)
 
 
+def without_a_spare(servers: Sequence[Member]) -> Iterator[Problem]:
+    """Yield a warning for two servers: nobody plans that, as one alone fails half as often."""
+    if len(servers) == 2:
+        yield Problem(
+            "no_spare_server",
+            f"Only {servers[0].name} and {servers[1].name} are members of the cluster: a third "
+            "server was removed, or has not joined. If either fails, changes are refused.",
+            "Add one with `raftreg invite --server`. On a removed server, `raftreg status` says "
+            "how it returns.",
+            warning=True,
+            after_s=SETTLE_S,
+        )
+
+
 def _no_leader(asked: str, alive: int, voters: int) -> Problem:
     needed = voters // 2 + 1
     if alive >= needed:
@@ -64,13 +89,12 @@ def _no_leader(asked: str, alive: int, voters: int) -> Problem:
 
 def _missing(server: Member, *, has_leader: bool, is_last: bool) -> Problem:
     """Describe a server that is not alive. `is_last`: the others are just a majority."""
-    fact, remedy = f"Server {server.name} is {state(server)}.", ""
+    cause, remedy = _OF_DIALS.get(server.dial_failure, ("", "Check its log and the network."))
+    fact = f"Server {server.name} is {state(server)}{cause.format(server.address)}."
     if has_leader:
         fact += " If one more server fails, changes are refused." if is_last else ""
-        remedy = (
-            f"Start it, or check its log and the network to {server.address}. If it will not "
-            f"return, run `raftreg operator raft remove {shlex.quote(server.name)}`."
-        )
+        remove = f"`raftreg operator raft remove {shlex.quote(server.name)}`"
+        remedy += f" If it will not return, run {remove}."
     elif server.replacement_at:
         fact = f"Server {server.name} was started again without its data, and can't vote."
         remedy = "Start it on its old data directory."

@@ -44,6 +44,11 @@ _TEXTS: Final[Mapping[Cause | None, tuple[str, str]]] = {
         "program has the port.",
         "Run `raftreg doctor` on the calling and the called host, and compare their clocks.",
     ),
+    Cause.STALLED: (
+        "Callers connect to {at}, but the TLS handshake stalls: the network drops large packets "
+        "(MTU), or the sidecar hangs.",
+        "Compare the MTU along the path, as with `tracepath`, and check the load of that sidecar.",
+    ),
     Cause.PROTOCOL: (
         "Its protocol is wrong: {at} is called by HTTP, and responds with something else.",
         'Correct its port, or set "Protocol": "tcp" in its service-defaults.',

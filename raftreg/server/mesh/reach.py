@@ -16,6 +16,7 @@ from raftreg.mesh.reach.cuts import Kept, Other, Reach
 from raftreg.mesh.reach.problems import before_revision, reach_problems, write_warnings
 from raftreg.mesh.stats.callers import Called
 from raftreg.problems import Found
+from raftreg.server.catalog.departures import Departures
 from raftreg.server.cluster.leader_channel import LeaderRequest
 from raftreg.server.datacenters.remotes import Remotes
 from raftreg.server.handlers import Context, frozen_state
@@ -34,7 +35,7 @@ class MeshReach:
 
     def __init__(self, context: Context, records: CallRecords, remotes: Remotes) -> None:
         self._context, self._records, self._remotes = context, records, remotes
-        self._kept = Kept()
+        self._kept, self._departures = Kept(), Departures(context.machine)
         context.leader.handle(_CALLERS, lambda _: finish(listed(records.callers())))
 
     def problems(self, moment: Moment) -> Found:
@@ -82,4 +83,4 @@ class MeshReach:
             name: Other(None if each.copy.age_s is None else each.copy.catalog, each.granted)
             for name, each in self._remotes.by_name.items()
         }
-        return Reach(state, self._context.settings.datacenter, others, kept)
+        return Reach(state, self._context.settings.datacenter, others, kept, self._departures.hosts)

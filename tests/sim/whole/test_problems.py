@@ -3,6 +3,7 @@
 from structlog.testing import capture_logs
 
 from raftreg_agent.process.ending import RESTART_SIGNAL
+from tests.sim.whole.run import OPERATOR
 
 
 def listed(world, at=None):
@@ -81,3 +82,50 @@ def test_a_wrong_clock_is_listed_while_it_is_wrong(world):
             host.wall_jump_s = jump_s
         world.run(11)
         assert sorted(names(world)) == [("clock_off", f"host {host.name}") for host in expected]
+
+
+def test_a_stopped_server_is_told_from_an_unreachable_one_and_from_a_removed_one(world):
+    server = world.followers()[0]
+    server.kill()
+    world.run(10)
+    assert "refuses connections" in listed(world)[0]["Fact"]
+    world.network.cut_off(server.name)
+    world.run(15)
+    assert "does not answer" in listed(world)[0]["Fact"]
+    world.request(world.leader(), "DELETE", "operator/raft/peer", id=server.name)
+    world.run(30)
+    assert names(world) == [("no_spare_server", "cluster")]
+
+
+def test_a_refused_token_is_a_warning_only_after_its_rights_have_changed(make_world):
+    world = make_world(operator=OPERATOR)
+    server = world.leader()
+
+    def policy(path, prefix):
+        rules = f'key_prefix "{prefix}" {{ policy = "read" }}'
+        return world.json(server, "PUT", path, {"Name": "app", "Rules": rules})
+
+    path = "acl/policy/" + policy("acl/policy", "a")["ID"]
+    secret = world.json(server, "PUT", "acl/token", {"Policies": [{"Name": "app"}]})["SecretID"]
+    for key, expected, next_prefix in (("b", [], "b"), ("a", ["requests_denied"], "a")):
+        for _ in range(5):
+            assert world.request(server, "GET", f"kv/{key}", token=secret).status == 403
+            world.run(5)
+        assert [code for code, _ in names(world)] == expected
+        policy(path, next_prefix)
+    assert listed(world) == []
+
+
+def test_a_stopped_agent_and_a_silent_sidecar_are_named(world):
+    caller, called = world.agents.values()
+    upstreams = [{"DestinationName": "db", "LocalBindPort": 2}]
+    sidecar = {"Name": "p", "Port": 1, "Kind": "connect-proxy"}
+    sidecar["Proxy"] = {"DestinationServiceName": "web", "Upstreams": upstreams}
+    sidecar["Check"] = {"CheckID": "raftreg-proxy:p", "TTL": "40s", "Status": "passing"}
+    world.request(called, "PUT", "agent/service/register", {"Name": "db", "Port": 1})
+    world.request(caller, "PUT", "agent/service/register", sidecar)
+    called.terminate()
+    world.run(30)
+    assert "its host a2 has left" in listed(world)[0]["Fact"]
+    world.run(15)
+    assert names(world) == [("sidecar_silent", "service web")]

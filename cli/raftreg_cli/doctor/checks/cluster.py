@@ -26,6 +26,7 @@ _ALONE: Final = "there is no other server to compare with"
 _of_servers = partial(listed, needs_list=False)
 _absent = _of_servers("no_leader", "servers_missing", "server_silent", "server_cloned")
 _slow = _of_servers("expiries_held", "disk_slow", "path_cut", "path_slow", "server_overloaded")
+_no_spare = _of_servers("no_spare_server")
 _held = _of_servers("feature_level_held")
 _failing_backups = _of_servers("backups_failing")
 _full = _of_servers("store_nearly_full", severity=Severity.WARNING)
@@ -50,6 +51,8 @@ def _number(facts: Facts) -> Iterator[Finding]:
             "up by hand, start them with --join and without --bootstrap-expect.",
             severity=Severity.WARNING,
         )
+    elif two := list(_no_spare(facts)):
+        yield from two
     elif count % 2 == 0:
         tolerated = (count - 1) // 2
         yield Finding(

@@ -1,0 +1,49 @@
+"""Finds that this host has lost the address that it announces, as after a new DHCP lease."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Callable, Iterator
+from ipaddress import ip_address
+
+from raftreg.problems import Problem
+from raftreg.problems.thresholds import Failures
+
+
+class OwnAddress:
+    """Watches an address. One that no interface ever had, as behind NAT, is no problem."""
+
+    def __init__(self, address: str, now: Callable[[], float]) -> None:
+        self._address, self._was_here = address, False
+        self._failures = Failures[None](now)
+
+    def look(self) -> None:
+        """Test the address once."""
+        if (is_here := _is_assigned(self._address)) is not None:
+            self._was_here |= is_here
+            self._failures.note(None, "lost" if self._was_here and not is_here else "")
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield a problem while the address stays away."""
+        if self._failures.lasting():
+            yield Problem(
+                "address_lost",
+                f"The host no longer has the address {self._address}, but still announces it: "
+                "other hosts can't reach its services.",
+                "Give it that address again. Or restart this process and then its sidecars, after "
+                "correcting `advertise` if it is set.",
+            )
+
+
+def _is_assigned(address: str) -> bool | None:
+    """Return whether an interface has an address; None for a name, or after another error."""
+    try:
+        family = socket.AF_INET if ip_address(address).version == 4 else socket.AF_INET6
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.bind((address, 0))
+    except OSError as error:
+        return False if error.errno == errno.EADDRNOTAVAIL else None
+    except ValueError:
+        return None
+    return True

@@ -1,0 +1,65 @@
+"""Lookups that keep failing, and a port that gets no datagrams."""
+
+from random import Random
+
+import dns.asyncquery
+import dns.message
+import pytest
+
+from raftreg.clock import ManualClock
+from raftreg.config import DnsSettings
+from raftreg.core.catalog.table import Catalog
+from raftreg.dns.datagram import UdpListener
+from raftreg.dns.server import DnsServer
+from tests.dns.catalogs import sample
+from tests.support.waiting import eventually
+
+
+class Rig:
+    """A DNS server whose time and catalog the test changes."""
+
+    def __init__(self):
+        self.clock, self.catalog = ManualClock(), sample().catalog
+        self.server = DnsServer(
+            lambda: self.catalog,
+            DnsSettings(),
+            host="127.0.0.1",
+            port=0,
+            clock=self.clock,
+            rng=Random(1),
+        )
+
+    async def problems(self, name="", looks=5):
+        """Ask for a name before each look."""
+        for _ in range(looks):
+            if name:
+                query = dns.message.make_query(name, "A")
+                await dns.asyncquery.udp(query, "127.0.0.1", port=self.server.port)
+            self.clock.advance(5)
+            self.server.look()
+        return [each.key[:2] for each in self.server.problems()]
+
+
+@pytest.fixture
+async def rig():
+    found = Rig()
+    await found.server.start()
+    yield found
+    await found.server.stop()
+
+
+async def test_only_a_service_that_was_there_and_is_still_wanted_is_missed(rig):
+    assert await rig.problems("typo.service.consul") == []
+    before, rig.catalog = rig.catalog, Catalog()
+    assert await rig.problems("typo.service.consul") == []
+    assert await rig.problems("WEB.service.consul", 2) == []
+    assert await rig.problems("web.service.consul") == [("lookups_failing", "service web")]
+    rig.catalog = before
+    assert await rig.problems(looks=1) == []
+
+
+async def test_a_port_is_blocked_while_its_own_datagrams_do_not_arrive(rig, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(UdpListener, "_send", lambda *_: None)
+        assert await rig.problems() == [("dns_port_blocked", "")]
+    await eventually(lambda: rig.server.look() or not list(rig.server.problems()))
