@@ -19,6 +19,7 @@ EXCEPTIONS = {
     "* /v1/mesh/*": "raftreg's own",
     "GET /v1/agent/chaos/orders": "raftreg's own",
     "GET /v1/agent/problems": "raftreg's own",
+    "GET /v1/problems": "raftreg's own",
     "GET /v1/status/ready": "raftreg's own",
     "GET /ui*": "a web page of its own",
     "GET /v1/health/services": "raftreg's own",

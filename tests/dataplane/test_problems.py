@@ -5,17 +5,21 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import ssl
 from random import Random
+from unittest.mock import Mock
 
 import aiohttp
 import pytest
 from msgspec.structs import replace
 
 from raftreg.clock import SystemClock
+from raftreg.dataplane import connections
 from raftreg.dataplane.sidecar.app import Sidecar
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.mesh.proxy_config import ConfigRequest
 from raftreg.mesh.stats.report import REPORT_PATH
+from raftreg.mesh.types import Cause
 from raftreg_agent.mesh.problems import ProxyProblems
 from raftreg_agent.mesh.roster import KnownProxy
 from tests.envoy.environment import Instance, OwnSidecar, environment
@@ -48,6 +52,17 @@ async def not_http(reader, writer):
     with contextlib.suppress(OSError), contextlib.closing(writer):
         await reader.read(4096)
         writer.write(b"-ERR unknown command\r\n\r\n")
+
+
+async def test_a_silent_peer_is_a_stalled_handshake(monkeypatch):
+    async def accepted(*_):
+        return None
+
+    monkeypatch.setattr(connections, "_connect", accepted)
+    identity = Mock(outgoing=lambda _: ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+    with pytest.raises(TimeoutError) as caught:
+        await connections.connect(asyncio.Protocol(), Mock(), Mock(sni="api"), identity, 0.01)
+    assert connections.cause_of(caught.value) is Cause.STALLED
 
 
 @pytest.mark.usefixtures("_hurried")

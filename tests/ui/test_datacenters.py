@@ -76,7 +76,7 @@ async def test_during_a_cut_the_data_stay_with_their_age(pair, browser):
 async def test_a_service_fails_over_and_comes_back(pair, browser):
     west, _ = pair
     await browser.open(f"{west.url}/ui/")
-    await browser.shows("All services are healthy", "h1")
+    await browser.shows("no datacenter north is joined", "main")
     await west.json("PUT", "/v1/catalog/deregister", json={"Node": "w1"})
     await browser.shows("api fails over to east: 1 healthy instance there, none in west")
     await browser.click(".failover a")

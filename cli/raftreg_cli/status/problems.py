@@ -58,11 +58,13 @@ def rows(seen: Observation) -> list[ListedProblemJson]:
 
 def _merged(seen: Observation) -> list[ListedProblemJson]:
     """Merge all sources. Without a complete list, the servers' rules run here."""
-    own = list(map(problem_json, _own(seen)))
+    listing = seen.listing
+    known = listing.problems if listing else ()
+    since = {each.code: each.since for each in known if each.host == seen.asked}
+    own = [problem_json(each, since=since.get(each.code, "")) for each in _own(seen)]
     if seen.failure_code:
         return own
-    listing = seen.listing
-    listed = [each for each in listing.problems if each.host != seen.asked] if listing else []
+    listed = [each for each in known if each.host != seen.asked]
     is_complete = listing is not None and listing.complete and seen.leader is not None
     servers, rest = ((), ()) if is_complete else (_of_servers(seen), _of_catalog(seen))
     found = list(map(problem_json, servers))
