@@ -55,8 +55,8 @@ async def not_http(reader, writer):
 
 
 async def test_a_silent_peer_is_a_stalled_handshake(monkeypatch):
-    async def accepted(*_):
-        return None
+    async def accepted(protocol, _):
+        protocol.connection_made(Mock())
 
     monkeypatch.setattr(connections, "_connect", accepted)
     identity = Mock(outgoing=lambda _: ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
