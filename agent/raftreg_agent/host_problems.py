@@ -57,7 +57,7 @@ def host_problems(
         fact = f"A program of this host may not register the service {name}."
         yield Problem("registration_refused", fact, program_remedy(local, name))
     yield from _loopback(local, view)
-    for error in local.tokens.unreadable.values():
+    for error in dict.fromkeys(local.tokens.unreadable.values()):
         fact = f"A token file can't be used, so its last token stays in use: {error}."
         yield Problem("token_file_unusable", fact, "Correct it: the next start fails with it.")
 

@@ -227,9 +227,9 @@ class LocalAgent:
         address = OwnAddress(self.node.address, self.now)
         self.looks: list[Callable[[], None]] = [address.look]
         self.problems.add_source(address.problems)
-        self.start_files.checks.append(
-            lambda new: new.config_dir and self.registrations.read_files(Path(new.config_dir))
-        )
+        self._defined: set[str] | None = None
+        self.start_files.checks.append(self._read_definitions)
+        self.start_files.dropped = self._dropped
         if data_dir is not None:
             self.start_files.data.append(data_dir / "node-id")
         self.problems.add_source(self.limits.problems)
@@ -239,6 +239,17 @@ class LocalAgent:
         uses_https = self.settings.https_port >= 0 or not self.settings.server
         if uses_https and self.settings.tls != TlsSettings():
             self.problems.add_source(lambda: certificate_files(self.settings).problems())
+
+    def _read_definitions(self, new: ProcessSettings) -> None:
+        found = self.registrations.read_files(Path(new.config_dir)) if new.config_dir else None
+        self._defined = set(found.services if found else ())
+
+    def _dropped(self) -> list[str]:
+        if self._defined is None:
+            return []
+        rows = self.state.services.items()
+        of_files = {id_ for id_, it in rows if it.source is Source.CONFIG and not it.sidecar_of}
+        return sorted(of_files - self._defined)
 
     @property
     def node(self) -> Node:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from shlex import quote
 from typing import Final
@@ -21,6 +21,7 @@ from raftreg.problems.thresholds import Failures
 QUESTIONS_MAX: Final = 200
 GONE_MAX: Final = 1000
 _LISTED_MAX: Final = 5
+_USUAL: Final = dns.name.from_text("consul")
 
 
 class MissedNames:
@@ -33,19 +34,29 @@ class MissedNames:
         self._present: set[str] = set()
         self._gone: dict[str, None] = {}
         self._failures = Failures[str](now, SETTLE_S)
+        self._of_domain = Failures[None](now, SETTLE_S)
 
-    def look(self, view: Catalog, questions: Iterable[bytes], domains: Iterable[str]) -> None:
-        """Count the questions, in wire format, that have got NXDOMAIN since the last look."""
+    def look(self, view: Catalog, questions: Collection[bytes], domains: Sequence[str]) -> None:
+        """Count the questions, in wire format, that have failed since the last look."""
         before, self._present = self._present, set(map(fold, view.service_names()))
         gone = [*self._gone, *sorted(before - self._present)][-GONE_MAX:]
         self._gone = dict.fromkeys(name for name in gone if name not in self._present)
-        missed = set(_services(questions, [dns.name.from_text(each) for each in domains if each]))
+        served = [dns.name.from_text(each) for each in domains if each]
+        missed = set(_services(questions, served))
+        if _USUAL not in served and self._present.intersection(_services(questions, [_USUAL])):
+            self._of_domain.note(None, domains[0])
         for name in missed | self._failures.lasting().keys():
             if not (cause := self._cause(view, name)) or name in missed:
                 self._failures.note(name, cause)
 
     def problems(self) -> Iterator[Problem]:
-        """Yield the first of these services."""
+        """Yield the first of these services, and lookups in a domain that is not served."""
+        for domain in self._of_domain.lasting().values():
+            yield Problem(
+                "lookups_failing",
+                f"Clients keep asking DNS for services below .consul, but its domain is {domain}.",
+                'Set dns.alt_domain = "consul" and restart the process, or change the clients.',
+            )
         for name, cause in sorted(self._failures.lasting().items())[:_LISTED_MAX]:
             yield Problem(
                 "lookups_failing",

@@ -48,7 +48,7 @@ CONTENT_WAIT_S = 2.0  #: longest wait of a query for the first content of a view
 #: A limit of this size, ten years (the default), counts as no limit.
 FOREVER_S = 315_360_000.0
 RCODE = 0x0F  #: mask of the fourth byte
-_NXDOMAIN = int(dns.rcode.NXDOMAIN)
+_MISSES = frozenset({int(dns.rcode.NXDOMAIN), int(dns.rcode.REFUSED)})
 _NAME_BYTES_MAX = 255
 
 _log = structlog.get_logger(__name__)
@@ -106,7 +106,7 @@ class Responder:
     Attributes:
         recursors: Resolvers for other domains.
         counts: Number of answers by transport and response code.
-        missed: Some of the questions that have got NXDOMAIN, until their reader clears them.
+        missed: Some names that have got NXDOMAIN or REFUSED, until their reader clears them.
         remote_tasks: Tasks of the queries that wait for another datacenter.
     """
 
@@ -219,7 +219,7 @@ class Responder:
         """Count and send a reply; do nothing for None."""
         if reply is not None:
             self.counts.add(reply, request.transport)
-            if reply[3] & RCODE == _NXDOMAIN:
+            if reply[3] & RCODE in _MISSES:
                 self.note_missed(request.query)
             request.send(reply)
 
@@ -430,7 +430,7 @@ class TransportResponder:
             found = self._responder.internal_error(query, self._transport)
         if isinstance(found, bytes):
             self._counts[rcode := found[3] & RCODE] += 1
-            if rcode == _NXDOMAIN:
+            if rcode in _MISSES:
                 self._responder.note_missed(query)
         return found
 

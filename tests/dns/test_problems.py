@@ -4,12 +4,14 @@ from random import Random
 
 import dns.asyncquery
 import dns.message
+import dns.name
 import pytest
 
 from raftreg.clock import ManualClock
 from raftreg.config import DnsSettings
 from raftreg.core.catalog.table import Catalog
 from raftreg.dns.datagram import UdpListener
+from raftreg.dns.missed_names import MissedNames
 from raftreg.dns.server import DnsServer
 from tests.dns.catalogs import sample
 from tests.support.waiting import eventually
@@ -56,6 +58,16 @@ async def test_only_a_service_that_was_there_and_is_still_wanted_is_missed(rig):
     assert await rig.problems("web.service.consul") == [("lookups_failing", "service web")]
     rig.catalog = before
     assert await rig.problems(looks=1) == []
+
+
+def test_the_usual_domain_is_missed_after_a_change_of_the_domain():
+    clock, question = ManualClock(), dns.name.from_text("web.service.consul").to_wire()
+    names = MissedNames(clock.monotonic)
+    for domains, count in ((("corp", "consul"), 0), (("corp", ""), 1)):
+        for _ in range(5):
+            clock.advance(5)
+            names.look(sample().catalog, [question], domains)
+        assert len(list(names.problems())) == count
 
 
 async def test_a_port_is_blocked_while_its_own_datagrams_do_not_arrive(rig, monkeypatch):

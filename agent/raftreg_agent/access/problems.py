@@ -19,16 +19,17 @@ _SHOWN_MAX: Final = 5
 
 
 def narrowed_tokens(authorizer: Authorizer) -> Iterator[Problem]:
-    """Yield warnings of tokens whose requests keep being refused after a change of their rights."""
+    """Yield warnings of tokens whose requests keep being refused after their change or end."""
     lasting = authorizer.denials.after_changes.lasting()
-    for (accessor, index), permission in sorted(lasting.items())[:_SHOWN_MAX]:
+    for (accessor, index), cause in sorted(lasting.items())[:_SHOWN_MAX]:
         principal = authorizer.principals.of_accessor(accessor, authorizer.now_ms())
-        if principal is not None and principal.changed_index == index:
+        if (principal.changed_index if principal else 0) == index:
+            rules = "`raftreg acl denials --rules` prints the rules that would allow them."
+            owner = "Give its program a new token. `sudo raftreg history` names the old one."
             yield Problem(
                 "requests_denied",
-                f"The token {accessor[:8]} or one of its policies was changed, and its requests "
-                f"keep being refused for lack of {permission}.",
-                "`raftreg acl denials --rules` prints the rules that would allow them.",
+                f"Requests with the token {accessor[:8]} keep being refused: {cause}.",
+                rules if principal else owner,
                 warning=True,
                 part=accessor,
             )

@@ -15,8 +15,10 @@ from raftreg.config.processes import ProcessSettings
 from raftreg.errors import ConfigurationError
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
+from raftreg.wording import listed, with_and
 from raftreg_agent.process.reloading import SettingsReloader
 
+_IDENTITY = ("node", "datacenter", "data_dir")
 #: Mode, inode and time of the last change, by path. A missing file has no entry.
 _Stamps = dict[Path, tuple[int, int, int]]
 
@@ -29,11 +31,13 @@ class StartFiles:
     Attributes:
         checks: Read the files that some settings name, in a thread; raise `ConfigurationError`.
         data: Files and directories that hold the identity and the data of this process.
+        dropped: Returns the services of definition files that the last `checks` found no more.
     """
 
     def __init__(self, now: Callable[[], float]) -> None:
         self.checks: list[Callable[[ProcessSettings], object]] = [_check_tls]
         self.data: list[Path] = []
+        self.dropped: Callable[[], list[str]] = list
         self._failures = Failures[str](now)
         self._settings: ProcessSettings | None = None
         self._usable: _Stamps | None = None
@@ -44,6 +48,7 @@ class StartFiles:
         lost, unusable = await asyncio.to_thread(lambda: (self._lost(), self._unusable(reloader)))
         self._failures.note("data", lost)
         self._failures.note("files", unusable)
+        self._failures.note("changes", "" if unusable else self._changes(reloader))
 
     def problems(self, known: str = "") -> Iterator[Problem]:
         """Yield lasting faults. `known` is the error of the last reload, which is not repeated."""
@@ -53,13 +58,25 @@ class StartFiles:
                 "data_dir_lost",
                 f"{lost} was deleted, replaced or made inaccessible while the process runs. Its "
                 "next start lacks these data.",
-                "Put it back. If it is lost, restart the process; on a server, first run "
+                "Put it back, or give it to the user of the process again (chown). If it is lost, "
+                "restart the process; on a server, first run "
                 "`sudo raftreg snapshot save rescue.snap` and see docs/operations/recovery.md.",
             )
         elif (error := lasting.get("files")) and not known.startswith(error):
             fact = f"The process runs, but would not start again: {error}"
             fact += "" if error.endswith("?") else "."
             yield Problem("start_file_unusable", fact, "Restore or correct the file.")
+        if changes := lasting.get("changes"):
+            fact = f"The files of the process have changed, so that its next start {changes}."
+            remedy = "Undo that, or restart the process if it is meant."
+            yield Problem("start_differs", fact, remedy, warning=True)
+
+    def _changes(self, reloader: SettingsReloader) -> str:
+        """Describe valid changes that would cost the host its identity or a service."""
+        old, new = reloader.started_with, self._settings or reloader.started_with
+        if names := [name for name in _IDENTITY if getattr(old, name) != getattr(new, name)]:
+            return f"has another {with_and(names)}"
+        return f"drops {listed(dropped)}" if (dropped := self.dropped()) else ""
 
     def _lost(self) -> str:
         """Return a path of `data` that is no longer the same; "" if there is none."""

@@ -27,6 +27,7 @@ from raftreg.core.access.table import AclTable
 from raftreg.core.changes import Topic
 from raftreg.errors import InvalidRequest
 
+ACCEPTED_MAX: Final = 1000
 _ANONYMOUS_HASH: Final = hash_secret(ANONYMOUS_SECRET)
 _Rows = tuple[AclSettings | AclToken | AclRole | AclPolicy | None, ...]
 
@@ -93,12 +94,14 @@ class Principals:
 
     Attributes:
         used: Accessors of the tokens of logins that were found by their secret.
+        accepted: Accessors of the last valid tokens that were new here, by the hash of the secret.
     """
 
     def __init__(
         self, table: Callable[[], AclTable], datacenter: str, *, is_own: bool = True
     ) -> None:
         self.used: set[str] = set()
+        self.accepted: dict[bytes, str] = {}
         self._is_own = is_own
         self._find_table = table
         self._datacenter = datacenter
@@ -147,6 +150,9 @@ class Principals:
             self._forget_deleted(table)
             known = _Known(self._made(table, token, rows), rows, table.generation)
             self._known[token.accessor] = known
+            self.accepted[token.secret_hash] = token.accessor
+            if len(self.accepted) > ACCEPTED_MAX:
+                del self.accepted[next(iter(self.accepted))]
         known.generation = table.generation
         return known.principal
 

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from aiohttp import web
 
 from raftreg.core.access.principals import Principal, Principals
-from raftreg.core.access.records import HASHED, AclSettings, Mode
+from raftreg.core.access.records import HASHED, AclSettings, Mode, hash_secret
 from raftreg.core.access.rights import Rights
 from raftreg.core.access.table import AclTable
 from raftreg.core.changes import Topic
@@ -38,6 +38,8 @@ TOKEN_FROM_HEADER: Final = "X-Raftreg-Token-From"
 _BEARER: Final = "bearer "
 #: Audit mode does not open the routes below these paths: a token that they write is valid later.
 _STRICT: Final = ("/v1/acl/", "/v1/agent/token/", "/v1/datacenters/", "/v1/datacenter/")
+#: A host reports the end of these tokens itself.
+_OWN_SOURCES: Final = (AGENT_SOURCE, "default", "dns")
 
 
 class Token(NamedTuple):
@@ -239,7 +241,10 @@ class Authorizer:
 
     def authorization(self, token: Token, *, strict: bool = False) -> Authorization:
         """Return the authorization of a token by the present tables; see `authorize`."""
-        return self._of(self._find(token), token.source, strict=strict)
+        principal = self._find(token)
+        if principal is None and self.mode is Mode.ENFORCE and token.source not in _OWN_SOURCES:
+            self.denials.ended(self.principals.accepted.get(hash_secret(token.secret)))
+        return self._of(principal, token.source, strict=strict)
 
     def _of(self, principal: Principal | None, source: str, *, strict: bool) -> Authorization:
         mode = Mode.ENFORCE if strict or (principal and principal.limit) else self.mode

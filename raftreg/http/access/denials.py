@@ -80,7 +80,8 @@ class Denials:
         now_ms: Returns milliseconds since the Unix epoch.
 
     Attributes:
-        after_changes: Refusals of tokens whose rights have changed, by accessor and that index.
+        after_changes: Refusals of tokens whose rights have changed, by accessor and that index;
+            the index is 0 for a token that has ended.
     """
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
@@ -102,8 +103,14 @@ class Denials:
     def refused(self, principal: Principal, resource: Resource, level: Level) -> None:
         """Note a refused request. A token that never had the right is its client's own mistake."""
         if principal.changed_index > principal.create_index and not principal.is_anonymous:
+            permission = f"{resource.value}:{level.name.lower()}"
             key = principal.accessor, principal.changed_index
-            self.after_changes.note(key, f"{resource.value}:{level.name.lower()}")
+            self.after_changes.note(key, f"its rights have changed, and lack {permission}")
+
+    def ended(self, accessor: str | None) -> None:
+        """Note a request with an invalid token. `accessor` is None unless it was valid before."""
+        if accessor:
+            self.after_changes.note((accessor, 0), "it has expired, or was deleted")
 
     def forget(self, source: str) -> None:
         """Drop the denials of a source that has another token now."""

@@ -31,7 +31,8 @@ def lost_tokens(now: Moment) -> Found:
                 yield Problem(
                     "token_refused",
                     f"The token of host {name} was deleted, so the servers refuse its agent.",
-                    "Run `sudo raftreg invite` on a server, and its `join` line on that host.",
+                    "Run `sudo raftreg invite --may-replace` on a server, and its `join` line on "
+                    "that host.",
                     subject=f"host {name}",
                     reads=(*_ACL, ("node", name)),
                 )

@@ -24,7 +24,7 @@ from raftreg.model import (
     Check,
     Status,
 )
-from raftreg.problems import Found, Problem
+from raftreg.problems import OPERATOR, SETTLE_S, Found, Problem
 from raftreg.server.cluster.members import Member
 from raftreg.wording import duration_text
 
@@ -103,12 +103,28 @@ def _of_checks(state: State, servers: Sequence[Member]) -> Found:
                     output=short_output(row.output),
                 )
             )
+    yield from _all_silent(state, set(silent), servers)
     yield from silent_hosts(silent, servers)
     for row in sidecars:
         yield None if (row.node, "") in excused else _silent_sidecar(state, row)
     yield from failing_checks(
         each for each in checks if excused.isdisjoint([(each.host, ""), (each.host, each.instance)])
     )
+
+
+def _all_silent(state: State, silent: set[str], servers: Sequence[Member]) -> Iterator[Problem]:
+    """Yield the likely cause if several agents are silent, and none is left."""
+    catalog, names = state.catalog, {server.name for server in servers}
+    others = (name for name in catalog.nodes if name not in silent and name not in names)
+    if len(silent - names) > 1 and not any(catalog.check(name, SERF_HEALTH) for name in others):
+        yield Problem(
+            "agents_cut_off",
+            "No agent reaches the servers, so a firewall or the network probably blocks their API.",
+            "Open its port on the servers (8501 after `init`). `raftreg status` on an agent shows "
+            "its error.",
+            reads=(OPERATOR, ("node", "")),
+            after_s=SETTLE_S,
+        )
 
 
 def _follows_its_instance(state: State, check: Check) -> bool:

@@ -74,6 +74,17 @@ async def test_a_damaged_or_missing_file_is_named_until_it_is_back(local, tmp_pa
     assert not await _problems(local, 1)
 
 
+async def test_valid_files_that_lose_a_service_or_the_identity_are_a_warning(local, tmp_path):
+    await local.reload()
+    (tmp_path / "services/web.json").unlink()
+    assert "drops web" in (await _problems(local))[0].fact
+    await local.reload()
+    assert not await _problems(local, 1)
+    file = tmp_path / "agent.toml"
+    file.write_text('datacenter = "prod"\n' + file.read_text())
+    assert "another datacenter" in (await _problems(local))[0].fact
+
+
 async def test_a_refused_reload_is_not_repeated(local, tmp_path):
     (tmp_path / "agent.toml").write_text("nod = 1")
     with pytest.raises(ConfigurationError):

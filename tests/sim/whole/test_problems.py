@@ -74,6 +74,14 @@ def test_the_report_of_a_dead_host_ends(world):
     assert names(world) == [("host_silent", "host a1")]
 
 
+def test_the_silence_of_all_agents_points_to_the_servers(world):
+    for name in world.agents:
+        assert ("agents_cut_off", "cluster") not in names(world)
+        world.network.cut_off(name)
+        world.run(30)
+    assert ("agents_cut_off", "cluster") in names(world)
+
+
 def test_a_wrong_clock_is_listed_while_it_is_wrong(world):
     hosts = world.agents["a1"], world.followers()[0]
     world.run(6)
@@ -106,7 +114,8 @@ def test_a_refused_token_is_a_warning_only_after_its_rights_have_changed(make_wo
         return world.json(server, "PUT", path, {"Name": "app", "Rules": rules})
 
     path = "acl/policy/" + policy("acl/policy", "a")["ID"]
-    secret = world.json(server, "PUT", "acl/token", {"Policies": [{"Name": "app"}]})["SecretID"]
+    token = world.json(server, "PUT", "acl/token", {"Policies": [{"Name": "app"}]})
+    secret = token["SecretID"]
     for key, expected, next_prefix in (("b", [], "b"), ("a", ["requests_denied"], "a")):
         for _ in range(5):
             assert world.request(server, "GET", f"kv/{key}", token=secret).status == 403
@@ -114,6 +123,12 @@ def test_a_refused_token_is_a_warning_only_after_its_rights_have_changed(make_wo
         assert [code for code, _ in names(world)] == expected
         policy(path, next_prefix)
     assert listed(world) == []
+    world.json(server, "DELETE", f"acl/token/{token['AccessorID']}")
+    for sent in (secret, "made-up") * 5:
+        world.request(server, "GET", "kv/a", token=sent)
+        world.run(2.5)
+    (found,) = listed(world)
+    assert found["Fact"].endswith("or was deleted.")
 
 
 def test_a_stopped_agent_and_a_silent_sidecar_are_named(world):
