@@ -104,6 +104,8 @@ class ProblemKeeper(Collector):
         gauge = GaugeMetricFamily("raftreg_problems", about, labels=("code", "severity"))
         found = (each.problem for each in self._known() if each.is_lasting)
         counts = Counter((each.code, "warning" if each.warning else "problem") for each in found)
+        if self._now() < self._copy_end_s:  # so that a sum tells a healthy cluster from no data
+            counts.update({("", "problem"): 0, ("", "warning"): 0})
         for labels, count in sorted(counts.items()):
             gauge.add_metric(labels, count)
         yield gauge
