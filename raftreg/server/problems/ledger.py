@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from raftreg.problems import SETTLE_S, Problem
+from raftreg.problems import LOOK_EVERY_S, SETTLE_S, Problem
 from raftreg.problems.json import Report
 from raftreg.slices import Steps
 
@@ -121,7 +121,9 @@ class Ledger:
 def _entries(host: str, report: Report) -> Iterator[Entry]:
     for each in report:
         fields = msgspec.structs.asdict(each) | {"subject": each.subject or f"host {host}"}
-        yield Entry(Problem(**fields, reads=(("agent", host),)), host)
+        # Such a fault may have ended before its report arrives, so the next report must confirm it.
+        after_s = 3 * LOOK_EVERY_S if each.settles else 0.0
+        yield Entry(Problem(**fields, after_s=after_s, reads=(("agent", host),)), host)
 
 
 class Listing(msgspec.Struct, frozen=True):

@@ -64,6 +64,12 @@ def test_a_symptom_returns_only_if_it_outlasts_its_cause_or_has_another_one():
     assert len(update(ledger, AFTERMATH_S, symptom)) == 1
 
 
+def test_one_report_from_the_middle_of_an_election_is_not_listed():
+    ledger = Ledger((), 0, 30)
+    ledger.take("a1", (Reported("no_leader", "Fact.", settles=True),), 30)
+    assert [update(ledger, at)[0].is_listed for at in (0, 10, 15)] == [False, False, True]
+
+
 def test_a_flood_is_bounded_and_hides_no_other_problem():
     ledger = Ledger((), 0, 30)
     for number in range(2 * HOSTS_MAX):
