@@ -48,11 +48,9 @@ from raftreg_agent.expiry.lease import LeaseKeeper
 from raftreg_agent.mesh.certificates import MeshCertificates
 from raftreg_agent.mesh.reports import ReportForwarder
 from raftreg_agent.process.background_tasks import BackgroundTasks
-from raftreg_agent.process.limits import ProcessLimits, count_open_files
-from raftreg_agent.process.own_address import OwnAddress
 from raftreg_agent.process.reloading import TOKENS, SettingsReloader
-from raftreg_agent.process.start_files import StartFiles
 from raftreg_agent.process.stopping import begin_stop
+from raftreg_agent.process.watch import ProcessWatch
 from raftreg_agent.registration.causes import CLOSED_PORT, TIMEOUT
 from raftreg_agent.registration.denied import DeniedRegistrations
 from raftreg_agent.registration.ledger import SyncLedger
@@ -66,7 +64,6 @@ from raftreg_agent.registration.state import LocalState, Source
 from raftreg_agent.registration.store import Store, StoredRegistrations
 
 REAP_EVERY_S = 30.0
-WATCH_EVERY_S = 5.0
 LEAVE_DEADLINE_S = 5.0
 
 log = structlog.get_logger(__name__)
@@ -92,14 +89,12 @@ class LocalAgent:
         aliases: Updates the alias checks.
         catalog: See the argument.
         denied: Registrations that lacked the permission.
-        limits: Limits of this process.
-        looks: Collect facts for problems; called every `WATCH_EVERY_S`.
-        start_files: Files that its next start needs.
         problems: What is wrong on this host now.
         remote: Services and nodes of other datacenters.
         requests: Changes registrations for API clients.
         servers: Returns the HTTP addresses of the servers whose distance is measured.
         tokens: Tokens of this process.
+        watch: Finds the problems of this process.
         reload_first: First step of `reload`, for the files of the server in this process.
         left: Set when the agent has deregistered this host.
     """
@@ -218,38 +213,9 @@ class LocalAgent:
         self.reports = ReportForwarder(client, clock, rng, hosts)
         self._changed: list[Callable[[], None]] = []
         self._stopping: list[Callable[[], None]] = []
-        self._watch_process(data_dir)
-
-    def _watch_process(self, data_dir: Path | None) -> None:
-        """Add the problems of the limits, files and certificates of this process."""
-        self.limits, self.start_files = ProcessLimits(self.now), StartFiles(self.now)
-        self._reload_error = ""
-        address = OwnAddress(self.node.address, self.now)
-        self.looks: list[Callable[[], None]] = [address.look]
-        self.problems.add_source(address.problems)
-        self._defined: set[str] | None = None
-        self.start_files.checks.append(self._read_definitions)
-        self.start_files.dropped = self._dropped
-        if data_dir is not None:
-            self.start_files.data.append(data_dir / "node-id")
-        self.problems.add_source(self.limits.problems)
-        self.problems.add_source(lambda: self.start_files.problems(self._reload_error))
+        self.watch = ProcessWatch(settings, self.state, self.registrations, self.now)
+        self.problems.add_source(self.watch.problems)
         self.problems.add_source(self.certificates.problems)
-        # In a server without HTTPS, `tls` may only repeat the files of the Raft port.
-        uses_https = self.settings.https_port >= 0 or not self.settings.server
-        if uses_https and self.settings.tls != TlsSettings():
-            self.problems.add_source(lambda: certificate_files(self.settings).problems())
-
-    def _read_definitions(self, new: ProcessSettings) -> None:
-        found = self.registrations.read_files(Path(new.config_dir)) if new.config_dir else None
-        self._defined = set(found.services if found else ())
-
-    def _dropped(self) -> list[str]:
-        if self._defined is None:
-            return []
-        rows = self.state.services.items()
-        of_files = {id_ for id_, it in rows if it.source is Source.CONFIG and not it.sidecar_of}
-        return sorted(of_files - self._defined)
 
     @property
     def node(self) -> Node:
@@ -322,7 +288,7 @@ class LocalAgent:
             "mesh roots": self.certificates.run,
             "reports of proxies": self.reports.run,
             "clean-up": self._clean_up,
-            "limits and files": self._watch,
+            "limits and files": lambda: self.watch.run(self._reloader),
             "token files": self.tokens.run,
             "chaos orders": self.chaos.run,
         }
@@ -418,7 +384,7 @@ class LocalAgent:
                     await step()
                 except ConfigurationError as error:
                     errors.append(error)
-        self._reload_error = errors[0].message if errors else ""
+        self.watch.reload_error = errors[0].message if errors else ""
         self.problems.clear("reload_refused")
         self.problems.clear("restart_needed")
         if waiting := self._reloader.waiting:
@@ -473,14 +439,6 @@ class LocalAgent:
             callback()
 
     # -- loops -------------------------------------------------------------------------------
-
-    async def _watch(self) -> None:
-        while self._reloader.read is not None:  # otherwise another program owns the process
-            for look in self.looks:
-                look()
-            self.limits.observe(await asyncio.to_thread(count_open_files))
-            await self.start_files.look(self._reloader)
-            await asyncio.sleep(WATCH_EVERY_S)
 
     async def _clean_up(self) -> None:
         # Agents that start together must not send their outputs together.

@@ -28,16 +28,19 @@ class StartFiles:
 
     Files are read only after a change, and while they are unusable. `ProcessTokens` watches tokens.
 
+    Args:
+        now: Returns monotonic seconds.
+        dropped: Returns the services of definition files that the last `checks` found no more.
+
     Attributes:
         checks: Read the files that some settings name, in a thread; raise `ConfigurationError`.
         data: Files and directories that hold the identity and the data of this process.
-        dropped: Returns the services of definition files that the last `checks` found no more.
     """
 
-    def __init__(self, now: Callable[[], float]) -> None:
+    def __init__(self, now: Callable[[], float], dropped: Callable[[], list[str]]) -> None:
         self.checks: list[Callable[[ProcessSettings], object]] = [_check_tls]
         self.data: list[Path] = []
-        self.dropped: Callable[[], list[str]] = list
+        self._dropped = dropped
         self._failures = Failures[str](now)
         self._settings: ProcessSettings | None = None
         self._usable: _Stamps | None = None
@@ -76,7 +79,7 @@ class StartFiles:
         old, new = reloader.started_with, self._settings or reloader.started_with
         if names := [name for name in _IDENTITY if getattr(old, name) != getattr(new, name)]:
             return f"has another {with_and(names)}"
-        return f"drops {listed(dropped)}" if (dropped := self.dropped()) else ""
+        return f"drops {listed(dropped)}" if (dropped := self._dropped()) else ""
 
     def _lost(self) -> str:
         """Return a path of `data` that is no longer the same; "" if there is none."""

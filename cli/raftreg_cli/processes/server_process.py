@@ -296,7 +296,7 @@ async def _start(
             ),
         )
         agent.problems.add_source(dns.problems)
-        agent.looks.append(dns.look)
+        agent.watch.looks.append(dns.look)
         await _start_part(stack, dns.start, dns.stop)
         reloader.on(DNS, lambda new: dns.configure(reloaded_dns(settings.dns, new.dns)))
     replica.begin()
@@ -309,9 +309,9 @@ def _add_problems(agent: LocalAgent, server: RegistryServer, parts: ServerParts)
     agent.problems.add_source(watch_crashes(agent.now))
     agent.problems.add_source(HeldTokens(agent, lambda: parts.machine.state.acl).problems)
     agent.problems.add_source(partial(narrowed_tokens, server.authorizer))
-    agent.limits.sources.append(server.usage)
-    agent.start_files.checks += parts.start_checks
-    agent.start_files.data += parts.data
+    agent.watch.limits.sources.append(server.usage)
+    agent.watch.start_files.checks += parts.start_checks
+    agent.watch.start_files.data += parts.data
 
 
 async def _catch_up(replica: ReplicaAPI, server: RegistryServer, done: asyncio.Event) -> None:

@@ -46,7 +46,7 @@ async def local(tmp_path):
 async def _problems(local, looks=3):
     for _ in range(looks):
         local._clock.advance(10)
-        await local.start_files.look(local._reloader)
+        await local.watch.start_files.look(local._reloader)
         found = local.problems.all()
     return found
 
