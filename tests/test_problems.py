@@ -22,3 +22,13 @@ def test_sources_are_asked_each_time_and_warnings_come_last() -> None:
     assert [problem.code for problem in problems.all()] == ["full", "slow"]
     present.clear()
     assert [problem.code for problem in problems.all()] == ["full"]
+
+
+def test_a_source_that_raises_is_a_problem_and_hides_no_other_one() -> None:
+    problems = Problems()
+    problems.add_source(lambda: {}["s3cret"])
+    problems.add_source(lambda: [Problem("full", "Full.", "Make room.")])
+    failed, full = problems.all()
+    assert (failed.code, full.code) == ("rule_failed", "full")
+    assert f"KeyError in {__name__}" in failed.fact
+    assert "s3cret" not in repr(failed)

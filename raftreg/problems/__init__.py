@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
@@ -76,9 +77,10 @@ class Problems:
         """Report a problem until `clear` is called. It replaces one with the same code."""
         self._reported[code] = [Problem(code, fact, remedy, warning)]
 
-    def replace(self, name: str, found: Iterable[Problem]) -> None:
-        """Report the result of a measurement, in place of the last one with this name."""
-        self._reported[name] = list(found)
+    def replace(self, name: str, found: Iterable[Problem]) -> list[Problem]:
+        """Report the result of a measurement, and return the last one with this name."""
+        before, self._reported[name] = self._reported.get(name, []), list(found)
+        return before
 
     def clear(self, code: str) -> None:
         """Remove a reported problem, if there is one."""
@@ -89,10 +91,23 @@ class Problems:
         self._sources.append(source)
 
     def all(self) -> list[Problem]:
-        """Return the present problems, warnings last."""
-        found = [problem for source in self._sources for problem in source()]
+        """Return the present problems, warnings last. A source that raises hides no other one."""
+        found: list[Problem] = []
+        for source in self._sources:
+            try:
+                found += source()
+            except Exception as error:  # noqa: BLE001 - it becomes a problem itself
+                found.append(_failed(error))
         found += [problem for reported in self._reported.values() for problem in reported]
         return sorted(found, key=lambda problem: problem.warning)
+
+
+def _failed(error: Exception) -> Problem:
+    """Describe an error of a source by its place, since its text could hold a secret."""
+    *_, (frame, line) = traceback.walk_tb(error.__traceback__)
+    place = f"{type(error).__name__} in {frame.f_globals.get('__name__')}, line {line}"
+    fact = f"The process can't check a part of its host, so this list may lack problems: {place}."
+    return Problem("rule_failed", fact, "Report this as a bug.", part=place)
 
 
 def disk_problems(name: str, free: float | None, subject: str = "") -> Iterator[Problem]:
