@@ -8,6 +8,7 @@ from random import Random
 from typing import Final
 
 import msgspec
+import structlog
 
 from raftreg.client import RegistryClient
 from raftreg.errors import NotFound, RaftregError
@@ -20,6 +21,8 @@ _FIRST_REPORTS_PER_S: Final = 100
 _QUIET_FACTOR: Final = 60
 _OLD_SERVER_S: Final = 60.0
 _JUMP_S: Final = 1.0
+
+_log = structlog.get_logger("raftreg_agent.lease")
 
 
 async def report_problems(
@@ -60,9 +63,12 @@ async def _send(node: str, problems: Problems, client: RegistryClient) -> float:
         "PUT", REPORT_PATH, data=body, repeat_s=0.0, wait_s=LOOK_EVERY_S
     )
     receipt: Receipt = response.json(Receipt)
-    problems.replace(
-        "clock", receipt.clock_problems(node, clock.wall(), clock.monotonic() - sent_s)
-    )
+    found = list(receipt.clock_problems(node, clock.wall(), clock.monotonic() - sent_s))
+    before = problems.replace("clock", found)
+    if found and not before:
+        _log.error("clock_is_off", clock=found[0].fact, remedy=found[0].remedy)
+    elif before and not found:
+        _log.info("clock_is_right_again")
     return receipt.repeat_s
 
 

@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping
-from email.utils import parsedate_to_datetime
 from random import Random
 from typing import Final, Literal
 
@@ -29,7 +28,6 @@ from raftreg.core.expiry.clones import Clones
 from raftreg.core.expiry.lease import RESTART_DIGEST
 from raftreg.errors import RaftregError
 from raftreg.mesh.chaos.orders import RENEW_S_MAX
-from raftreg.mesh.clock_offset import OFF_S, offset_text
 from raftreg_agent.chaos import HostChaos
 from raftreg_agent.expiry.outage import Outage
 from raftreg_agent.registration.ledger import HostRegistrations, SyncLedger
@@ -147,7 +145,6 @@ class LeaseKeeper:
         self._due_revision = 0  # of the ledger, when the lease was last seen to have ended
         self.renewals_total = 0
         self.failures_total = 0
-        self._clock_watch = ClockWatch(clock)
         self.claim = NodeClaim(client, clock, ttl_s, replace_id, self._ask_for_clones)
         registrar.may_send = self.claim.granted
         self.outage = Outage(
@@ -332,7 +329,6 @@ class LeaseKeeper:
             # A fleet that left slow servers after `attempt_timeout_s` would keep all of them slow.
             wait_s=self._ttl_s if self._pace.is_slow and self.is_in_large_fleet() else 0.0,
         )
-        self._clock_watch.compare(response.headers)
         answer: _Answer = response.json(_Answer)
         if node.name not in answer.nodes:
             raise BadAnswer("the response to a renewal does not name this host")
@@ -341,35 +337,3 @@ class LeaseKeeper:
     def _failed(self, error: RaftregError) -> None:
         self.failures_total += 1
         self.outage.begins(error.message)
-
-
-class ClockWatch:
-    """Compares this host's clock with the `Date` header of servers (RFC 9110, section 6.6.1).
-
-    Args:
-        clock: Clock of this host.
-    """
-
-    def __init__(self, clock: Clock) -> None:
-        self._clock = clock
-        self._is_off = False
-
-    def compare(self, headers: Mapping[str, str]) -> None:
-        """Log an error when the clock is off by `OFF_S` or more, and a line when it is right again.
-
-        A missing or invalid date is ignored.
-        """
-        with contextlib.suppress(ValueError):
-            servers_s = parsedate_to_datetime(headers.get("Date", "")).timestamp()
-            ahead_s = self._clock.wall() - servers_s
-            is_off = abs(ahead_s) >= OFF_S
-            if is_off and not self._is_off:
-                log.error(
-                    "clock_is_off",
-                    clock=offset_text(ahead_s),
-                    remedy="certificates fail because of it: set the clock, and check NTP (chronyc "
-                    "tracking)",
-                )
-            elif self._is_off and not is_off:
-                log.info("clock_is_right_again")
-            self._is_off = is_off

@@ -85,10 +85,12 @@ def test_the_silence_of_all_agents_points_to_the_servers(world):
 def test_a_wrong_clock_is_listed_while_it_is_wrong(world):
     hosts = world.agents["a1"], world.followers()[0]
     world.run(6)
-    for jump_s, expected in ((-90, hosts), (0, ())):
+    for jump_s, expected, event in ((-90, hosts, "clock_is_off"), (0, (), "clock_is_right_again")):
         for host in hosts:
             host.wall_jump_s = jump_s
-        world.run(11)
+        with capture_logs() as logs:
+            world.run(11)
+        assert [line["event"] for line in logs if line["event"].startswith("clock_")] == [event]
         assert sorted(names(world)) == [("clock_off", f"host {host.name}") for host in expected]
 
 
