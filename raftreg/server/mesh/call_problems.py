@@ -122,10 +122,15 @@ def _widest(failing: Sequence[Failing]) -> list[Failing]:
 
     def rank(each: Failing) -> tuple[bool, ...]:
         scope = each.scope
-        return each.is_avoided, bool(scope.host), bool(scope.instance), bool(scope.caller)
+        return _is_minor(each), bool(scope.host), bool(scope.instance), bool(scope.caller)
 
     best = min(map(rank, failing))
     return sorted((each for each in failing if rank(each) == best), key=lambda each: each.scope)
+
+
+def _is_minor(failing: Failing) -> bool:
+    """Return whether calls avoid the fault, or one caller's own requests may be its cause."""
+    return failing.is_avoided or (failing.cause is Cause.STATUS and bool(failing.scope.caller))
 
 
 def _problem(
@@ -157,7 +162,7 @@ def _problem(
         "calls_failing",
         f"Most calls {_which(failing)} fail. {fact}",
         remedy,
-        warning=first.is_avoided or bool(experiment and first.scope.instance),
+        warning=_is_minor(first) or bool(experiment and first.scope.instance),
         subject=f"service {service}",
         reads=tuple(sorted(each for each in reads if each[1])),
         effect_of=_EFFECT_OF.get(cause, ""),

@@ -105,9 +105,11 @@ def test_an_open_breaker_does_not_hide_the_cause_and_silence_ends_the_problem():
 
 
 @pytest.mark.parametrize(("bad", "named"), [("shop@c", "shop"), ("web@c", "web on c")])
-def test_one_failing_caller_is_named(bad, named):
+@pytest.mark.parametrize("outcome", [ERROR, REFUSED])
+def test_one_failing_caller_is_named_and_only_warns_if_its_requests_may_be_bad(bad, named, outcome):
     fleet = Fleet("web@a", "web@b", "web@d", "web@e", bad)
-    (problem,) = fleet.run(24, lambda caller, _: ERROR if caller == bad else OK)
+    (problem,) = fleet.run(24, lambda caller, _: outcome if caller == bad else OK)
+    assert problem.warning == (outcome is ERROR)
     assert problem.fact.startswith(f"Most calls from {named} to api fail.")
     assert ("service", named.split()[0]) in problem.reads
 
