@@ -14,9 +14,8 @@ from bench.measurement import RunSettings
 from bench.own_server import own_server
 from bench.report import Goal, Row
 from bench.targets import files
-from raftreg.problems import LOOK_EVERY_S
 from raftreg.server.app import RegistryServer
-from raftreg.server.problems.keeper import REST_S_MAX
+from raftreg.server.problems.keeper import REST_S_MAX, period_s
 
 CORE_PERCENT_MAX, HOLD_MS_MAX = 2.0, 50.0
 INSTANCES, OF_A_SERVICE, PASSES = 10_000, 10, 7
@@ -60,7 +59,7 @@ async def _measure(
         Row(
             name=f"{name}, share of a core",
             unit="%",
-            samples=[100 * cpu_s / LOOK_EVERY_S for cpu_s, _ in passes],
+            samples=[100 * cpu_s / period_s(cpu_s) for cpu_s, _ in passes],
             goal=Goal(CORE_PERCENT_MAX),
         ),
         Row(

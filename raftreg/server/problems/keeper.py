@@ -31,6 +31,8 @@ MISSED_MAX: Final = 3
 #: After a pass, the next one waits for this multiple of its time, up to `REST_S_MAX`.
 _REST_FACTOR: Final = 10
 REST_S_MAX: Final = 0.5
+#: Share of the time that regular passes may take.
+_SHARE_MAX: Final = 0.02
 
 _log = structlog.get_logger("raftreg.server.problems")
 
@@ -72,7 +74,7 @@ class ProblemKeeper(Collector):
         self._copy, self._copy_end_s = Listing(), -math.inf
         self._lock = asyncio.Lock()
         self._begun = self._finished = 0
-        self._rest_s, self._finished_s = 0.0, 0.0
+        self._pass_s = self._finished_s = 0.0
         context.leader.handle(_REPORT, self._take)
         context.leader.handle(_LIST, self._answer)
         context.replica.on_role_change(self._role_changed)
@@ -85,7 +87,7 @@ class ProblemKeeper(Collector):
     async def run(self) -> None:
         """Make passes as the leader, or else report and copy the list, until cancelled."""
         while True:
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(period_s(self._pass_s if self._leads else 0.0))
             with suppress(RaftregError):  # no leader, or one of an earlier version
                 await self._compare_clock()
                 self._keep(await self.listing(fresh=self._leads))
@@ -141,19 +143,20 @@ class ProblemKeeper(Collector):
         wanted = self._begun + 1 if query.fresh else 0
         async with self._lock:
             if self._entries is None or self._finished < wanted:
-                await asyncio.sleep(self._rest_s - (self._now() - self._finished_s))
+                rest_s = min(_REST_FACTOR * self._pass_s, REST_S_MAX)
+                await asyncio.sleep(rest_s - (self._now() - self._finished_s))
                 self._begun, began_s = self._begun + 1, self._now()
                 await self._take(self._own_report())
                 self._entries = await finish(self._pass())
                 self._finished, self._finished_s = self._begun, self._now()
-                self._rest_s = min(_REST_FACTOR * (self._finished_s - began_s), REST_S_MAX)
+                self._pass_s = self._finished_s - began_s
         return await finish(first_of(self._entries, query.subject))
 
     def _pass(self) -> Steps[list[Entry]]:
         """Run all rules. A rule that raises becomes a problem itself, and stops no other one."""
         context = self._context
         state = frozen_state(context.machine.state)
-        moment = Moment(state, context.clock.wall(), context.replica.cluster_time_ms())
+        moment = Moment(state, context.clock.wall())
         found = []
         for rule in self._rules:
             yield
@@ -167,6 +170,11 @@ class ProblemKeeper(Collector):
                 if all(each.key != found[-1].key for each in self._entries or ()):
                     _log.exception("problem_rule_failed", rule=rule.name)
         return (yield from self._ledger.update(found, self._now(), moment.wall_s))
+
+
+def period_s(pass_s: float) -> float:
+    """Return the time between regular passes. Long passes, as in a large outage, are rarer."""
+    return LOOK_EVERY_S * (1 if pass_s < _SHARE_MAX * LOOK_EVERY_S else 2)
 
 
 def _failed(rule: Rule) -> Problem:

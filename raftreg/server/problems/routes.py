@@ -59,7 +59,7 @@ class ProblemRoutes(Endpoints):
         query=(
             DATACENTER,
             Param("subject", "only those of this subject, such as `service web`"),
-            Param("stale", "the leader's last result, up to 5 s old", Flag),
+            Param("stale", "the leader's last result, up to 10 s old", Flag),
         ),
         answer=ProblemListJson,
         also={404: "the leader runs a version without this list"},

@@ -15,12 +15,10 @@ class Moment(NamedTuple):
     Attributes:
         state: Its catalog and entries are frozen. Other tables may change whenever a rule yields.
         wall_s: Seconds since the Unix epoch.
-        time_ms: Cluster time.
     """
 
     state: State
     wall_s: float
-    time_ms: int
 
 
 class Rule(NamedTuple):

@@ -54,7 +54,7 @@ async def _server_at(cluster, url):
 
 def _invitations(cluster, days=0):
     api = cluster.api
-    now = Moment(api.machine.state, api.clock.wall() + days * DAY_S, 0)
+    now = Moment(api.machine.state, api.clock.wall() + days * DAY_S)
     return list(filter(None, ending_invitations(api.replica.status, now)))
 
 
@@ -115,5 +115,5 @@ def test_another_datacenter_s_ca_and_imported_root_expire(maker, count):
     profile = SimpleNamespace(cas=pem, roots=(pem,), trust_domain="b.consul")
     state.datacenters["b"] = SimpleNamespace(name="b", profile=profile)
     for days, warnings in ((0, []), (20, [True]), (41, [False])):
-        found = expiring_anchors(Moment(state, 1e9 + days * DAY_S, 0))
+        found = expiring_anchors(Moment(state, 1e9 + days * DAY_S))
         assert [each.warning for each in found if each] == warnings * count

@@ -211,5 +211,5 @@ async def test_the_jwt_of_the_reviewer_expires(platform, acl):
     config = {"Host": platform.url, "ServiceAccountJWT": signed(exp=ends_s)}
     await acl.get("PUT auth-method", {"Name": "ci", "Type": "kubernetes", "Config": config})
     for days, warnings in ((-31, []), (-29, [True]), (1, [False])):
-        found = expiring_methods(Moment(acl.api.machine.state, ends_s + days * 86_400, 0))
+        found = expiring_methods(Moment(acl.api.machine.state, ends_s + days * 86_400))
         assert [each.warning for each in found if each] == warnings
