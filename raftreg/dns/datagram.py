@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from functools import lru_cache, partial
 from typing import Any
 
-from raftreg.config import is_wildcard
+from raftreg.config.addresses import is_wildcard, reachable
 from raftreg.config.kept_sockets import KEPT
 from raftreg.dns.answer import Transport
 from raftreg.dns.responder import ClientQuery, Responder
@@ -26,7 +26,6 @@ BUFFER_BYTES = 1 << 20  #: socket buffers, so that a burst of queries is not dro
 #: See ip(7). Python has the constant since version 3.12.
 _IP_PKTINFO = 8 if sys.platform == "linux" else getattr(socket, "IP_PKTINFO", 0)
 _PKTINFO_BYTES = socket.CMSG_SPACE(20)  #: `in6_pktinfo`, which is larger than `in_pktinfo`
-_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 Address = tuple[Any, ...]
 #: Level, type and data of a control message; see cmsg(3).
@@ -111,7 +110,7 @@ class UdpListener:
         was_reached, self._is_reached = self._is_reached, False
         if self._socket is not None:
             host, *rest = self._socket.getsockname()
-            self._send((_LOOPBACK.get(host, host), *rest), b"")
+            self._send((reachable(host), *rest), b"")
         return was_reached
 
     def close(self) -> None:

@@ -18,10 +18,11 @@ from raftreg.client.http import Response
 from raftreg.client.options import flag
 from raftreg.comparisons import ages_s
 from raftreg.config.addresses import is_loopback
+from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.errors import NoLeader, RaftregError
 from raftreg.model import CLUSTER_META, KUBERNETES_TIMES, SERF_HEALTH
 from raftreg.problems.json import ProblemListJson
-from raftreg.server.catalog.problems import MAINTENANCE, FailingCheck, short_output
+from raftreg.server.catalog.problems import FailingCheck, short_output
 from raftreg.server.cluster.members import Member, members_of
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.history.reading import status_text
@@ -143,7 +144,7 @@ async def _observe_all(
         loopback_hosts=tuple(row["Node"] for row in hosts if is_loopback(row["Address"])),
         services=len(_json(names, {})),
         checks=_failing(rows),
-        maintenance=tuple(_subject(row) for row in rows if row["CheckID"].startswith(MAINTENANCE)),
+        maintenance=tuple(_subject(row) for row in rows if is_maintenance(row["CheckID"])),
         registrars=await _registrars(call, hosts),
         age_s=0.0 if nodes is None else nodes.age_s,
         disk_free=_disk_free(host),
@@ -260,7 +261,7 @@ def _failing(rows: list[dict[str, Any]]) -> tuple[FailingCheck, ...]:
             output=short_output(row["Output"]),
         )
         for row in rows
-        if row["CheckID"] != SERF_HEALTH and not row["CheckID"].startswith(MAINTENANCE)
+        if row["CheckID"] != SERF_HEALTH and not is_maintenance(row["CheckID"])
     ]
     return tuple(sorted(found, key=lambda check: (_WORST_FIRST.get(check.status, 2), check.host)))
 

@@ -14,12 +14,11 @@ import msgspec
 
 from raftreg.comparisons import ages_s
 from raftreg.config.addresses import is_loopback
+from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.model import (
     CLUSTER_META,
     KUBERNETES_TIMES,
-    NODE_MAINTENANCE,
     SERF_HEALTH,
-    SERVICE_MAINTENANCE_PREFIX,
     SIDECAR_CHECK_PREFIX,
     Check,
     Status,
@@ -31,7 +30,6 @@ from raftreg.wording import duration_text
 if TYPE_CHECKING:
     from raftreg.core.state import State
 
-MAINTENANCE: Final = (NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX)
 #: A Kubernetes registrar compares every 10 s, and another replica takes over within 30 s.
 COMPARED_S_MAX: Final = 60.0
 #: More silent hosts share one problem.
@@ -86,7 +84,7 @@ def _of_checks(state: State, servers: Sequence[Member]) -> Found:
         yield None
         if row.check_id == SERF_HEALTH:
             silent.append(row.node)
-        if row.check_id == SERF_HEALTH or row.check_id.startswith(MAINTENANCE):
+        if row.check_id == SERF_HEALTH or is_maintenance(row.check_id):
             excused.add((row.node, row.service_id))
         elif _follows_its_instance(state, row):
             continue
