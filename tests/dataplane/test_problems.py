@@ -159,3 +159,26 @@ def test_a_rejected_configuration_is_listed_while_it_lasts():
     found = [list(problems.present([proxy] * (s < 25), s)) for s in range(0, 35, 5)]
     assert list(map(len, found)) == [0, 0, 0, 1, 1, 1, 0]
     assert found[3][0].fact == "A proxy of web rejects its new configuration: bad port."
+
+
+@pytest.mark.usefixtures("_hurried")
+async def test_an_http_upstream_that_gets_only_other_protocols_is_named(monkeypatch):
+    monkeypatch.setattr("raftreg_agent.mesh.problems.UNSEEN_S", 0.5)
+    monkeypatch.setattr("raftreg.dataplane.http.proxy._REJECTED_S", 0.5)
+    async with environment() as env:
+        await env.configure("proxy-defaults", "global", Config={"protocol": "http"})
+        web = OwnSidecar(env, "web")
+        web.ports = {name: free_port() for name in ("api", "redis")}
+        await web.start()
+        await web.call("api")
+
+        async def only_redis_is_named():
+            for port in web.ports.values():
+                reader, writer = await asyncio.open_connection("127.0.0.1", port)
+                with contextlib.closing(writer):
+                    writer.write(b"*1\r\n$4\r\nPING\r\n")
+                    assert b" 400 " in await reader.read()
+            return "calls to redis." in own(env).get(("sidecar_protocol_wrong", "service web"), "")
+
+        await eventually(only_redis_is_named)
+        await eventually(lambda: not own(env))

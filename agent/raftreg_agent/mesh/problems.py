@@ -41,6 +41,12 @@ class ProxyProblems:
             remedy = "Use another port, or stop the program that has it: `sudo ss -ltnp` shows it."
             remedy += " If the address of the host has changed, restart the sidecar."
             self._see(service, Problem("sidecar_port_unusable", fact, remedy), now_s)
+        if troubles.not_http:
+            fact = f"The sidecar of {service} refuses all calls to {_sentence(troubles.not_http)}"
+            fact += " It expects HTTP, but the program sends TLS or another protocol."
+            remedy = 'Set "Protocol": "tcp" in the service-defaults of the called service, or let '
+            remedy += "the program send plain HTTP."
+            self._see(service, Problem("sidecar_protocol_wrong", fact, remedy), now_s)
 
     def token_refused(self, service: str, now_s: float) -> None:
         """Note that the report of a proxy was refused."""

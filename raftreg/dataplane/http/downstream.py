@@ -112,6 +112,10 @@ class ProxyContext(Protocol):
         """Remove a connection that has ended."""
         ...
 
+    def rejected(self, policy: ListenerPolicy) -> None:
+        """Note an invalid request to a listener."""
+        ...
+
     def begin_request(
         self,
         connection: DownstreamConnection,
@@ -454,6 +458,7 @@ class DownstreamConnection(asyncio.Protocol):
             if fields.control.length:
                 return self._start_with_body(line, fields, data, end)
         except ProtocolError as error:
+            self._proxy.rejected(self.policy)
             self._reject(error)
             return False
         self._buffer = data[end:]

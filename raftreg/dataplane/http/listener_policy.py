@@ -35,6 +35,7 @@ class ListenerPolicy(ABC):
         allows_connect: The listener accepts CONNECT.
         discovers: The last call of `upstream` returned a service that the agent is asked for if
             it is unknown, so that the request may wait for it.
+        has_served: The listener has received a valid request.
     """
 
     direction: str
@@ -45,6 +46,7 @@ class ListenerPolicy(ABC):
         self._engine = engine
         self.mesh = mesh
         self.observer = observer
+        self.has_served = False
 
     @abstractmethod
     def upstream(self, authority: str) -> str:

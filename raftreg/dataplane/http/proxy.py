@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 from typing import Final
+from weakref import WeakKeyDictionary
 
 from raftreg.client.transport.dead_peers import is_dead
 from raftreg.dataplane.certificates import ServiceCertificates
@@ -35,6 +36,8 @@ _CACHED_LINES_MAX: Final = 8192
 _CACHED_LINE_BYTES_MAX: Final = 512
 _CACHED_HEADS_MAX: Final = 1024
 _CACHED_HEAD_BYTES_MAX: Final = 2048
+#: An invalid request counts for this time: too short for a single one to become a problem.
+_REJECTED_S: Final = 8.0
 
 
 class HttpProxy:
@@ -65,6 +68,7 @@ class HttpProxy:
         self.limits = limits or Limits()
         self.now = engine.now_s
         self.unix_s = engine.unix_s
+        self._rejected_s: WeakKeyDictionary[ListenerPolicy, float] = WeakKeyDictionary()
         fields_max = self.limits.fields_max
         self.request_lines = ParseCache(read_line, _CACHED_LINES_MAX, _CACHED_LINE_BYTES_MAX)
         self.request_fields = ParseCache(
@@ -215,6 +219,16 @@ class HttpProxy:
         self._waiting.pop(connection, None)
         self._connection_closed.set()
 
+    def rejected(self, policy: ListenerPolicy) -> None:
+        """Note an invalid request; see `ProxyContext`."""
+        if isinstance(policy, UpstreamPolicy):
+            self._rejected_s[policy] = self.now()
+
+    def not_http(self) -> list[str]:
+        """Return the upstreams whose listeners get invalid requests, and never a valid one."""
+        recent = (it for it, at_s in self._rejected_s.items() if self.now() - at_s < _REJECTED_S)
+        return sorted(each.upstream("") for each in recent if not each.has_served)
+
     def begin_request(
         self,
         connection: DownstreamConnection,
@@ -224,6 +238,7 @@ class HttpProxy:
         upload: Upload | None,
     ) -> None:
         """Start to forward a request; see `ProxyContext`."""
+        connection.policy.has_served = True
         connection.active = relay = RequestRelay(connection, line, fields, body, upload)
         relay.begin()
 

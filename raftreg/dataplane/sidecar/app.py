@@ -115,7 +115,11 @@ class Sidecar:
             service=settings.service,
             admin=self.admin,
             instance=lambda: self._registration.instance,
-            troubles=lambda: Troubles.of(self._registration.refusal, self._failed_ports()),
+            troubles=lambda: Troubles.of(
+                self._registration.refusal,
+                self._failed_ports(),
+                ", ".join(self._outbound.not_http()),
+            ),
         )
         self._faults = FaultFollower(
             self._agent, self._engine, clock, lambda: self._registration.instance

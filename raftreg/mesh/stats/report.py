@@ -46,15 +46,17 @@ class Troubles(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True)
     Attributes:
         registration: Reason for which it can't register.
         ports: Addresses at which it can't listen, with the reasons.
+        not_http: HTTP upstreams that its program calls by another protocol.
     """
 
     registration: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
     ports: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
+    not_http: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
 
     @classmethod
-    def of(cls, registration: str, ports: str = "") -> Troubles:
+    def of(cls, registration: str, ports: str = "", not_http: str = "") -> Troubles:
         """Create it from texts of any length."""
-        return cls(registration[:TROUBLE_CHARS_MAX], ports[:TROUBLE_CHARS_MAX])
+        return cls(*(text[:TROUBLE_CHARS_MAX] for text in (registration, ports, not_http)))
 
 
 class MeshReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
