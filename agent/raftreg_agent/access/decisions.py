@@ -188,12 +188,15 @@ class DnsIdentity:
             effect = "it finds no service"
         else:
             return
+        tokens = self._tokens
+        is_default = self._is_unknown() and tokens.dns == tokens.default
         when = "" if found.enforced else " after `raftreg acl enforce`"
         yield Problem(
             "dns_token_insufficient",
             f"{cause}: {effect}{when}.",
             "Create a token with `raftreg acl token create --templated-policy builtin/dns`, and "
-            f"{how_to_set(self._tokens, TokenKind.DNS)}. Or set dns_port = -1.",
+            f"{how_to_set(tokens, TokenKind.DEFAULT if is_default else TokenKind.DNS)}. "
+            "Or set dns_port = -1.",
             warning=not (found.enforced and self._was_denied),
         )
 

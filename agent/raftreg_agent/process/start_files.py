@@ -48,7 +48,10 @@ class StartFiles:
 
     async def look(self, reloader: SettingsReloader) -> None:
         """Examine the files once. The first call takes them as usable: the process has started."""
-        lost, unusable = await asyncio.to_thread(lambda: (self._lost(), self._unusable(reloader)))
+        read_only, lost, unusable = await asyncio.to_thread(
+            lambda: (_read_only(self.data), self._lost(), self._unusable(reloader))
+        )
+        self._failures.note("mount", read_only)
         self._failures.note("data", lost)
         self._failures.note("files", unusable)
         self._failures.note("changes", "" if unusable else self._changes(reloader))
@@ -56,7 +59,13 @@ class StartFiles:
     def problems(self, known: str = "") -> Iterator[Problem]:
         """Yield lasting faults. `known` is the error of the last reload, which is not repeated."""
         lasting = self._failures.lasting()
-        if lost := lasting.get("data"):
+        if read_only := lasting.get("mount"):
+            yield Problem(
+                "data_dir_not_writable",
+                f"The file system of {read_only} is mounted read-only.",
+                "Look for disk errors in `dmesg`, and mount it for writing before a restart.",
+            )
+        elif lost := lasting.get("data"):
             yield Problem(
                 "data_dir_lost",
                 f"{lost} was deleted, replaced or made inaccessible while the process runs. Its "
@@ -105,6 +114,15 @@ class StartFiles:
                 return error.message
         self._usable = stamps
         return ""
+
+
+def _read_only(paths: list[Path]) -> str:
+    """Return the directory of a path on a read-only file system; "" if there is none."""
+    for path in paths:
+        with suppress(OSError):
+            if os.statvfs(path).f_flag & os.ST_RDONLY:
+                return str(path.parent)
+    return ""
 
 
 def _check_tls(settings: ProcessSettings) -> None:

@@ -31,7 +31,10 @@ from raftreg.model import SERF_HEALTH, Check, Node, Status
 from raftreg.problems import Problem
 
 _DEADLINE_S: Final = 5.0
-COPY_REMEDY: Final = "give the copy another --node, and an empty data directory"
+COPY_REMEDY: Final = (
+    "give the copy another --node, and an empty data directory; but if the host was set up by "
+    "`join`, run `sudo raftreg leave` on the copy, and join it anew"
+)
 
 log = structlog.get_logger("raftreg_agent.admission")
 

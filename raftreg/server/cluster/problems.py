@@ -30,8 +30,8 @@ _OF_DIALS: Final = {
         "Read its log, and start it.",
     ),
     "unreachable": (
-        ": {} does not answer, so a firewall drops the packets, or its host is down",
-        "Open that port, or repair the network or the host.",
+        ": {} does not answer, so a firewall drops the packets, its host is down, or it hangs",
+        "Open that port, repair the network or the host, or restart the process.",
     ),
 }
 

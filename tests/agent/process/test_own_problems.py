@@ -137,3 +137,12 @@ def test_limits_are_reported_when_they_stay_near():
     assert found == {"open files": True, "connections from one address": False}
     limits.observe(count_open_files())
     assert [each.part for each in limits.problems()] == ["connections from one address"]
+
+
+async def test_a_read_only_file_system_is_named(local, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "statvfs", lambda _: Mock(f_flag=os.ST_RDONLY))
+        patch.setattr(os, "access", lambda *_: False)
+        (found,) = await _problems(local)
+    assert "mounted read-only" in found.fact
+    assert not await _problems(local, 1)
