@@ -1,85 +1,117 @@
-"""The problem of a service that clients still look up, although it has left discovery. Pure."""
+"""The problem of a name that DNS clients still ask for, although it has ceased to exist. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from shlex import quote
+from functools import lru_cache
 from typing import Final
 
 import dns.exception
 import dns.name
+import dns.rcode
 
-from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.catalog.table import Catalog
-from raftreg.core.changes import fold
-from raftreg.dns.question import ServiceName, read_name
+from raftreg.dns.answer import HEADER_BYTES
+from raftreg.dns.question import Lookup, NodeName, QueryName, ServiceName, read_name
 from raftreg.problems import SETTLE_S, Problem
+from raftreg.problems.lookups import LISTED_MAX, REMEMBERED_MAX, Asked, MissedServices, remember
 from raftreg.problems.thresholds import Failures
 
-#: Different questions that are kept between two looks, and former services that are remembered.
-QUESTIONS_MAX: Final = 200
-GONE_MAX: Final = 1000
-_LISTED_MAX: Final = 5
-_USUAL: Final = dns.name.from_text("consul")
+#: Answers with each response code that are noted between two looks.
+SAMPLE_MAX: Final = 200
+_RCODES: Final = tuple(map(int, (dns.rcode.NOERROR, dns.rcode.NXDOMAIN, dns.rcode.REFUSED)))
+_NAME_BYTES_MAX: Final = 255
+_USUAL: Final = "consul"
+#: Causes for the names that the local catalog does not explain.
+_CAUSES: Final[Mapping[type, str]] = {
+    NodeName: "the host was removed or renamed",
+    QueryName: "the prepared query was deleted, or finds no healthy instance",
+    ServiceName: "that datacenter has no such healthy instance",
+}
+
+
+class NameSample:
+    """The names in the first answers since the last look.
+
+    Attributes:
+        rcodes: Number of answers that are still wanted, by response code. It is changed in place.
+    """
+
+    def __init__(self) -> None:
+        self.rcodes = dict.fromkeys(_RCODES, SAMPLE_MAX)
+        self._names: dict[bytes, bool] = {}
+
+    def add(self, query: bytes, rcode: int) -> None:
+        """Note an answer with one of `rcodes`. A repeated miss takes no room from other names."""
+        end = query.find(0, HEADER_BYTES, HEADER_BYTES + _NAME_BYTES_MAX)
+        name = query[HEADER_BYTES : end + 1].lower()
+        self.rcodes[rcode] -= not rcode or name not in self._names
+        self._names[name] = not rcode
+        if not self.rcodes[rcode]:
+            del self.rcodes[rcode]
+
+    def take(self) -> dict[bytes, bool]:
+        """Return the names for `MissedNames.look`, and begin a new sample."""
+        self.rcodes |= dict.fromkeys(_RCODES, SAMPLE_MAX)
+        names, self._names = self._names, {}
+        return names
 
 
 class MissedNames:
-    """Services whose lookups keep failing. A name that never existed is a client's own mistake.
-
-    Failing checks and silent hosts are problems already, so they don't count here.
-    """
+    """Names whose lookups keep failing. A name that never existed is a client's own mistake."""
 
     def __init__(self, now: Callable[[], float]) -> None:
-        self._present: set[str] = set()
-        self._gone: dict[str, None] = {}
-        self._failures = Failures[str](now, SETTLE_S)
+        self._services = MissedServices("DNS", now)
+        self._answered: dict[str, None] = {}
+        self._others = Failures[str](now, SETTLE_S)
         self._of_domain = Failures[None](now, SETTLE_S)
 
-    def look(self, view: Catalog, questions: Collection[bytes], domains: Sequence[str]) -> None:
-        """Count the questions, in wire format, that have failed since the last look."""
-        before, self._present = self._present, set(map(fold, view.service_names()))
-        gone = [*self._gone, *sorted(before - self._present)][-GONE_MAX:]
-        self._gone = dict.fromkeys(name for name in gone if name not in self._present)
-        served = [dns.name.from_text(each) for each in domains if each]
-        missed = set(_services(questions, served))
-        if _USUAL not in served and self._present.intersection(_services(questions, [_USUAL])):
-            self._of_domain.note(None, domains[0])
-        for name in missed | self._failures.lasting().keys():
-            if not (cause := self._cause(view, name)) or name in missed:
-                self._failures.note(name, cause)
+    def look(self, view: Catalog, names: Mapping[bytes, bool], domains: Sequence[str]) -> None:
+        """Count the names since the last look, in wire format; True if they were found."""
+        asked, served = set(), tuple(filter(None, domains))
+        for wire, is_found in names.items():
+            text, lookup, datacenter = _read(wire, served)
+            if isinstance(lookup, ServiceName) and not datacenter:
+                asked.add(Asked(lookup.name, lookup.tag))
+            elif lookup is None:
+                if not is_found and self._is_usual(wire):
+                    self._of_domain.note(None, served[0])
+            elif is_found or text in self._answered:
+                remember(self._answered, [text])
+                self._others.note(text, "" if is_found else _CAUSES[type(lookup)])
+        self._services.look(view, asked)
 
     def problems(self) -> Iterator[Problem]:
-        """Yield the first of these services, and lookups in a domain that is not served."""
+        """Yield the first of these names, and lookups in a domain that is not served."""
         for domain in self._of_domain.lasting().values():
             yield Problem(
                 "lookups_failing",
                 f"Clients keep asking DNS for services below .consul, but its domain is {domain}.",
                 'Set dns.alt_domain = "consul" and restart the process, or change the clients.',
             )
-        for name, cause in sorted(self._failures.lasting().items())[:_LISTED_MAX]:
+        yield from self._services.problems()
+        for name, cause in sorted(self._others.lasting().items())[:LISTED_MAX]:
             yield Problem(
                 "lookups_failing",
-                f"Clients keep asking DNS for the service {name}, and get NXDOMAIN: {cause}.",
-                f"Bring it back, or change the clients. `raftreg why {quote(name)}` tells more.",
-                subject=f"service {name}",
+                f"Clients keep asking DNS for {name}, which is no longer found: {cause}.",
+                "Bring it back, or change the clients. `raftreg history` shows the last changes.",
+                part=name,
             )
 
-    def _cause(self, view: Catalog, name: str) -> str:
-        if name in self._gone:
-            return "it was deregistered or renamed, or the DNS token may no longer read it"
-        is_paused = name in self._present and all(
-            any(is_maintenance(check.check_id) for check in view.health_checks(row))
-            for row in view.instances(name)
-        )
-        return "all its instances are in maintenance" if is_paused else ""
+    def _is_usual(self, wire: bytes) -> bool:
+        """Return whether a name would be that of a service in the usual domain."""
+        _, lookup, _ = _read(wire, (_USUAL,))
+        return isinstance(lookup, ServiceName) and lookup.name in self._services.present
 
 
-def _services(questions: Iterable[bytes], domains: list[dns.name.Name]) -> Iterator[str]:
-    for question in questions:
-        with suppress(dns.exception.DNSException):
-            name, _ = dns.name.from_wire(question, 0)
-            for domain in domains:
-                lookup, datacenter = read_name(name, domain)
-                if isinstance(lookup, ServiceName) and not datacenter:
-                    yield fold(lookup.name)
+@lru_cache(maxsize=REMEMBERED_MAX)
+def _read(wire: bytes, domains: tuple[str, ...]) -> tuple[str, Lookup | None, str]:
+    """Return text, lookup and datacenter of a name; no lookup for a kind without a cause."""
+    with suppress(dns.exception.DNSException):
+        name, _ = dns.name.from_wire(wire, 0)
+        for domain in domains:
+            lookup, datacenter = read_name(name, dns.name.from_text(domain))
+            if type(lookup) in _CAUSES:
+                return name.to_text(omit_final_dot=True), lookup, datacenter
+    return "", None, ""

@@ -37,7 +37,7 @@ from raftreg.dns.external_data import (
     RowsKey,
 )
 from raftreg.dns.fastpath.packets import NotReady, PacketCache
-from raftreg.dns.missed_names import QUESTIONS_MAX
+from raftreg.dns.missed_names import NameSample
 from raftreg.dns.recursor import Recursors
 from raftreg.errors import RaftregError
 from raftreg.slices import Busy, finish
@@ -48,8 +48,6 @@ CONTENT_WAIT_S = 2.0  #: longest wait of a query for the first content of a view
 #: A limit of this size, ten years (the default), counts as no limit.
 FOREVER_S = 315_360_000.0
 RCODE = 0x0F  #: mask of the fourth byte
-_MISSES = frozenset({int(dns.rcode.NXDOMAIN), int(dns.rcode.REFUSED)})
-_NAME_BYTES_MAX = 255
 
 _log = structlog.get_logger(__name__)
 
@@ -106,7 +104,7 @@ class Responder:
     Attributes:
         recursors: Resolvers for other domains.
         counts: Number of answers by transport and response code.
-        missed: Some names that have got NXDOMAIN or REFUSED, until their reader clears them.
+        sample: Some of the names that were asked for.
         remote_tasks: Tasks of the queries that wait for another datacenter.
     """
 
@@ -124,7 +122,7 @@ class Responder:
         self._rng = rng
         self._confirming = Coalescer(self._confirm)
         self.counts = AnswerCounts()
-        self.missed: set[bytes] = set()
+        self.sample = NameSample()
         self._by_transport = {each: TransportResponder(self, view, each) for each in Transport}
         self._group = asyncio.TaskGroup()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -219,15 +217,9 @@ class Responder:
         """Count and send a reply; do nothing for None."""
         if reply is not None:
             self.counts.add(reply, request.transport)
-            if reply[3] & RCODE in _MISSES:
-                self.note_missed(request.query)
+            if (rcode := reply[3] & RCODE) in self.sample.rcodes:
+                self.sample.add(request.query, rcode)
             request.send(reply)
-
-    def note_missed(self, query: bytes) -> None:
-        """Add the name in a query to `missed`."""
-        if len(self.missed) < QUESTIONS_MAX:
-            end = query.find(0, HEADER_BYTES, HEADER_BYTES + _NAME_BYTES_MAX)
-            self.missed.add(query[HEADER_BYTES : end + 1])
 
     def servfail(self, query: bytes, transport: Transport) -> bytes | None:
         """Return a SERVFAIL reply, or None when the query deserves no reply."""
@@ -398,6 +390,7 @@ class TransportResponder:
         self._view = view
         self._transport = transport
         self._counts = responder.counts.by_rcode[transport]
+        self._sampled = responder.sample.rcodes
 
     def use(self, answerer: Answerer, packets: PacketCache) -> None:
         """Answer with these from now on: any query, and frequent ones from prepared packets."""
@@ -430,8 +423,8 @@ class TransportResponder:
             found = self._responder.internal_error(query, self._transport)
         if isinstance(found, bytes):
             self._counts[rcode := found[3] & RCODE] += 1
-            if rcode in _MISSES:
-                self._responder.note_missed(query)
+            if rcode in self._sampled:
+                self._responder.sample.add(query, rcode)
         return found
 
     def _is_stale(self) -> bool:

@@ -82,8 +82,7 @@ class DnsServer:
     def look(self) -> None:
         """Collect the facts for `problems`. Call this every few seconds."""
         domains = self._settings.domain, self._settings.alt_domain
-        self._missed.look(self._view(), self._responder.missed, domains)
-        self._responder.missed.clear()
+        self._missed.look(self._view(), self._responder.sample.take(), domains)
         # One address is enough: a host may have no IPv6 on its loopback.
         are_reached = [each.probe() for each in self._udp] or [True]
         self._blocked.note(None, "" if any(are_reached) else "blocked")

@@ -11,8 +11,9 @@ from raftreg.clock import ManualClock
 from raftreg.config import DnsSettings
 from raftreg.core.catalog.table import Catalog
 from raftreg.dns.datagram import UdpListener
-from raftreg.dns.missed_names import MissedNames
+from raftreg.dns.missed_names import SAMPLE_MAX, MissedNames, NameSample
 from raftreg.dns.server import DnsServer
+from raftreg.model import Node, ServiceInstance
 from tests.dns.catalogs import sample
 from tests.support.waiting import eventually
 
@@ -66,7 +67,7 @@ def test_the_usual_domain_is_missed_after_a_change_of_the_domain():
     for domains, count in ((("corp", "consul"), 0), (("corp", ""), 1)):
         for _ in range(5):
             clock.advance(5)
-            names.look(sample().catalog, [question], domains)
+            names.look(sample().catalog, {question: False}, domains)
         assert len(list(names.problems())) == count
 
 
@@ -75,3 +76,24 @@ async def test_a_port_is_blocked_while_its_own_datagrams_do_not_arrive(rig, monk
         patch.setattr(UdpListener, "_send", lambda *_: None)
         assert await rig.problems() == [("dns_port_blocked", "")]
     await eventually(lambda: rig.server.look() or not list(rig.server.problems()))
+
+
+@pytest.mark.parametrize("name", ["main.db.service.consul", "n1.node.consul"])
+async def test_a_name_is_missed_only_if_it_was_answered_before(rig, name):
+    def catalog(node, tag):
+        found, row = Catalog(), ServiceInstance(node=node, id="db", name="db", tags=(tag,))
+        found.load([Node(name=node, address="10.0.0.1")], [row], [])
+        return found
+
+    good, bad = catalog("n1", "Main"), catalog("n2", "spare")
+    for rig.catalog, count in ((bad, 0), (good, 0), (bad, 1), (good, 0)):
+        assert len(await rig.problems(name)) == count
+
+
+def test_the_sample_is_bounded_and_a_frequent_miss_hides_no_other_one():
+    names = NameSample()
+    for name, rcode in [("a", 0), ("b", 3)] * 300 + [(f"n{n}", 3) for n in range(300)]:
+        if rcode in names.rcodes:
+            names.add(dns.message.make_query(name, "A").to_wire(), rcode)
+    assert list(names.take().values()) == [True] + [False] * SAMPLE_MAX
+    assert {0, 3} <= names.rcodes.keys()
