@@ -56,6 +56,7 @@ from raftreg_agent.catalog.dns_backends import (
     ViewFreshness,
     backends_elsewhere,
 )
+from raftreg_agent.cluster.changed_tls import ChangedTls
 from raftreg_agent.cluster.joining import check_server, http_address
 from raftreg_agent.cluster.problem_reports import report_problems
 from raftreg_agent.cluster.server_tls import server_tls
@@ -166,7 +167,7 @@ class AgentApp:
         if self._saved is not None:
             self.local.problems.add_source(self._saved.problems)
         self.metrics = CollectorRegistry()
-        self._meter = HttpMeter()
+        self._meter = HttpMeter(clock.monotonic)
         self._source = ViewSource(self.view, settings.datacenter, clock, rng)
         self._metrics_page = MetricsPage(self.metrics, clock, self.view.hub)
         self._metrics_listener = self._collect_metrics()
@@ -176,18 +177,9 @@ class AgentApp:
 
         self._dns_identity = DnsIdentity(self.access, tokens, clock_ms)
         self._rights = HostRights(self.local, self.view, self.access)
-        self.local.problems.add_source(partial(host_problems, self.local, self.view))
-        self.local.problems.add_source(self._rights.problems)
-        self.local.problems.add_source(HeldTokens(self.local, lambda: self.view.acl).problems)
-        self.local.problems.add_source(partial(narrowed_tokens, self.access))
-        self.local.watch.limits.sources.append(self._usage)
-        if settings.dns_port >= 0:
-            self.local.problems.add_source(self._dns_identity.problems)
         self._dns_view = VisibleView(lambda: self.view.catalog, self._dns_identity.rights)
         self._dns = self._dns_server(clock, rng, freshness)
-        self.local.problems.add_source(self._dns.problems)
-        self.local.watch.looks.append(self._dns.look)
-        watch_refused_reports(self.access, self.local)
+        self._add_problems()
         self.readiness = Readiness(partial(why_not_ready, self.local, self.view))
         self.dns_ready = asyncio.Event()
         self._loops: list[asyncio.Task[None]] = []
@@ -195,6 +187,20 @@ class AgentApp:
         tokens.on_change(self._identify)
         self._identify()
         self.view.on_access(self._access_changed)
+
+    def _add_problems(self) -> None:
+        self.local.problems.add_source(partial(host_problems, self.local, self.view))
+        self.local.problems.add_source(self._rights.problems)
+        self.local.problems.add_source(HeldTokens(self.local, lambda: self.view.acl).problems)
+        self.local.problems.add_source(partial(narrowed_tokens, self.access))
+        self.local.watch.limits.sources.append(self._usage)
+        if self.settings.dns_port >= 0:
+            self.local.problems.add_source(self._dns_identity.problems)
+        self.local.problems.add_source(self._dns.problems)
+        self.local.watch.looks.append(self._dns.look)
+        watch_refused_reports(self.access, self.local)
+        self.local.problems.add_source(self._meter.lookups.problems)
+        self.local.watch.looks.append(lambda: self._meter.lookups.look(self.view.catalog))
 
     def _create_clients(self, clock: Clock, rng: Random) -> None:
         """Give each kind of request its own connections, so that none delays syncs or renewals."""
@@ -379,11 +385,18 @@ class AgentApp:
             )
 
     def _follow_ca(self, tasks: asyncio.TaskGroup) -> None:
-        """Follow rotations of the servers' CA, if the agent has one and can keep its successor."""
+        """Follow the servers' CA if its successor can be kept, and try changed files."""
         settings = self.settings
         if settings.tls.outgoing and settings.tls.ca_file and settings.data_dir:
             trust = Trust(settings, self._sync_client, self.local.problems)
             self._keep_running(tasks, "CA", partial(trust.run, self._count_hosts))
+        if settings.tls.outgoing and settings.tls.ca_file:
+            local = self.local
+            changed = ChangedTls(
+                settings, lambda: () if local.lease.failing else local.servers(), local.now
+            )
+            local.problems.add_source(changed.problems)
+            self._keep_running(tasks, "changed TLS files", changed.run)
 
     async def _report_problems(self) -> None:
         node, problems = self.settings.node, self.local.problems

@@ -25,6 +25,7 @@ from raftreg.http.error_responses import (
     response_for,
     text_response,
 )
+from raftreg.http.reads.lookups import HttpLookups
 from raftreg.http.reply import Reply
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -33,7 +34,9 @@ _log = structlog.get_logger(__name__)
 
 
 class RequestMeter(Protocol):
-    """Counts responses."""
+    """Counts responses, and notes the services that requests look up."""
+
+    lookups: HttpLookups
 
     def observe(self, route: str, method: str, status: int, seconds: float) -> None:
         """Count a response.
@@ -155,7 +158,8 @@ async def _call(
         authorization_of(request).count_hidden()
         # The wait of a blocking query is no latency.
         seconds = 0.0 if UNTIMED in request else now() - start_s
-        meter.observe(route_of(request), request.method, status, seconds)
+        meter.observe(route := route_of(request), request.method, status, seconds)
+    meter.lookups.note_request(request, route, status)
     begun = request.get(BEGUN)
     return response if begun is None or status < 400 else _abort_response(request, begun)
 

@@ -59,6 +59,7 @@ from raftreg.server.catalog.usage import Usage
 from raftreg.server.chaos.dates import DateKeeper
 from raftreg.server.chaos.findings import Findings
 from raftreg.server.chaos.leader import ChaosLeader
+from raftreg.server.chaos.problems import injected_faults
 from raftreg.server.chaos.routes import ChaosExperiments
 from raftreg.server.cluster.autopilot import Autopilot, leaders_members
 from raftreg.server.cluster.disks import Disks
@@ -209,7 +210,7 @@ class RegistryServer:
         self.metrics = CollectorRegistry()
         self.port = settings.http_port
         self.renew_certificates: Callable[[], Awaitable[None]] = partial(asyncio.sleep, 0)
-        self.meter = HttpMeter()
+        self.meter = HttpMeter(clock.monotonic)
         self.overload = OverloadSigns(clock.monotonic)
         self.readiness = Readiness(lambda: why_not_ready(replica.status()))
         leader = LeaderChannel(replica)
@@ -371,6 +372,7 @@ class RegistryServer:
             Rule("servers", lambda _: server_problems(members(), self.settings.node)),
             Rule("the number of servers", lambda _: without_a_spare(members())),
             Rule("calls", self.records.problems, from_memory=True),
+            Rule("injected faults", injected_faults),
             Rule("rollouts", lambda _: self.rollouts.problems()),
             Rule(
                 "external checks",

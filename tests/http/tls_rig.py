@@ -85,7 +85,7 @@ async def listening(
     app.router.add_route("*", "/{tail:.*}", answer)
     router = FastRouter((FastEndpoint(b"GET", b"/hot", lambda _path, _query: Hello()),))
     now = asyncio.get_running_loop().time
-    listener = http_listener(settings, app, router, HttpMeter(), now)
+    listener = http_listener(settings, app, router, HttpMeter(lambda: 0.0), now)
     await listener.setup()
     await listener.listen(host, port)
     try:

@@ -4,19 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from unittest.mock import Mock
 
 import pytest
 from aiohttp import web
 
 from raftreg.http.middleware import answer_errors
 from raftreg.listening import AppRunner
-
-
-class _Meter:
-    """Counts nothing."""
-
-    def observe(self, route: str, method: str, status: int, seconds: float) -> None:
-        """See `RequestMeter`."""
 
 
 async def test_a_client_that_leaves_before_a_stream_begins(
@@ -35,7 +29,7 @@ async def test_a_client_that_leaves_before_a_stream_begins(
         finally:
             over.set()
 
-    app = web.Application(middlewares=[answer_errors(_Meter(), lambda: 0.0)])
+    app = web.Application(middlewares=[answer_errors(Mock(), lambda: 0.0)])
     app.router.add_get("/", stream)
     runner = AppRunner(app)
     await runner.setup()

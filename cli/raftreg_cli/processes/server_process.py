@@ -309,6 +309,8 @@ def _add_problems(agent: LocalAgent, server: RegistryServer, parts: ServerParts)
     agent.problems.add_source(watch_crashes(agent.now))
     agent.problems.add_source(HeldTokens(agent, lambda: parts.machine.state.acl).problems)
     agent.problems.add_source(partial(narrowed_tokens, server.authorizer))
+    agent.problems.add_source(server.meter.lookups.problems)
+    agent.watch.looks.append(lambda: server.meter.lookups.look(parts.machine.state.catalog))
     agent.watch.limits.sources.append(server.usage)
     agent.watch.start_files.checks += parts.start_checks
     agent.watch.start_files.data += parts.data

@@ -21,7 +21,7 @@ from prometheus_client.core import (
 
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.telemetry.calls import CallMeter, Cell, Tally
-from raftreg.http.metrics.meter import BUCKETS_S
+from raftreg.http.metrics.exposition import BUCKETS_S
 from raftreg.mesh.histogram import BUCKETS, Histogram, merged, upper_bound_s
 from raftreg.mesh.resilience.breaker import State
 

@@ -9,6 +9,8 @@ import re
 from collections.abc import Callable
 from typing import Final
 
+import msgspec
+
 from raftreg.core.access.rights import Level, Resource
 from raftreg.http.access.permissions import UNCHECKED, Authorization
 from raftreg.http.access.unreadable import unreadable_line
@@ -24,8 +26,10 @@ from raftreg.http.reads.discovery import (
     body_for,
     version_for,
 )
+from raftreg.http.reads.lookups import HttpLookups, asked_by
 from raftreg.http.reads.rendered import Body
 from raftreg.http.reply import JSON
+from raftreg.problems.lookups import Asked
 from raftreg.slices import then
 
 #: Options that the fast path supports. Requests with any other option are left to aiohttp.
@@ -159,6 +163,20 @@ class CatalogRoute(ReadRoute):
         return then(body, prepared)
 
 
+class _Lookup(msgspec.Struct):
+    """A route whose requests are noted as lookups."""
+
+    route: FastRoute
+    asked: tuple[Asked, ...]
+    lookups: HttpLookups
+
+    def serve(self, caller: Caller) -> bool:
+        """See `FastRoute.serve`."""
+        if not caller.fields.is_of_agent:
+            self.lookups.note(self.asked)
+        return self.route.serve(caller)
+
+
 #: Makes the route of a query that another process answers, from its label, path, query string,
 #: options and query.
 MakeRemoteRoute = Callable[[str, str, str, ReadOptions, CatalogQuery], FastRoute]
@@ -189,9 +207,13 @@ def catalog_endpoints(
             if options is None or not _NAME.fullmatch(name):
                 return None
             query = make_query(name, options)
-            if answers_here(options):
-                return CatalogRoute(reads, label, options, name, query, source, is_available)
-            return remote and remote(label, prefix + name, text, options, query)
+            route = (
+                CatalogRoute(reads, label, options, name, query, source, is_available)
+                if answers_here(options)
+                else remote and remote(label, prefix + name, text, options, query)
+            )
+            asked = asked_by(name, options)
+            return _Lookup(route, asked, reads.meter.lookups) if route and asked else route
 
         return FastEndpoint(b"GET", prefix.encode("ascii"), make)
 

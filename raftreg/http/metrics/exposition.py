@@ -15,6 +15,8 @@ import msgspec
 from prometheus_client.core import Metric
 from prometheus_client.utils import floatToGoString
 
+#: Bounds of all histograms of request durations.
+BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 _META: Final = re.compile(r"# (HELP|TYPE) ([a-zA-Z_:][a-zA-Z0-9_:]*) (.*)")
 _SAMPLE: Final = re.compile(r"([a-zA-Z_:][a-zA-Z0-9_:]*)(?:\{(.*)\})? ([^ {}]+(?: -?[0-9]+)?)")
 _ENDINGS: Final = ("", "_total", "_created", "_bucket", "_sum", "_count")

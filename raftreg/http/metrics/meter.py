@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+from raftreg.http.metrics.exposition import BUCKETS_S
+from raftreg.http.reads.lookups import HttpLookups
 
 
 class _Counts:
@@ -32,9 +33,13 @@ class HttpMeter(Collector):
     """Counts responses by route, method and status, and durations by route and method.
 
     The middleware and the fast path report to it; /v1/agent/metrics collects from it.
+
+    Attributes:
+        lookups: The services that requests have looked up.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, now: Callable[[], float]) -> None:
+        self.lookups = HttpLookups(now)
         self._counts: defaultdict[tuple[str, str], _Counts] = defaultdict(_Counts)
 
     def observe(self, route: str, method: str, status: int, seconds: float) -> None:

@@ -144,7 +144,7 @@ class Rig:
     def __init__(self, tasks: asyncio.TaskGroup) -> None:
         self.view = View()
         self.servers = Servers()
-        self.meter = HttpMeter()
+        self.meter = HttpMeter(lambda: 0.0)
         self.now_s = 100.0
         self.ready = True
         self.acl = AclTable()

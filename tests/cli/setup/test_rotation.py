@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import pytest
+import trustme
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
@@ -26,8 +27,10 @@ from raftreg.server.access.authority import AuthorityRoutes
 from raftreg.tls.authority import signing_certificate
 from raftreg.tls.fingerprints import fingerprints
 from raftreg.tls.own_certificates import OwnCertificates, new_authority
+from raftreg.tls.reloading import certificate_files
 from raftreg.tls.rotation import FORMER_MAX, STEPS, advanced, pairs, rotation_of
 from raftreg.tls.succession import followed
+from raftreg_agent.cluster.changed_tls import ChangedTls
 from raftreg_agent.cluster.server_tls import server_tls
 from raftreg_agent.cluster.trust import Trust
 from raftreg_cli.call import Call
@@ -284,3 +287,15 @@ def test_trust_moves_only_forward_and_other_cas_stay():
     assert fingerprints(followed(first + other, present)) == fingerprints(other + last)
     for offered in (stale, present, other, b"", b"garbage"):
         assert followed(last, offered) == last
+
+
+async def test_a_file_that_has_lost_the_servers_ca_is_a_problem_before_a_restart(servers):
+    _, host = await joined(servers[0])
+    path, settings = host.layout.config / "ca.pem", host.settings()
+    right = path.read_bytes()
+    changed = ChangedTls(settings, lambda: [url_of(servers[0])], lambda: 0.0)
+    for pem, count in ((right, 0), (trustme.CA().cert_pem.bytes(), 1), (right, 0)):
+        path.write_bytes(pem)
+        certificate_files(settings).reload()
+        await changed.look()
+        assert [str(path) in each.fact for each in changed.problems()] == [True] * count

@@ -60,7 +60,7 @@ async def listening(*, join: tuple[str, ...] = (), **http: Any) -> AsyncIterator
     app.router.add_route("*", "/{tail:.*}", _plain)
     router = FastRouter((FastEndpoint(b"GET", b"/hot", lambda _path, _query: Hello()),))
     now = asyncio.get_running_loop().time
-    listener = http_listener(settings, app, router, HttpMeter(), now)
+    listener = http_listener(settings, app, router, HttpMeter(lambda: 0.0), now)
     await listener.setup()
     await listener.listen("127.0.0.1", 0)
     try:
@@ -117,7 +117,7 @@ async def test_names_that_are_known() -> None:
 def test_an_unknown_name_from_the_network_is_logged_once() -> None:
     """Such requests are answered, unless the settings refuse them."""
     settings = ServerSettings(node="a", data_dir="unused")
-    edge = edge_of(settings, HttpMeter(), lambda: 0.0)
+    edge = edge_of(settings, HttpMeter(lambda: 0.0), lambda: 0.0)
     with capture_logs() as lines:
         assert edge.accepts_host("public.example", ConnectionKind.NETWORK)
         assert edge.accepts_host("Public.example:80", ConnectionKind.NETWORK)
@@ -127,7 +127,7 @@ def test_an_unknown_name_from_the_network_is_logged_once() -> None:
     told = [(line["host"], line["refused"]) for line in lines]
     assert told == [("public.example", False), ("rebound.example", True)]
     strict = ServerSettings(node="a", data_dir="unused", http=HttpLimits(host_check="all"))
-    assert not edge_of(strict, HttpMeter(), lambda: 0.0).accepts_host(
+    assert not edge_of(strict, HttpMeter(lambda: 0.0), lambda: 0.0).accepts_host(
         "b.example", ConnectionKind.NETWORK
     )
 

@@ -39,7 +39,7 @@ def test_names_and_their_sources() -> None:
 
 def test_writes_are_timed_in_milliseconds() -> None:
     """Reads of keys do not count among `kvs.apply`, calls between our own processes nowhere."""
-    meter = HttpMeter()
+    meter = HttpMeter(lambda: 0.0)
     meter.observe("/v1/kv/{key}", "PUT", 200, 0.004)
     meter.observe("/v1/kv/{key}", "DELETE", 200, 0.002)
     meter.observe("/v1/kv/{key}", "GET", 200, 9.0)
@@ -53,7 +53,7 @@ def test_writes_are_timed_in_milliseconds() -> None:
 
 def test_quantiles_are_of_the_last_seconds() -> None:
     """Old times don't hide new ones; without any, a quantile is no number."""
-    meter, recent, key = HttpMeter(), Recent(), 'consul_txn_apply{quantile="0.99"}'
+    meter, recent, key = HttpMeter(lambda: 0.0), Recent(), 'consul_txn_apply{quantile="0.99"}'
     for _ in range(1000):
         meter.observe("/v1/txn", "PUT", 200, 0.0004)
     assert page(list(meter.collect()), recent, 100.0)[key] <= 0.5

@@ -106,3 +106,39 @@ async def test_an_owner_learns_of_its_outage_but_not_of_the_callers(api, monkeyp
     secret = await token(api, f'service "{name}" {{ policy = "read" }}')
     found = await api.json("GET", "/v1/problems", **by(secret))
     assert (len(found["Problems"]), "shop" in str(found)) == (count, False)
+
+
+@pytest.mark.parametrize(
+    ("kind", "name"), [("service-defaults", "web"), ("proxy-defaults", "global")]
+)
+async def test_an_injected_fault_is_a_warning_until_its_end(api, monkeypatch, kind, name):
+    monkeypatch.setattr("raftreg.server.chaos.problems.SETTLE_S", 0)
+    for year, expected in ((2099, ["fault_injected"]), (1971, [])):
+        fault = {"Until": f"{year}-01-01T00:00:00Z", "Percent": 5, "Abort": {"Status": 503}}
+        await api.json(
+            "PUT", "/v1/config", json={"Kind": kind, "Name": name, "Raftreg": {"Faults": [fault]}}
+        )
+        assert await codes(api) == expected
+
+
+@pytest.mark.parametrize("path", ["health/service/Web?passing", "catalog/service/web?pretty"])
+async def test_http_lookups_count_while_they_miss_what_was_there(api, monkeypatch, path):
+    monkeypatch.setattr("raftreg.problems.thresholds.LASTING_S", 0)
+    lookups = api.server.meter.lookups
+
+    async def facts(query="", **options):
+        for _ in range(3):
+            await api.json("GET", f"/v1/{path}{query}", **options)
+            lookups.look(api.machine.state.catalog)
+        return "".join(each.fact for each in lookups.problems())
+
+    assert not await facts()
+    await api.register("n1", "web", Service={"Tags": ["Main"]})
+    assert not await facts("&tag=main") + await facts("&tag=typo")
+    await api.register("n1", "web")
+    assert "no instance has the tag main" in await facts("&tag=main")
+    await api.register("n1", "web", Service={"Tags": ["Main"]})
+    assert not await facts()
+    await api.json("PUT", "/v1/catalog/deregister", json={"Node": "n1"})
+    assert not await facts("&index=1") + await facts(headers={AGENT_HEADER: "n2"})
+    assert "web by HTTP, and find nothing: it was deregistered" in await facts()
