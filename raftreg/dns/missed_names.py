@@ -11,11 +11,17 @@ import dns.exception
 import dns.name
 import dns.rcode
 
+from raftreg.core.catalog.missed_services import (
+    LISTED_MAX,
+    REMEMBERED_MAX,
+    Asked,
+    MissedServices,
+    remember,
+)
 from raftreg.core.catalog.table import Catalog
 from raftreg.dns.answer import HEADER_BYTES
 from raftreg.dns.question import Lookup, NodeName, QueryName, ServiceName, read_name
 from raftreg.problems import SETTLE_S, Problem
-from raftreg.problems.lookups import LISTED_MAX, REMEMBERED_MAX, Asked, MissedServices, remember
 from raftreg.problems.thresholds import Failures
 
 #: Answers with each response code that are noted between two looks.

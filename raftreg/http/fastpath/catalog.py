@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from raftreg.core.access.rights import Level, Resource
+from raftreg.core.catalog.missed_services import Asked
 from raftreg.http.access.permissions import UNCHECKED, Authorization
 from raftreg.http.access.unreadable import unreadable_line
 from raftreg.http.fastpath.reads import Answer, ReadContext, ReadRoute
@@ -29,7 +30,6 @@ from raftreg.http.reads.discovery import (
 from raftreg.http.reads.lookups import HttpLookups, asked_by
 from raftreg.http.reads.rendered import Body
 from raftreg.http.reply import JSON
-from raftreg.problems.lookups import Asked
 from raftreg.slices import then
 
 #: Options that the fast path supports. Requests with any other option are left to aiohttp.

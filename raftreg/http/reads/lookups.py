@@ -8,6 +8,7 @@ from typing import Final
 
 from aiohttp import web
 
+from raftreg.core.catalog.missed_services import REMEMBERED_MAX, Asked, MissedServices
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.errors import RaftregError
@@ -15,7 +16,6 @@ from raftreg.http.params import ReadOptions
 from raftreg.http.request_options import options_of, query_of
 from raftreg.http.request_origin import agent_of
 from raftreg.problems import Problem
-from raftreg.problems.lookups import REMEMBERED_MAX, Asked, MissedServices
 
 _ROUTES: Final = frozenset({"/v1/health/service/{name}", "/v1/catalog/service/{name}"})
 
