@@ -14,6 +14,7 @@ import dns.rcode
 from raftreg.core.catalog.missed_services import (
     LISTED_MAX,
     REMEMBERED_MAX,
+    SAMPLE_MAX,
     Asked,
     MissedServices,
     remember,
@@ -24,15 +25,13 @@ from raftreg.dns.question import Lookup, NodeName, QueryName, ServiceName, read_
 from raftreg.problems import SETTLE_S, Problem
 from raftreg.problems.thresholds import Failures
 
-#: Answers with each response code that are noted between two looks.
-SAMPLE_MAX: Final = 200
 _RCODES: Final = tuple(map(int, (dns.rcode.NOERROR, dns.rcode.NXDOMAIN, dns.rcode.REFUSED)))
 _NAME_BYTES_MAX: Final = 255
 _USUAL: Final = "consul"
 #: Causes for the names that the local catalog does not explain.
 _CAUSES: Final[Mapping[type, str]] = {
     NodeName: "the host was removed or renamed",
-    QueryName: "the prepared query was deleted, or finds no healthy instance",
+    QueryName: "the prepared query was deleted, or finds no healthy instance for the DNS token",
     ServiceName: "that datacenter has no such healthy instance",
 }
 

@@ -1,6 +1,7 @@
 """Lookups that keep failing, and a port that gets no datagrams."""
 
 from random import Random
+from unittest.mock import Mock
 
 import dns.asyncquery
 import dns.message
@@ -9,11 +10,14 @@ import pytest
 
 from raftreg.clock import ManualClock
 from raftreg.config import DnsSettings
+from raftreg.core.access.visible import forbidden, visible
 from raftreg.core.catalog.table import Catalog
+from raftreg.core.view.delta import CatalogDelta
+from raftreg.core.view.packed_catalog import PackedCatalog
 from raftreg.dns.datagram import UdpListener
 from raftreg.dns.missed_names import SAMPLE_MAX, MissedNames, NameSample
 from raftreg.dns.server import DnsServer
-from raftreg.model import Node, ServiceInstance
+from raftreg.model import NODE_MAINTENANCE, Check, Node, ServiceInstance, Status
 from tests.dns.catalogs import sample
 from tests.support.waiting import eventually
 
@@ -79,15 +83,40 @@ async def test_a_port_is_blocked_while_its_own_datagrams_do_not_arrive(rig, monk
 
 
 @pytest.mark.parametrize("name", ["main.db.service.consul", "n1.node.consul"])
-async def test_a_name_is_missed_only_if_it_was_answered_before(rig, name):
-    def catalog(node, tag):
-        found, row = Catalog(), ServiceInstance(node=node, id="db", name="db", tags=(tag,))
-        found.load([Node(name=node, address="10.0.0.1")], [row], [])
-        return found
-
-    good, bad = catalog("n1", "Main"), catalog("n2", "spare")
+@pytest.mark.parametrize("kind", [Catalog, PackedCatalog])
+async def test_a_name_is_missed_only_if_it_was_answered_before(rig, kind, name):
+    good, bad = catalog_of(kind, "n1", "Main"), catalog_of(kind, "n2", "spare")
     for rig.catalog, count in ((bad, 0), (good, 0), (bad, 1), (good, 0)):
         assert len(await rig.problems(name)) == count
+
+
+@pytest.mark.parametrize("kind", [Catalog, PackedCatalog])
+@pytest.mark.parametrize(("check_id", "count"), [(NODE_MAINTENANCE, 1), ("disk", 0)])
+async def test_maintenance_is_named_and_a_failing_check_is_not_repeated(rig, kind, check_id, count):
+    rig.catalog = catalog_of(kind, "n1", "main")
+    row = Check(node="n1", check_id=check_id, name="c", status=Status.CRITICAL)
+    rig.catalog.apply_deltas([CatalogDelta(kind="check", node="n1", id=check_id, row=row)])
+    assert len(await rig.problems("db.service.consul")) == count
+
+
+@pytest.mark.parametrize("is_audit", [False, True])
+async def test_a_look_is_no_denied_request(rig, is_audit):
+    rights = Mock(
+        reads_catalog=False, reads_nodes=True, allows=lambda _, name, __: name in ("Db", "db", "n1")
+    )
+    catalog = catalog_of(PackedCatalog, "n1", "main")
+    row = ServiceInstance(node="n1", id="hidden", name="hidden")
+    catalog.apply_deltas([CatalogDelta(kind="service", node="n1", id="hidden", row=row)])
+    rig.catalog = visible(catalog, rights, only_notes=is_audit)
+    assert await rig.problems("db.service.consul") == []
+    assert list(forbidden(rig.catalog)) == []
+
+
+def catalog_of(kind, node, tag):
+    found, row = kind(), ServiceInstance(node=node, id="db", name="Db", tags=(tag,))
+    host = CatalogDelta(kind="node", node=node, row=Node(name=node, address="10.0.0.1"))
+    found.apply_deltas([host, CatalogDelta(kind="service", node=node, id="db", row=row)])
+    return found
 
 
 def test_the_sample_is_bounded_and_a_frequent_miss_hides_no_other_one():

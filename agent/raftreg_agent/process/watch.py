@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from raftreg.background import logged_errors
 from raftreg.config import AgentSettings
 from raftreg.config.processes import ProcessSettings
 from raftreg.config.tls import TlsSettings
@@ -50,7 +51,8 @@ class ProcessWatch:
         """Take samples until cancelled; none if another program owns the process."""
         while reloader.read is not None:
             for look in self.looks:
-                look()
+                with logged_errors("samples for problems"):
+                    look()
             self.limits.observe(await asyncio.to_thread(count_open_files))
             await self.start_files.look(reloader)
             await asyncio.sleep(LOOK_EVERY_S)

@@ -47,6 +47,11 @@ def visible_like(model: Catalog, catalog: Catalog) -> Catalog:
     return model.over(catalog) if isinstance(model, VisibleCatalog) else catalog
 
 
+def unnoted(catalog: Catalog) -> Catalog:
+    """Return the same rows for reads that no client has asked for: they are not `forbidden`."""
+    return catalog.anew() if isinstance(catalog, VisibleCatalog) else catalog
+
+
 def forbidden(catalog: Catalog) -> Iterator[tuple[Resource, str]]:
     """Return the services and nodes that reads of a `visible` catalog met and may not show."""
     return catalog.forbidden() if isinstance(catalog, VisibleCatalog) else iter(())
@@ -96,6 +101,10 @@ class VisibleCatalog(Catalog):
         found._complete = catalog  # noqa: SLF001 - a copy of this object
         found.nodes = _Nodes(found)  # type: ignore[assignment] # as above
         return found
+
+    def anew(self) -> VisibleCatalog:
+        """See the function `unnoted`."""
+        return VisibleCatalog(self._complete, self._rights, self._only_notes)
 
     def freeze(self) -> None:
         """Read a copy of the complete catalog from now on; see `raftreg.core.catalog.frozen`."""
@@ -159,6 +168,10 @@ class VisibleCatalog(Catalog):
     def instances(self, name: str) -> list[ServiceInstance]:
         """See `CatalogRows.instances`."""
         return self._only(self._complete.instances(name))
+
+    def iter_instances(self, name: str) -> Iterator[ServiceInstance]:
+        """See `CatalogRows.iter_instances`."""
+        return filter(self._shows, self._complete.iter_instances(name))
 
     def connected_names(self) -> Iterable[str]:
         """See `CatalogRows.connected_names`."""

@@ -9,12 +9,13 @@ from typing import Final, NamedTuple, TypeVar
 from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
-from raftreg.model import Status
 from raftreg.problems import SETTLE_S, Problem
 from raftreg.problems.thresholds import Failures
 
 #: Names of each kind that are remembered.
 REMEMBERED_MAX: Final = 1000
+#: Lookups of each kind that are noted between two looks.
+SAMPLE_MAX: Final = 200
 LISTED_MAX: Final = 5
 
 _K = TypeVar("_K", bound=Hashable)
@@ -87,9 +88,9 @@ class MissedServices:
         names = self.present.get(service, ())
         tags = {fold(tag) for name in names for tag in view.tags_of(name)}
         remember(self._tagged, (each for each in lookups if each.tag and each.tag in tags))
-        is_paused = view.count_by_state(Status.CRITICAL) and all(
+        is_paused = all(
             any(is_maintenance(check.check_id) for check in view.health_checks(row))
-            for row in view.instances(service)
+            for row in view.iter_instances(service)
         )
         for each in lookups:
             if not names:

@@ -111,6 +111,11 @@ class CatalogRows:
         """Return the instances of a service by node and id; letter case is ignored."""
         return self._in_any_case(self._instances, name)
 
+    def iter_instances(self, name: str) -> Iterator[ServiceInstance]:
+        """Yield the same rows in any order, for a reader that may need only the first."""
+        for spelling in self.spellings(name):
+            yield from self._instances.get(spelling, _NO_KEYS).values()
+
     def _in_any_case(
         self, table: dict[str, dict[tuple[str, str], ServiceInstance]], name: str
     ) -> list[ServiceInstance]:

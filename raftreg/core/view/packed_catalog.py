@@ -90,6 +90,10 @@ class PackedCatalog(Catalog):
         for node in sorted(dict.fromkeys(self._nodes_of(table, name))):
             yield from self.packed_instances.find(node, column, key, cache=True)
 
+    def iter_instances(self, name: str) -> Iterator[ServiceInstance]:
+        """See `CatalogRows.iter_instances`."""
+        return self._of_service(self._instances, name)
+
     def service(self, node: str, service_id: str) -> ServiceInstance | None:
         """See `CatalogRows.service`."""
         rows = self.packed_instances.find(node, ID, service_id, cache=self._caches)

@@ -8,7 +8,7 @@ from typing import Final
 
 from aiohttp import web
 
-from raftreg.core.catalog.missed_services import REMEMBERED_MAX, Asked, MissedServices
+from raftreg.core.catalog.missed_services import SAMPLE_MAX, Asked, MissedServices
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.errors import RaftregError
@@ -36,7 +36,7 @@ class HttpLookups:
 
     def note(self, asked: tuple[Asked, ...]) -> None:
         """Note the result of `asked_by`."""
-        if len(self._asked) < REMEMBERED_MAX:
+        if len(self._asked) < SAMPLE_MAX:
             self._asked.update(asked)
 
     def note_request(self, request: web.Request, route: str, status: int) -> None:

@@ -78,6 +78,7 @@ def answers(catalog: Catalog) -> dict:
         found[status] = list(filter(None, catalog.scan_checks(status)))
     for name in SERVICES:
         rows = catalog.instances(name), catalog.connected(name)
+        assert ordered(catalog.iter_instances(name)) == rows[0]
         found[name] = rows, catalog.tags_of(name), sidecars.health_service(catalog, name)
     for node in NODES:
         found[node] = catalog.find_node(node), catalog.services_of(node), catalog.checks_of(node)
