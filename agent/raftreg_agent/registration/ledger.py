@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from raftreg.core.catalog.digest import node_digest
 from raftreg.core.commands import NodeSync
 from raftreg.core.limits.sizes import encoded_bytes, without_tags
-from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.model import SIDECAR_CHECK_PREFIX, Check, Node, ServiceInstance, Status
 from raftreg.schema.catalog.node_sync import RefusedRow, check_key, service_key
 from raftreg_agent.registration.causes import RowCauses
 from raftreg_agent.registration.groups import (
@@ -34,6 +34,9 @@ from raftreg_agent.registration.groups import (
 
 #: Below the body limit of a server (1 MiB) and of a log entry (1.5 MiB), with margin for framing.
 SYNC_BYTES_MAX = 700_000
+
+#: The output of a sidecar's check changes rarely, and is the cause in the list of problems.
+_SIDECAR_OUTPUT_S = 5.0
 
 
 class HostRegistrations(Protocol):
@@ -189,11 +192,15 @@ class SyncLedger:
             if sent.output == output or (sent.output and status is Status.PASSING):
                 return False
             paid_s = max(now_s, self._paid_s.get(check_id, now_s))
-            if paid_s - now_s > self._output_interval_s:
+            if paid_s - now_s > self._interval_s(check_id):
                 return False
-            self._paid_s[check_id] = paid_s + self._output_interval_s
+            self._paid_s[check_id] = paid_s + self._interval_s(check_id)
         self._outputs[check_id] = None
         return True
+
+    def _interval_s(self, check_id: str) -> float:
+        is_of_sidecar = check_id.startswith(SIDECAR_CHECK_PREFIX)
+        return _SIDECAR_OUTPUT_S if is_of_sidecar else self._output_interval_s
 
     def sent_tags(self, service_id: str) -> tuple[str, ...] | None:
         """Return the tags of an instance as last acknowledged; None if it never was."""
@@ -214,7 +221,7 @@ class SyncLedger:
             row = host.check_row(check_id)
             if row is None or row.output == sent.output:
                 continue
-            if now_s - self._sent_s.get(check_id, now_s) >= self._output_interval_s:
+            if now_s - self._sent_s.get(check_id, now_s) >= self._interval_s(check_id):
                 self._dirty_checks[check_id] = None
         return len(self._dirty_checks) > before
 

@@ -137,6 +137,15 @@ def test_outputs_that_always_differ_cost_little() -> None:
     assert world.ledger.digest() == world.registry_digest()
 
 
+def test_the_reason_of_a_sidecar_is_not_held_back_by_those_of_its_start() -> None:
+    world, check_id = World(), "raftreg-proxy:web"
+    world.local.put_service(service("web", ttl(check_id, "web")), Source.API, 0.0)
+    world.sync()
+    for at, reason in enumerate(("no configuration", "no certificate", "port closed")):
+        world.local.set_ttl_status(check_id, Status.CRITICAL, reason, 3.0 * at)
+        assert outputs(world.sync()) == [reason]
+
+
 def test_a_refused_check_is_not_sent_again_for_its_output() -> None:
     """It is left out until it changes here, whatever its probe sees."""
     world = World()
