@@ -392,7 +392,8 @@ class LocalAgent:
             self.problems.set("restart_needed", fact, "Restart this process.", warning=True)
         if errors:
             fact = f"The last reload was refused: {errors[0].message}."
-            self.problems.set("reload_refused", fact, "Correct it: the next start fails with it.")
+            remedy = "Correct it, and reload again: the next start fails with it."
+            self.problems.set("reload_refused", fact, remedy)
             raise errors[0]
 
     async def _reload_server(self) -> None:

@@ -257,6 +257,8 @@ def main() -> None:
     except Exception as fault:
         if "--debug" in sys.argv or os.environ.get("RAFTREG_DEBUG"):
             raise
+        if isinstance(fault, PermissionError) and fault.filename:
+            sys.exit(f"Error: can't use {fault.filename}: {fault.strerror}; check its owner")
         click.echo(f"Error: internal error: {type(fault).__name__}: {fault}", err=True)
         click.echo("Please report it, with the traceback that --debug shows.", err=True)
         sys.exit(1)

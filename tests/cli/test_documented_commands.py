@@ -81,6 +81,7 @@ def test_commands_in_messages_exist() -> None:
         )
     }
     assert len(quoted) > 100
+    unfinished = set()
     for text in quoted:
         command, words = cli, text.partition(" -- ")[0].split()
         while isinstance(command, click.Group) and words:
@@ -92,6 +93,10 @@ def test_commands_in_messages_exist() -> None:
             "--help"
         }
         assert {word.partition("=")[0] for word in words if word[:2] == "--"} <= known, text
+        with_value = (it for it in command.params if not getattr(it, "is_flag", True))
+        if words and any(words[-1] in it.opts for it in with_value):
+            unfinished.add(text)
+    assert unfinished <= {"doctor --services", "kv import --etcd", "server --restore"}  # names
 
 
 def parse(words: list[str]) -> None:

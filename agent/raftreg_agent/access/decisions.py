@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import shlex
 from collections.abc import Callable, Iterator
 from typing import Final
 
 import structlog
 
+from raftreg.core.access.builtin import HOST_LOOKUP
+from raftreg.core.access.host_tokens import lookup_secret
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import ANONYMOUS_SECRET, Mode
 from raftreg.core.access.rights import Level, Resource
@@ -194,7 +197,7 @@ class DnsIdentity:
         yield Problem(
             "dns_token_insufficient",
             f"{cause}: {effect}{when}.",
-            "Create a token with `raftreg acl token create --templated-policy builtin/dns`, and "
+            f"Create a token with {new_lookup_token(tokens)}, and "
             f"{how_to_set(tokens, TokenKind.DEFAULT if is_default else TokenKind.DNS)}. "
             "Or set dns_port = -1.",
             warning=not (found.enforced and self._was_denied),
@@ -216,6 +219,13 @@ class DnsIdentity:
                 self._was_denied = True
                 missing = Missing(resource, name, Level.READ)
                 self._authorizer.denials.count(self._principal(), "dns", missing)
+
+
+def new_lookup_token(tokens: ProcessTokens) -> str:
+    """Return the command that makes a token for lookups; on a joined host, one like its first."""
+    is_joined = tokens.agent and tokens.dns == lookup_secret(tokens.agent)
+    template = shlex.quote(f"{HOST_LOOKUP}:{tokens.node}") if is_joined else "builtin/dns"
+    return f"`raftreg acl token create --templated-policy {template}`"
 
 
 def how_to_set(tokens: ProcessTokens, kind: TokenKind) -> str:

@@ -11,7 +11,7 @@ from raftreg.core.access.table import AclTable
 from raftreg.http.access.authorizer import Authorizer
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures, expiry, notice_for
-from raftreg_agent.access.decisions import how_to_set
+from raftreg_agent.access.decisions import how_to_set, new_lookup_token
 from raftreg_agent.access.tokens import TokenKind
 from raftreg_agent.local import LocalAgent
 
@@ -24,7 +24,7 @@ def narrowed_tokens(authorizer: Authorizer) -> Iterator[Problem]:
     for (accessor, index), cause in sorted(lasting.items())[:_SHOWN_MAX]:
         principal = authorizer.principals.of_accessor(accessor, authorizer.now_ms())
         if (principal.changed_index if principal else 0) == index:
-            rules = "`raftreg acl denials --rules` prints the rules that would allow them."
+            rules = f"`raftreg acl denials --rules {accessor}` prints the missing rules."
             owner = "Give its program a new token. `sudo raftreg history` names the old one."
             yield Problem(
                 "requests_denied",
@@ -59,8 +59,8 @@ class HeldTokens:
             yield Problem(
                 "default_token_refused",
                 f"The default token {cause}. Programs without a token of their own need it.",
-                "Create a token, for lookups with `sudo raftreg acl token create "
-                f"--templated-policy builtin/dns`, and {how_to_set(tokens, kind)}.",
+                f"Create a token, for lookups with {new_lookup_token(tokens)}, and "
+                f"{how_to_set(tokens, kind)}.",
                 warning=mode is not Mode.ENFORCE,
                 public=True,
             )

@@ -81,6 +81,7 @@ class ProcessTokens:
     """
 
     def __init__(self, settings: AccessSettings, data_dir: Path | None, node: str) -> None:
+        self.node = node
         self._settings = settings
         self._kept_in = None if data_dir is None else data_dir / FILE_NAME
         self._from_settings: dict[TokenKind, str] = {}

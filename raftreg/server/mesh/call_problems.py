@@ -32,7 +32,7 @@ _TEXTS: Final[Mapping[Cause | None, tuple[str, str]]] = {
     ),
     Cause.CONNECT: (
         "Callers can't connect to {at}, although no check of it fails: a firewall blocks the port, "
-        "nothing listens there, or the address is wrong.",
+        "nothing listens there, or the address or a route is wrong.",
         f"Open the port in that host's firewall, or let the program listen there. {_TOP}",
     ),
     Cause.NOT_LISTENING: (

@@ -11,11 +11,13 @@ import trustme
 from raftreg.clock import ManualClock
 from raftreg.config import AgentSettings, HttpLimits, load
 from raftreg.config.descriptors import descriptor_limit
+from raftreg.core.access.host_tokens import lookup_secret
 from raftreg.core.access.records import AclSettings, AclToken, Mode, hash_secret
 from raftreg.core.access.table import AclTable
 from raftreg.errors import ConfigurationError
 from raftreg.http.fastpath.limits import ConnectionLimits
 from raftreg.tls.reloading import CertificateFiles
+from raftreg_agent.access.decisions import new_lookup_token
 from raftreg_agent.access.problems import HeldTokens
 from raftreg_agent.access.tokens import TokenKind
 from raftreg_agent.local import LocalAgent
@@ -121,6 +123,13 @@ async def test_a_default_token_warns_and_then_is_a_problem(local):
     for days, codes in ((29, []), (2, ["token_expiry"]), (10, ["default_token_refused"])):
         local._clock.advance(days * DAY_S)
         assert [each.code for each in await _problems(local)] == codes
+
+
+async def test_a_joined_host_is_told_to_replace_its_lookup_token_by_an_equal_one(local):
+    assert "builtin/dns`" in new_lookup_token(local.tokens)
+    await local.tokens.put(TokenKind.AGENT, "own")
+    await local.tokens.put(TokenKind.DEFAULT, lookup_secret("own"))
+    assert f"builtin/host-lookup:{local.node.name}`" in new_lookup_token(local.tokens)
 
 
 def test_limits_are_reported_when_they_stay_near():
