@@ -104,7 +104,6 @@ async def test_two_callers_on_a_host_call_under_their_own_names(host):
 
 async def test_ports_that_are_not_free_are_explained(host):
     web = "--service web --local-address 127.0.0.2 --local-port 8080"
-    upstreams = "--upstream api:127.1.0.1:8080 --upstream api:127.1.0.1:80"
     unprivileged = "setpriv --bounding-set=-net_bind_service raftreg"
     ready, started = (f"curl -s 127.0.0.1:19500/{path}" for path in ("ready", "started"))
     program = f"{PROGRAM} http 0.0.0.0 8080 web"
@@ -112,7 +111,9 @@ async def test_ports_that_are_not_free_are_explained(host):
     # The program starts first.
     await host.run(f"{program} & program=$!")
     await host.until("curl -s 127.1.0.1:8080", "web for nobody")
-    for kind in ("envoy --service-id web-2", "proxy --admin-port 19500"):
+    # Envoy has its own address, or it could take the port that the other sidecar waits for.
+    for kind, at in (("envoy --service-id web-2", 2), ("proxy --admin-port 19500", 1)):
+        upstreams = f"--upstream api:127.1.0.{at}:8080 --upstream api:127.1.0.{at}:80"
         await host.start(
             f"{unprivileged} {kind} {web} {upstreams}",
             f"upstream_at_own_port…{CLASH}",
