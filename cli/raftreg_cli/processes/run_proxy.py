@@ -55,8 +55,6 @@ def proxy(settings: SidecarSettings, print_hosts: bool, command: tuple[str, ...]
         return
     if not settings.service:
         raise click.UsageError("--service is missing: write the name of the service")
-    if not command:  # the program would inherit the limit
-        raise_descriptor_limit()
     logs.configure(settings.log_format, settings.log_level)
     stop_s = settings.drain_s + process.AFTER_DRAIN_S
     if code := process.run(_run(settings, command), stays=True, stop_s=stop_s):
@@ -69,6 +67,7 @@ async def _run(settings: SidecarSettings, command: Sequence[str]) -> int:
     from raftreg.dataplane.agent_token import check_token  # noqa: PLC0415  # as below
     from raftreg.dataplane.sidecar.app import Sidecar  # noqa: PLC0415  # heavy; not for --help
 
+    files_max = raise_descriptor_limit()
     await check_token(AgentClient.of(settings.target()), settings.service)
     sidecar = Sidecar(settings, SystemClock(), SystemRandom())
 
@@ -91,11 +90,11 @@ async def _run(settings: SidecarSettings, command: Sequence[str]) -> int:
         if not command:
             await sidecar.run(opened)
             return 0
-        return await _run_with_program(sidecar, command, opened)
+        return await _run_with_program(sidecar, command, opened, files_max)
 
 
 async def _run_with_program(
-    sidecar: Sidecar, command: Sequence[str], opened: Callable[[], None]
+    sidecar: Sidecar, command: Sequence[str], opened: Callable[[], None], files_max: int
 ) -> int:
     """Run sidecar and program; return the program's exit code.
 
@@ -123,7 +122,9 @@ async def _run_with_program(
 
     async def run_program() -> int:
         await ready.wait()
-        async with child.started(command, extra_env=environment, forwards=False) as program:
+        async with child.started(
+            command, extra_env=environment, forwards=False, files_max=files_max
+        ) as program:
             tasks.create_task(program.wait()).add_done_callback(on_end)
             orders = OrderFollower(
                 sidecar.ask_orders,

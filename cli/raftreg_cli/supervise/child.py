@@ -80,6 +80,7 @@ async def started(
     extra_env: Mapping[str, str] | None = None,
     grace_s: float = 10.0,
     forwards: bool = True,
+    files_max: int | None = None,
 ) -> AsyncIterator[Child]:
     """Start a program, and stop it at the end of the block. It also ends when this process dies.
 
@@ -88,9 +89,11 @@ async def started(
         extra_env: Variables to add to the environment of this process.
         grace_s: Seconds between SIGTERM and SIGKILL when the block ends before the program.
         forwards: Forward signals to the program. False: the caller handles them.
+        files_max: Its soft limit of open files; None: that of this process.
     """
     process = await asyncio.create_subprocess_exec(
-        *die_with_parent.command(list(arguments)), env={**os.environ, **(extra_env or {})}
+        *die_with_parent.command(arguments, files_max=files_max),
+        env={**os.environ, **(extra_env or {})},
     )
     child = Child(process)
     with _Forwarding(child) if forwards else contextlib.nullcontext():

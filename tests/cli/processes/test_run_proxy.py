@@ -1,0 +1,21 @@
+"""`raftreg proxy` with a program."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.cli.conftest import Dev, command_line
+
+pytestmark = pytest.mark.system
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_the_limit_of_files_is_raised_only_for_the_sidecar(dev: Dev) -> None:
+    limited = ("sh", "-c", 'ulimit -Sn 256; ulimit -Hn 1000; exec "$@"', "sh")
+    program = ("sh", "-c", "awk '/open files/ {print $4, $5}' /proc/$PPID/limits /proc/$$/limits")
+    command = (*limited, *command_line("proxy", "--service", "files", "--", *program))
+    shown = subprocess.check_output(command, env=dev.environment(), text=True)
+    assert shown.splitlines() == ["1000 1000", "256 1000"]
