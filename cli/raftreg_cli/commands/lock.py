@@ -12,6 +12,7 @@ from typing import Any
 import click
 
 from raftreg.client.api import RegistryClient
+from raftreg.client.failures import LockLost
 from raftreg.client.lock import LOCK_FLAGS, BaseLock, LockOptions
 from raftreg.client.semaphore import HOLDERS_MAX, remove_unused
 from raftreg.errors import RaftregError
@@ -44,6 +45,14 @@ _TERMINATED = 128 + signal.SIGTERM
     "try_s",
     type=Duration(),
     help="The same as --wait, for command lines written for `consul lock`.",
+)
+@click.option(
+    "--hold",
+    "hold_s",
+    type=Duration(bare=True),
+    default=0.0,
+    help="Keep the lock for at least this time, also if the program ends sooner. Then a host "
+    "that starts a cron job a little later does not run it again.",
 )
 @click.option(
     "--ttl",
@@ -94,6 +103,7 @@ async def lock(
     /,
     limit: int,
     pass_code: bool,
+    hold_s: float,
     prefix: str,
     command: tuple[str, ...],
     **given: Any,
@@ -102,6 +112,7 @@ async def lock(
 
     \b
     raftreg lock service/backup -- ./backup --all
+    raftreg lock --try 0s --hold 1m service/cron -- ./job        # once, on one of many hosts
     raftreg lock -n 3 service/encoding -- ./encode film.mkv
     raftreg lock service/report -- sh -c 'collect | mail ops'    # no shell unless you name one
 
@@ -112,9 +123,10 @@ async def lock(
     CONSUL_LOCK_HELD=true and RAFTREG_FENCING_TOKEN, a number that grows with each holder.
     """  # noqa: D301  # click reads the \b
     held = _lock(call.client, prefix, limit, _options(prefix, **given))
-    with _cancelled_by_sigterm() as terminated:
+    terminated = asyncio.Event()
+    with _cancelled_by_sigterm(terminated):
         try:
-            code = await _run(held, command)
+            code = await _run(held, command, hold_s, terminated)
         except asyncio.CancelledError:
             if not terminated.is_set():
                 raise
@@ -160,27 +172,47 @@ def _lock(client: RegistryClient, prefix: str, limit: int, options: LockOptions)
     return client.semaphore(prefix, limit, options)
 
 
-async def _run(lock: BaseLock, command: tuple[str, ...]) -> int:
+async def _run(
+    lock: BaseLock, command: tuple[str, ...], hold_s: float, terminated: asyncio.Event
+) -> int:
     """Acquire the lock, run the program, and release the lock. Return the program's exit code."""
-    async with lock as held:
-        mark, grace_s = f"RAFTREG_LOCK_{held.session.replace('-', '')}", held.timing.grace_s
-        environment = {
-            "CONSUL_LOCK_HELD": "true",
-            "RAFTREG_FENCING_TOKEN": str(held.fencing_token),
-            mark: "1",
-        }
-        async with (
-            _guard(mark, grace_s) as guard,
-            child.started(command, extra_env=environment, grace_s=grace_s) as program,
-        ):
-            guard.write(b"%d\n" % program.pid)
-            family = lock_guard.Family(program.pid, mark)
-            try:
-                return await program.wait()
-            finally:
-                # A program that ends by itself may have started a daemon on purpose.
-                if program.running or program.ending:
-                    await asyncio.to_thread(family.end, grace_s)
+    now, code = asyncio.get_running_loop().time, None
+    try:
+        async with lock as held:
+            until_s = now() + hold_s
+            program = await _run_program(held, command)
+            code = await program.wait()
+            if hold_s and not program.ending:
+                with _cancelled_by_sigterm(terminated):
+                    await asyncio.sleep(until_s - now())
+    except LockLost as error:
+        if code is None or not hold_s:
+            raise
+        click.echo(f"Warning: the program has ended, but during --hold {error.message}", err=True)
+    return code
+
+
+async def _run_program(held: BaseLock, command: tuple[str, ...]) -> child.Child:
+    """Run the program until it has ended."""
+    mark, grace_s = f"RAFTREG_LOCK_{held.session.replace('-', '')}", held.timing.grace_s
+    environment = {
+        "CONSUL_LOCK_HELD": "true",
+        "RAFTREG_FENCING_TOKEN": str(held.fencing_token),
+        mark: "1",
+    }
+    async with (
+        _guard(mark, grace_s) as guard,
+        child.started(command, extra_env=environment, grace_s=grace_s) as program,
+    ):
+        guard.write(b"%d\n" % program.pid)
+        family = lock_guard.Family(program.pid, mark)
+        try:
+            await program.wait()
+        finally:
+            # A program that ends by itself may have started a daemon on purpose.
+            if program.running or program.ending:
+                await asyncio.to_thread(family.end, grace_s)
+    return program
 
 
 @asynccontextmanager
@@ -202,12 +234,12 @@ async def _guard(mark: str, grace_s: float) -> AsyncIterator[asyncio.StreamWrite
 
 
 @contextmanager
-def _cancelled_by_sigterm() -> Iterator[asyncio.Event]:
-    """Cancel the present task on SIGTERM, which ends its session; give an event that is then set.
+def _cancelled_by_sigterm(terminated: asyncio.Event) -> Iterator[None]:
+    """Cancel the present task on SIGTERM, which ends its session, and set the event.
 
     While the program runs, the signal is forwarded to it instead (see `child.started`).
     """
-    loop, task, terminated = asyncio.get_running_loop(), asyncio.current_task(), asyncio.Event()
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
 
     def end() -> None:
         terminated.set()
@@ -216,7 +248,7 @@ def _cancelled_by_sigterm() -> Iterator[asyncio.Event]:
 
     loop.add_signal_handler(signal.SIGTERM, end)
     try:
-        yield terminated
+        yield
     finally:
         loop.remove_signal_handler(signal.SIGTERM)
 

@@ -95,6 +95,32 @@ async def test_wait_0_tries_once(dev: Dev) -> None:
     await holder.wait()
 
 
+async def test_hold_keeps_a_later_host_from_repeating_a_short_job(dev: Dev) -> None:
+    async def job(hold: str) -> asyncio.subprocess.Process:
+        options = ("--try", "0s", "--hold", hold, "--lock-delay", "0", "cli/lock/cron")
+        return await asyncio.create_subprocess_exec(
+            *command_line("lock", *options, "--", "sh", "-c", "echo ran; exit 7"),
+            env=dev.environment(),
+            stdout=asyncio.subprocess.PIPE,
+        )
+
+    async def holding() -> asyncio.subprocess.Process:
+        process = await job("1h")
+        assert await process.stdout.readline() == b"ran\n"
+        later = await job("1h")
+        assert (await later.stdout.read(), await later.wait()) == (b"", 5)
+        return process
+
+    assert await (await job("100ms")).wait() == 7
+    first = await holding()
+    first.terminate()  # releases the lock
+    await first.wait()
+    second = await holding()
+    async with RegistryClient([dev.http]) as client:
+        await client.session.destroy((await client.kv.get("cli/lock/cron/.lock")).session)
+    assert await second.wait() == 7  # not 5: the job has run to its end
+
+
 async def test_sigterm_while_waiting_leaves_no_session(dev: Dev) -> None:
     """SIGTERM during the wait ends the session at once, not after its TTL."""
     holders = [await _start(dev, "cli/lock/wait", "-n", "2") for _ in range(2)]
