@@ -31,6 +31,7 @@ MEDIAN_S: Final = 0.012
 EJECTED_AFTER: Final = 5
 OPEN_S: Final = 1.0
 _FEW: Final = 10
+_TENFOLD: Final = round(math.log(10, GAMMA))  # in buckets
 _QUANTILES: Final = [statistics.NormalDist().inv_cdf((at + 0.5) / 256) for at in range(256)]
 
 
@@ -43,6 +44,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True):
         burst_every_s: Mean time between the bursts of an instance; infinity: there are none.
         burst_s: Length of a burst, in which all calls to the instance fail.
         longer: Relative increase of latency.
+        cold_s: Time after its start in which it is ten times slower.
     """
 
     instances: int
@@ -50,6 +52,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True):
     burst_every_s: float = math.inf
     burst_s: float = 0.5
     longer: float = 0.0
+    cold_s: float = 0.0
 
 
 class Case(msgspec.Struct, frozen=True, kw_only=True):
@@ -177,6 +180,8 @@ class _Instances:
             bad += errors
         latency = Histogram()
         latency.counts = Counter(self._rng.randbytes(calls - bad).translate(self._buckets))
+        if until_s < self._version.cold_s:
+            latency.counts = {at + _TENFOLD: count for at, count in latency.counts.items()}
         if latency.counts:
             longest_s = min(upper_bound_s(max(latency.counts)), GREATEST_S)
             latency.sum_ns = latency.max_ns = int(longest_s * 1e9)
@@ -204,7 +209,7 @@ def run(case: Case, rng: Random) -> Run:
     now_s, judged = 0.0, 0
     progress = Progress(rollout, None, now_s)
     instances = frozenset(map(str, range(case.new.instances)))
-    progress.see_instances(instances, True, now_s, case.old.instances)
+    progress.see_instances(instances, instances, now_s, case.old.instances)
     while rollout.state is RolloutState.JUDGING:
         now_s += REPORT_S
         for caller, age_s in ages_s.items():
@@ -255,6 +260,7 @@ SAME: Final = {
     "same: outages of both versions": Case(outage_every_s=120.0),
     "same: bursts": _bursts(),
     "same: bursts, 6 callers": replace(_bursts(), callers=6),
+    "same: cold start": _worse(Case(), cold_s=25.0),
     "same: hosts 5 %": Case(hosts=0.05),
     "same: hosts 10 %": Case(hosts=0.1),
     "same: bursts, hosts 10 %, 6 callers": replace(_bursts(), hosts=0.1, callers=6),

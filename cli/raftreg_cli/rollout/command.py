@@ -96,7 +96,12 @@ class _Share(click.ParamType):  # type: ignore[type-arg]
     "--latency", type=_Share(), help="Largest allowed increase of the latency.  [default: 20%]"
 )
 @click.option("--step-min", type=Duration(), help="Minimum duration of a step.  [default: 60s]")
-@click.option("--warm-up", type=Duration(), help="Time before calls are compared.  [default: 10s]")
+@click.option(
+    "--warm-up",
+    type=Duration(),
+    help="Time before calls are compared. Without it, the latency of a new instance counts only "
+    "after a minute.  [default: 10s]",
+)
 @click.option(
     "--unclear-max",
     type=Duration(),

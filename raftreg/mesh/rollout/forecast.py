@@ -97,17 +97,19 @@ def forecast(rollout: Rollout, traffic: Traffic) -> StepForecast:
     alike = max(CALLS_MIN, _calls_until_alike(errors, more), _calls_until_alike(0.5, slow))
     per_second = traffic["PerSecond"] * (1 - traffic["UnjudgedShare"]) * share
 
-    def seconds(calls: float) -> float | None:
+    def seconds(calls: float, cold_s: float = 0.0) -> float | None:
         if not per_second:
             return None
-        return round(max(calls / per_second, _LASTING_S) + limits.warm_up_s, 1)
+        return round(max(calls / per_second, _LASTING_S) + max(limits.warm_up_s, cold_s), 1)
 
     whole = seconds(alike)
     return StepForecast(
         Share=rollout.share,
         Alike=None if whole is None else max(whole, limits.step_min_s),
         Errors=seconds(_calls_until_worse(errors, min(more + limits.errors, 0.95), share)),
-        Latency=seconds(_calls_until_worse(0.5, slower, share)),
+        Latency=seconds(
+            _calls_until_worse(0.5, slower, share), 0 if rollout.step else rollout.cold_start_s
+        ),
     )
 
 

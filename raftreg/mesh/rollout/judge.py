@@ -103,10 +103,27 @@ class Judge:
     def _verdict(self) -> tuple[Verdict, StepSums]:
         """Return the verdict, and the sums that it comes from."""
         if self._part is not None:
-            verdict = compare(self._part.sums)
+            verdict = compare(replace(self._part.sums, cold=self.sums.cold))
             if verdict.result is Result.WORSE:
                 return verdict, self._part.sums
         return compare(self.sums), self.sums
+
+    def set_cold(self, cold: bool) -> None:
+        """Tell whether an instance is in its cold start. If it was slow, its end drops latency.
+
+        With sticky values that replaces `sums`: the same users must count again.
+        """
+        sums = self.sums
+        ends, sums.cold = sums.cold and not cold, cold
+        if not ends:
+            return
+        if self._part is not None:
+            self._part.sums.forget_latency()
+        over = (sums.p50_over, sums.p90_over)
+        if sums.p90.is_over_limit or any(it.is_over_limit or it.log_worse > 0 for it in over):
+            sums.forget_latency()
+            if self._part is not None:
+                self.sums, self._seen = StepSums(), SeenValues()
 
     def warm_up(self, rows: Iterable[LegRow]) -> None:
         """Learn from calls that are not judged how long calls to the old version take."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import Final
 
@@ -58,6 +59,9 @@ class Progress:
         self._ticked_s = now_s
         self._watch = CallWatch()
         self._window = WindowCounter()
+        #: Instances that have been healthy; None until this leader has seen any.
+        self._started: frozenset[str] | None = None
+        self._cold_until_s = now_s + (rollout.cold_start_s if record and record.sums.cold else 0)
         if record is None or (record.number, record.step) != (rollout.number, rollout.step):
             record = next_record(rollout, record)
         elif record.sums.worse_at > WORSE_AT:
@@ -81,7 +85,7 @@ class Progress:
         self._watch = CallWatch()
 
     def see_instances(
-        self, instances: frozenset[str], healthy: bool, now_s: float, others: int = 1
+        self, instances: frozenset[str], healthy: frozenset[str], now_s: float, others: int = 1
     ) -> None:
         """Take the present instances of the new version.
 
@@ -90,11 +94,12 @@ class Progress:
 
         Args:
             instances: Identities of all registered instances.
-            healthy: Whether any of them is healthy.
+            healthy: The healthy ones among them.
             now_s: Monotonic time in seconds.
             others: Number of the instances of all other versions.
         """
         self._instances = others, len(instances)
+        self._see_starts(instances, healthy, now_s)
         if not instances:
             self.record.waiting = True
         elif self.record.waiting:
@@ -108,6 +113,16 @@ class Progress:
         elif 2 * len(instances & self._seen) < len(instances):
             self._seen = instances
             self._compare_anew(now_s)
+
+    def _see_starts(self, instances: frozenset[str], healthy: frozenset[str], now_s: float) -> None:
+        """Begin a cold start when an instance is healthy for the first time."""
+        if self.record.waiting:
+            self._started = frozenset()
+        elif self._started is None:  # the last leader has seen them start
+            self._started = healthy
+        if healthy - self._started:
+            self._cold_until_s = now_s + self._rollout.cold_start_s
+        self._started = (self._started & instances) | healthy
 
     def add(self, reporter: str, rows: Sequence[LegRow], now_s: float) -> None:
         """Add the calls of a report.
@@ -147,6 +162,8 @@ class Progress:
         if not self.record.waiting:
             self.record.lasted_s += min(now_s - self._ticked_s, PAUSE_S_MAX)
         self._ticked_s = now_s
+        self._judge.set_cold(now_s < self._cold_until_s)
+        self.record.sums = self._judge.sums
         return self._watched(now_s) if self._rollout.is_last_step else self._judged()
 
     def _judged(self) -> Decision | None:
@@ -184,9 +201,10 @@ class Progress:
         record, objective, limits = self.record, self.objective, self._rollout.limits
         if objective is None:
             return Limits(errors=record.usual_errors + MORE_ERRORS)
+        p99_s = max(objective.p99_s, record.usual_p99_s * (1 + limits.latency))
         return Limits(
             errors=max(objective.error_rate, record.usual_errors + limits.errors),
-            p99_s=max(objective.p99_s, record.usual_p99_s * (1 + limits.latency)),
+            p99_s=math.inf if record.sums.cold else p99_s,
         )
 
     def _watched(self, now_s: float) -> Decision | None:

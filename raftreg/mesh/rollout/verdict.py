@@ -7,6 +7,7 @@ The new version is **worse** in a measure (errors, 4xx responses, p50, p90) if a
 2. Moments: it is still there without the worst seconds, or all calls fail; see `moments`.
 3. Limit: the measured difference is over the user's limit, with and without these seconds.
 4. Instances: for latency, it is also more than so few hosts can differ by; see `slow_calls`.
+5. Age: for latency, no new instance is in its cold start.
 
 The version is **alike** if the calls show that its errors and its median are within the limits, and
 its p90 is not over the limit. Otherwise the verdict is **unclear**. `bench.rollouts` measures the
@@ -87,6 +88,7 @@ class StepSums(msgspec.Struct):
         old, new: Durations of the successful calls to each version.
         worse_at: Evidence that is needed for "worse". It is higher if further sums of the same
             calls are compared.
+        cold: A new instance has just started, so its latency may still fall.
     """
 
     errors: Measure = msgspec.field(default_factory=Measure)
@@ -100,6 +102,7 @@ class StepSums(msgspec.Struct):
     old: Histogram = msgspec.field(default_factory=Histogram)
     new: Histogram = msgspec.field(default_factory=Histogram)
     worse_at: float = WORSE_AT
+    cold: bool = False
 
     def all_errors(self) -> Measure:
         """Return the sum of `errors` and `outage_errors`."""
@@ -114,6 +117,13 @@ class StepSums(msgspec.Struct):
             "p90": self.p90_over,
         }
 
+    def forget_latency(self) -> None:
+        """Drop the durations so far, and keep the errors."""
+        self.p50, self.p90, self.p50_over, self.p90_over = (Measure() for _ in range(4))
+        self.old, self.new = Histogram(), Histogram()
+        for name in LATENCY:
+            self.moments.pop(name, None)
+
     def begin_moment(self) -> None:
         """Take the calls from now on as those of a new moment."""
         for name, total in self.measures().items():
@@ -125,7 +135,7 @@ def compare(sums: StepSums) -> Verdict:
     measures = sums.measures()
     errors = measures["errors"]
     has_latency = errors.old_share <= FAILING_SHARE
-    if not has_latency:
+    if sums.cold or not has_latency:
         del measures["p50"], measures["p90"]
     found = _difference(sums, measures)
     if found.result is Result.WORSE:

@@ -23,18 +23,18 @@ class Instances(msgspec.Struct, frozen=True):
 
     Attributes:
         new: Identities of the new version's instances.
-        healthy: Whether any of them is healthy.
+        healthy: The healthy ones among them.
         others: Number of all other instances.
     """
 
     new: frozenset[str]
-    healthy: bool
+    healthy: frozenset[str]
     others: int
 
     @property
     def is_only_new(self) -> bool:
         """True if the service has no other instances any more."""
-        return self.healthy and not self.others
+        return bool(self.healthy) and not self.others
 
 
 class InstanceTable:
@@ -76,7 +76,7 @@ def _find(state: State, stored: StoredRollout) -> Instances:
     new = [each for each in entries if matches(each)]
     return Instances(
         frozenset(map(_identity, new)),
-        any(entry.status is Status.PASSING for entry in new),
+        frozenset(_identity(entry) for entry in new if entry.status is Status.PASSING),
         len(entries) - len(new),
     )
 

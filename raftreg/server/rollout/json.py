@@ -7,6 +7,7 @@ from typing import Any, Final
 from raftreg.core import reads
 from raftreg.core.config.entries import SERVICE_RESOLVER, SERVICE_SPLITTER
 from raftreg.core.config.entries.rollout import (
+    COLD_START_S,
     ROLLOUT,
     STEPS,
     STEPS_MAX,
@@ -50,13 +51,16 @@ def new_rollout(obj: object) -> Rollout:
         raise InvalidRequest(
             f"Steps: {STEPS_MIN} to {STEPS_MAX} rising shares are needed, such as 1, 10, 50, 100"
         )
+    given = body.get("Limits", {})
+    limits = read_settings(RolloutLimits, given, "Limits")
     return Rollout(
         number=0,
         state=RolloutState.JUDGING,
         new=body["New"],
         filter=body.get("Filter", ""),
         steps=steps,
-        limits=read_settings(RolloutLimits, body.get("Limits", {}), "Limits"),
+        limits=limits,
+        cold_start_s=limits.warm_up_s if "WarmUp" in given else COLD_START_S,
     )
 
 

@@ -28,17 +28,16 @@ TRAFFIC = {
 def test_forecasts_are_near_the_simulated_median(share, field):
     steps, limits = (share, 100.0), RolloutLimits(step_min_s=1.0)
     rollout = Rollout(number=1, state=RolloutState.JUDGING, new="v2", steps=steps, limits=limits)
-    found = forecast(rollout, TRAFFIC)
+    per_s = 240.0 if share < 10 else 40.0
+    found = forecast(rollout, TRAFFIC | {"PerSecond": per_s})
     new = {
         "Alike": Version(instances=2),
         "Errors": Version(instances=2, errors=0.021),
         "Latency": Version(instances=2, longer=2 * effective_limits(rollout).latency),
     }[field]
-    runs = simulate(
-        Case(new=new, per_s=240.0 if share < 10 else 40.0, steps=steps, limits=limits), 20, seed=3
-    )
+    runs = simulate(Case(new=new, per_s=per_s, steps=steps, limits=limits), 20, seed=3)
     calls = statistics.median(run.calls for run in runs)
-    expected = (found[field] - rollout.limits.warm_up_s) * TRAFFIC["PerSecond"] * share / 100
+    expected = (found[field] - rollout.limits.warm_up_s) * per_s * share / 100
     assert 0.5 < expected / calls < 2.0
 
 

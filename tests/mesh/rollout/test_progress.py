@@ -17,6 +17,7 @@ from raftreg.mesh.rollout.progress import WATCH_S, Progress, effective_limits
 from raftreg.mesh.rollout.record import StepRecord, decode_record
 from raftreg.mesh.rollout.verdict import compare
 from raftreg.mesh.rollout.watch import MISSED_S
+from raftreg.server.rollout.json import new_rollout
 from tests.mesh.rollout.leg_rows import new, old, spread
 
 FIRST = frozenset({"n1/api-v2"})
@@ -44,7 +45,7 @@ class Leader:
 
     def see(self, instances=FIRST, healthy=True):
         """See instances of the new version."""
-        self.progress.see_instances(instances, healthy, self.now_s)
+        self.progress.see_instances(instances, instances if healthy else frozenset(), self.now_s)
 
     def command(self, event):
         """Follow a person's command."""
@@ -92,7 +93,7 @@ def test_a_worse_version_is_undone_also_while_paused(leader):
 def test_few_instances_must_be_slower_to_be_undone(instances, duration_s, event, reason):
     leader = Leader(steps=(50.0, 100.0))
     names = frozenset(map(str, range(instances)))
-    leader.progress.see_instances(names, True, leader.now_s, instances)
+    leader.progress.see_instances(names, names, leader.now_s, instances)
     rows = spread(Leg.OLD, 0.01), spread(Leg.NEW, duration_s)
     assert leader.report(*rows, reports=100) is event
     assert reason in leader.rollout.reason
@@ -101,6 +102,49 @@ def test_few_instances_must_be_slower_to_be_undone(instances, duration_s, event,
 def test_errors_in_the_warm_up_do_not_count(leader):
     assert leader.report(old(80), new(20, bad=20), reports=4) is None
     assert leader.report(old(80), new(20), reports=100) is Event.ALIKE
+
+
+COLD = old(80), new(20, duration_s=1.0)
+
+
+def test_a_cold_start_undoes_nothing_also_under_a_new_leader(leader):
+    assert leader.report(*COLD, reports=8) is None
+    record = decode_record(leader.progress.record.encode())
+    leader.progress = Progress(leader.rollout, record, leader.now_s)
+    leader.see()
+    assert leader.report(*COLD, reports=20) is None
+    assert leader.report(old(80), new(20), reports=100) is Event.ALIKE
+
+
+def test_a_version_that_stays_slow_is_undone_after_its_first_minute(leader):
+    assert leader.report(*COLD, reports=30) is None
+    assert leader.report(*COLD, reports=10) is Event.WORSE
+
+
+def test_errors_count_during_a_cold_start(leader):
+    assert leader.report(old(80), new(20, bad=10, duration_s=1.0), reports=12) is Event.WORSE
+    assert "errors" in leader.rollout.reason
+
+
+@pytest.mark.parametrize("steps", [(25.0, 50.0, 100.0), (50.0, 100.0)])
+def test_the_first_minute_of_a_later_instance_begins_when_it_is_healthy(steps):
+    leader, both = Leader(steps=steps), FIRST | {"n2/api-v2"}
+    leader.progress.objective = ObjectiveSettings(p99_s=0.1)
+    leader.progress.see_instances(both, FIRST, leader.now_s)
+    assert leader.report(old(80), new(20), reports=100) is Event.ALIKE
+    leader.see(both)
+    assert leader.report(*COLD, reports=29) is None
+    leader.progress.see_instances(both, FIRST, leader.now_s)
+    leader.see(both)  # a flapping check gives it no second minute
+    assert leader.report(*COLD, reports=20) in (Event.WORSE, Event.MISSED)
+
+
+def test_a_given_warm_up_replaces_the_first_minute():
+    given = new_rollout({"New": "v2", "Limits": {"WarmUp": "10s"}})
+    leader = Leader(cold_start_s=given.cold_start_s)
+    leader.see()
+    assert leader.report(*COLD, reports=15) is Event.WORSE
+    assert new_rollout({"New": "v2"}).cold_start_s == 60
 
 
 def test_without_instances_nothing_is_judged():

@@ -135,12 +135,27 @@ def test_a_version_that_fails_after_all_values_were_counted_is_worse():
     assert judge.difference() == "100 % errors, others 0 % (limit: 1 % more)"
 
 
+def test_after_a_cold_start_the_same_users_count_again():
+    judge = Judge(RolloutLimits())
+    judge.warm_up(counted(*(called(at, leg=Leg.OLD) for at in range(500))))
+
+    def report(now_s, outcome):
+        events = [called(at, leg=Leg.OLD) if at % 2 else called(at, outcome) for at in range(1000)]
+        judge.add("host", counted(*events), now_s)
+        return judge.verdict().result
+
+    judge.set_cold(True)
+    assert report(2.0, msgspec.structs.replace(OK, duration_s=5.0)) is Result.UNCLEAR
+    judge.set_cold(False)
+    assert report(4.0, OK) is Result.ALIKE
+
+
 def test_a_new_leader_begins_the_comparison_of_values_anew():
     """The stored sums do not tell which values they contain."""
     registry = RolloutRegistry()
     registry.start()
     progress = Progress(registry.stored.rollout, None, 0.0)
-    progress.see_instances(frozenset({"n1/api"}), healthy=True, now_s=0.0)
+    progress.see_instances(frozenset({"n1/api"}), frozenset({"n1/api"}), now_s=0.0)
     progress.add("host", counted(called(1), called(2, leg=Leg.OLD)), 20.0)
     assert progress.record.sums.errors.new == 1
     progress.add("host", [old(10), new(10)], 22.0)  # `Sticky` was removed

@@ -19,6 +19,7 @@ ROLLOUT: Final = "raftreg-rollout"
 STEPS_MIN: Final = 2
 STEPS_MAX: Final = 10
 STEPS: Final = (1.0, 5.0, 25.0, 50.0, 100.0)
+COLD_START_S: Final = 60.0
 
 
 class RolloutLimits(Settings, frozen=True, kw_only=True, rename=json_name):
@@ -61,6 +62,7 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
         steps: Shares of the new version in percent. The last one is 100.
         step: Position of the present share in `steps`.
         limits: Limits of the comparison.
+        cold_start_s: Time after the start of a new instance in which latency undoes nothing.
         step_began_ms: Wall time when the step began, for display.
         reason: Reason for the state.
         expected: ModifyIndex of the service's router, splitter and resolver, by kind; 0: there is
@@ -79,6 +81,7 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     steps: tuple[float, ...] = STEPS
     step: int = 0
     limits: RolloutLimits = RolloutLimits()
+    cold_start_s: float = COLD_START_S
     step_began_ms: int = 0
     reason: str = ""
     expected: Mapping[str, int] = {}
