@@ -214,6 +214,7 @@ class LocalAgent:
         self._changed: list[Callable[[], None]] = []
         self._stopping: list[Callable[[], None]] = []
         self.watch = ProcessWatch(settings, self.state, self.registrations, self.now)
+        self.scheduler.aimed = self.watch.addresses.aimed
         self.problems.add_source(self.watch.problems)
         self.problems.add_source(self.certificates.problems)
 

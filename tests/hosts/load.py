@@ -18,7 +18,7 @@ LOOKUPS = ("http", "cached", "dns")
 _WEB = {"name": "web", "port": 8080, "check": {"tcp": "127.0.0.1:8080", "interval": "2s"}}
 _WEB_UNIT = """
 [Service]
-ExecStart=/usr/bin/python3 -m http.server --bind 127.0.0.1 --directory /var/tmp 8080
+ExecStart=/usr/bin/python3 -m http.server --directory /var/tmp 8080
 [Install]
 WantedBy=multi-user.target
 """

@@ -42,7 +42,7 @@ def guide(name):
         elif "service-intentions" in step.command:
             found.append(replace(step, command=f"sudo {step.command}", host="server-1"))
         elif not step.command.startswith("raftreg dev"):
-            found.append(step)
+            found.append(replace(step, command=step.command.replace(" -b 127.0.0.1", "")))
     return found
 
 

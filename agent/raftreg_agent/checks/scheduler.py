@@ -44,6 +44,9 @@ class CheckScheduler:
         observed: Called with a check's id and the result of a probe.
         expired: Called with the id of a TTL check whose TTL may be over.
         in_flight_max: Largest number of probes over the network at once.
+
+    Attributes:
+        aimed: Returns a check with the target of its next probe.
     """
 
     def __init__(
@@ -72,6 +75,7 @@ class CheckScheduler:
         self._wake = asyncio.Event()
         self._next_s: float | None = None  # time at which the loop wakes up by itself
         self.probes_total = 0
+        self.aimed: Callable[[CheckDefinition], CheckDefinition] = lambda check: check
 
     @property
     def running(self) -> int:
@@ -163,7 +167,7 @@ class CheckScheduler:
         """
         started_s = self._clock.monotonic()
         try:
-            result = await self._runners[check.kind].run(check)
+            result = await self._runners[check.kind].run(self.aimed(check))
         except Exception as error:
             log.exception("check_runner_failed", check=check.check_id)
             result = critical(reason(error), check)

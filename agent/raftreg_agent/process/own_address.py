@@ -20,7 +20,7 @@ class OwnAddress:
 
     def look(self) -> None:
         """Test the address once."""
-        if (is_here := _is_assigned(self._address)) is not None:
+        if (is_here := is_assigned(self._address)) is not None:
             self._was_here |= is_here
             self._failures.note(None, "lost" if self._was_here and not is_here else "")
 
@@ -36,7 +36,7 @@ class OwnAddress:
             )
 
 
-def _is_assigned(address: str) -> bool | None:
+def is_assigned(address: str) -> bool | None:
     """Return whether an interface has an address; None for a name, or after another error."""
     try:
         family = socket.AF_INET if ip_address(address).version == 4 else socket.AF_INET6

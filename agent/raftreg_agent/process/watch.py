@@ -16,6 +16,7 @@ from raftreg_agent.process.limits import ProcessLimits, count_open_files
 from raftreg_agent.process.own_address import OwnAddress
 from raftreg_agent.process.reloading import SettingsReloader
 from raftreg_agent.process.start_files import StartFiles
+from raftreg_agent.registration.addresses import InstanceAddresses
 from raftreg_agent.registration.registrations import Registrations
 from raftreg_agent.registration.state import LocalState, Source
 
@@ -24,6 +25,7 @@ class ProcessWatch:
     """Takes the samples that these problems need.
 
     Attributes:
+        addresses: Addresses of this host's instances.
         limits: Limits of this process.
         looks: Further samples, which are taken every `LOOK_EVERY_S`.
         start_files: Files that its next start needs.
@@ -39,6 +41,7 @@ class ProcessWatch:
     ) -> None:
         self._settings, self._state, self._registrations = settings, state, registrations
         self._address = OwnAddress(state.node.address, now)
+        self.addresses = InstanceAddresses(state, now)
         self._defined: set[str] | None = None
         self.limits, self.start_files = ProcessLimits(now), StartFiles(now, self._dropped)
         self.looks: list[Callable[[], None]] = [self._address.look]
@@ -54,6 +57,7 @@ class ProcessWatch:
                 with logged_errors("samples for problems"):
                     look()
             self.limits.observe(await asyncio.to_thread(count_open_files))
+            await self.addresses.look()
             await self.start_files.look(reloader)
             await asyncio.sleep(LOOK_EVERY_S)
 
@@ -61,6 +65,7 @@ class ProcessWatch:
         """Yield the present problems."""
         settings = self._settings
         yield from self._address.problems()
+        yield from self.addresses.problems()
         yield from self.limits.problems()
         yield from self.start_files.problems(self.reload_error)
         # In a server without HTTPS, `tls` may only repeat the files of the Raft port.

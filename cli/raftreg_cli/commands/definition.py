@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 import click
 import msgspec
 
+from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE
 from raftreg.config import is_setting, join_host_port, reachable, split_host_port
 from raftreg.config.files import decoded
 from raftreg.durations import format_duration
@@ -98,6 +99,8 @@ def _check(service: ServiceOptions) -> dict[str, Any] | None:
         target = {"HTTP": service.check_http}
     elif service.check_tcp is not None:
         target = {"TCP": _tcp_target(service)}
+        if not service.check_tcp and not service.address:
+            target["Notes"] = FOLLOWS_INSTANCE
     else:
         return None
     timing = {

@@ -11,6 +11,7 @@ import click
 from raftreg.errors import InvalidRequest, RaftregError
 from raftreg.schema.definition_files import Defined, DefinitionFile
 from raftreg_cli.call import Call, with_client
+from raftreg_cli.commands.address_warning import warn_of_address
 from raftreg_cli.commands.definition import (
     ServiceOptions,
     definition,
@@ -35,6 +36,8 @@ async def register(call: Call, file: Any, service: ServiceOptions | None) -> Non
     shapes = [_registered(item.body) for item in (*found.services, *found.checks)]
     call.show(shapes, "\n".join(f"Registered {shape['id']}." for shape in shapes))
     _warn_of_names(str(_registered(item.body)["name"]) for item in found.services)
+    for item in found.services:
+        await warn_of_address(call.client, str(_registered(item.body)["id"]))
     await _warn_of_outage(call)
 
 

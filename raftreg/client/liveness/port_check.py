@@ -10,6 +10,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 _ID_PREFIX: Final = "raftreg-port:"
+#: `Notes` of a TCP check whose target the agent chooses. Earlier agents probe the written one.
+FOLLOWS_INSTANCE: Final = "Probes the address at which the instance is called."
 
 
 def port_check(service_id: str, address: str) -> dict[str, Any]:

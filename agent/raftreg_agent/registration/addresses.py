@@ -1,0 +1,125 @@
+"""The addresses at which the instances of this host are called, and why callers can't use one."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
+from functools import cache
+from ipaddress import ip_address
+from typing import Final
+
+from msgspec.structs import replace
+
+from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE
+from raftreg.config.addresses import covers, is_address, is_loopback, join_host_port
+from raftreg.core.catalog.rows import mesh_service
+from raftreg.core.catalog.sidecars import is_sidecar
+from raftreg.core.changes import fold
+from raftreg.model import ServiceInstance
+from raftreg.problems import Problem
+from raftreg.problems.thresholds import LASTING_S
+from raftreg.schema.catalog.checks import CheckDefinition
+from raftreg.schema.catalog.proxies import LOCAL_ADDRESS
+from raftreg_agent.process.listening_ports import listening_ports
+from raftreg_agent.process.own_address import is_assigned
+from raftreg_agent.registration.state import LocalState, Source
+
+#: Instances that are listed; more of them would hide the host's other problems.
+SHOWN_MAX: Final = 5
+_NO_HOST_NAME: Final = re.compile(r"[\s/:@]")
+
+
+def address_problem(
+    row: ServiceInstance,
+    node_address: str,
+    bound: Collection[str],
+    is_here: Callable[[str], bool | None],
+) -> Problem | None:
+    """Return why callers can't use an instance that has no sidecar; None if nothing shows that.
+
+    A port without a listener shows nothing: it may be forwarded, or serve UDP.
+
+    Args:
+        row: The instance.
+        node_address: Address that its host announces.
+        bound: Addresses of the listeners with its port.
+        is_here: Returns whether an interface of this host has an IP address.
+    """
+    host, warning = (row.address or node_address).strip("[]"), True
+    with suppress(ValueError):
+        host = str(ip_address(host))
+    remedy = "Register it without an address, or with one that other hosts reach."
+    if bound and not any(covers(each, host) for each in bound) and is_here(host):
+        reason, warning = f"its program listens only on {', '.join(sorted(bound))}", False
+        remedy = f"Let the program listen on {host}, or run a sidecar for it."
+    elif is_loopback(host) and not is_loopback(node_address):
+        reason = "other hosts can't reach a loopback address"
+    elif not is_address(host) and _NO_HOST_NAME.search(host):
+        reason = "that is neither an IP address nor a host name"
+    else:
+        return None
+    fact = (
+        f"Callers of {row.name} get {host}, port {row.port}, for instance {row.id}, but {reason}."
+    )
+    return Problem("address_unusable", fact, remedy, warning, part=row.id)
+
+
+class InstanceAddresses:
+    """Compares the addresses of this host's instances with its listeners."""
+
+    def __init__(self, state: LocalState, now: Callable[[], float]) -> None:
+        self._state, self._now = state, now
+        self._found: dict[Problem, float] = {}  # with the time since which each was found
+        self._sidecars = cache(self._find_sidecars)
+        state.on_service(self._sidecars.cache_clear)
+
+    def aimed(self, check: CheckDefinition) -> CheckDefinition:
+        """Return a check that follows its instance with its present target; others unchanged.
+
+        An address behind NAT may not be reachable from this host, so the written target stays.
+        """
+        service = self._state.services.get(check.service_id)
+        if service is None or check.notes != FOLLOWS_INSTANCE:
+            return check
+        row = service.row
+        if sidecar := self._sidecar_of(row):
+            host = sidecar.proxy.get("LocalServiceAddress") or LOCAL_ADDRESS
+        elif not is_assigned(host := row.address or self._state.node.address):
+            return check
+        return replace(check, tcp=join_host_port(host, row.port))
+
+    async def examine(self, rows: Collection[ServiceInstance]) -> list[Problem]:
+        """Return the problems that instances have at this moment."""
+        direct = [row for row in rows if row.port and not row.kind and not self._sidecar_of(row)]
+        ports = await asyncio.to_thread(listening_ports) if direct else {}
+        node, is_here = self._state.node.address, cache(is_assigned)
+        found = (address_problem(row, node, ports.get(row.port, ()), is_here) for row in direct)
+        return [each for each in found if each is not None]
+
+    async def look(self) -> None:
+        """Examine all instances once."""
+        services = self._state.services.values()
+        found = await self.examine([it.row for it in services if it.source is not Source.BUILTIN])
+        found.sort(key=lambda each: each.warning)
+        self._found = {each: self._found.get(each, self._now()) for each in found[:SHOWN_MAX]}
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield the lasting problems. A sidecar may start a little later than its program."""
+        for problem, since_s in self._found.items():
+            if self._now() - since_s >= LASTING_S and problem.part in self._state.services:
+                yield problem
+
+    def _sidecar_of(self, row: ServiceInstance) -> ServiceInstance | None:
+        found, name = self._sidecars(), fold(row.name)
+        return found.get((name, row.id)) or found.get((name, row.port)) or found.get((name, None))
+
+    def _find_sidecars(self) -> dict[tuple[str, object], ServiceInstance]:
+        """Return the sidecars by service, and by the id and port that they name, or else None."""
+        found = {}
+        for row in filter(is_sidecar, self._state.service_rows().values()):
+            named = (row.proxy.get("DestinationServiceID"), row.proxy.get("LocalServicePort"))
+            for key in [each for each in named if each] or [None]:
+                found[fold(mesh_service(row)), key] = row
+        return found
