@@ -6,7 +6,8 @@ next request. A blocking query is answered by a server in the same way; if the r
 than the client's index, the query waits until the agent's *view* of the catalog changes, and then
 reads from the server again. The view only decides when to ask the server, never what the response
 contains. So waiting clients cost the servers nothing. While the view is not current, they read
-from a server every `POLL_S`, and fail if none is current.
+from a server every `POLL_S`, and fail if none is current. Queries that the view can't decide,
+such as those of keys, wait at a server (`shared_watches`).
 
 Clients share a read only if they send the same token: the server answers by the rights of that
 token, and tokens with equal rights today may differ tomorrow.
@@ -17,57 +18,26 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final
 
-import structlog
-
-from raftreg.client.options import Params, encode_params
 from raftreg.errors import RaftregError
 from raftreg.http.access.permissions import Authorization
 from raftreg.http.fastpath.gate import ReadGate, Spawn
 from raftreg.http.fastpath.reads import ReadContext, send_error, send_response
-from raftreg.http.fastpath.responses import PreparedResponse
 from raftreg.http.fastpath.router import Caller, FastRoute
 from raftreg.http.params import ReadOptions, query_from
 from raftreg.http.reads.catalog_queries import CatalogQuery
 from raftreg.http.reads.discovery import CatalogSource
 from raftreg.http.reads.watch import NEEDS_CURRENT
-from raftreg.remote.forwarding.responses import ServerResponse
+from raftreg.remote.forwarding.shared_reads import SharedRead, SharedResponse
+from raftreg_agent.fastpath.shared_watches import ServerReader, SharedWatches
 
 READS_MAX: Final = 4096
 POLL_S: Final = 2.0
 _LOOK_S: Final = 0.5
-#: Parameters that say how long to wait, not what to read.
-_WAITING: Final = frozenset({"index", "wait"})
-
-_log = structlog.get_logger("raftreg_agent.shared_reads")
 
 #: Returns a value that changes whenever the view's content for a read may have changed.
 ViewVersion = Callable[[], object]
-
-
-class ServerReader(Protocol):
-    """Sends reads to servers; `raftreg.remote.forwarding.forwarder.Forwarder` implements it."""
-
-    async def read(self, target: str, secret: str) -> ServerResponse:
-        """Send a read to a server, and to the next one if it fails; return any status.
-
-        Args:
-            target: Path and query of the request.
-            secret: See `SentToken.forwarded`.
-
-        Raises:
-            RaftregError: No server could answer; the text is meant for clients.
-        """
-        ...
-
-    async def watch(self, path: str, params: Params, secret: str, wait_s: float) -> ServerResponse:
-        """Do the same for a blocking query that waits for at most `wait_s`.
-
-        Raises:
-            TooManyWatches: Too many blocking queries wait already.
-        """
-        ...
 
 
 class CoalescedRead:
@@ -75,7 +45,7 @@ class CoalescedRead:
 
     Args:
         servers: Sends the read.
-        target: Path and query of the request, without `index` and `wait`.
+        read: The read.
         secret: The token of these clients; "" for none.
         view_version: Version of the view's content for this read.
         spawn: Runs a coroutine in the agent's task group.
@@ -83,7 +53,6 @@ class CoalescedRead:
     Attributes:
         gate: Clients that join it are called back with the next response.
         response: That response while the clients are called back, else None.
-        index: Its index; 0 if it has none.
         version_before: The view's version when the last request was sent. If the view still has it,
             the response is current.
     """
@@ -91,40 +60,29 @@ class CoalescedRead:
     def __init__(
         self,
         servers: ServerReader,
-        target: str,
+        read: SharedRead,
         secret: str,
         view_version: ViewVersion,
         spawn: Spawn,
     ) -> None:
         self.gate = ReadGate(self._send, spawn)
-        self.response: ServerResponse | None = None
-        self.index = 0
+        self.response: SharedResponse | None = None
         self.view_version = view_version
         self.version_before: object = None
         self._servers = servers
-        self._target = target
+        self._read = read
         self._secret = secret
-        self._answers: dict[bool, PreparedResponse] = {}
-
-    def answer(self, *, gzip: bool) -> PreparedResponse:
-        """Return the response as bytes, which all clients share."""
-        assert self.response is not None
-        answer = self._answers.get(gzip)
-        if answer is None:
-            answer = self._answers[gzip] = self.response.prepared(gzip=gzip)
-        return answer
 
     async def _send(self) -> None:
         self.version_before = self.view_version()
-        response = await self._servers.read(self._target, self._secret)
-        self.response, self.index = response.without_index()
+        headers = self._servers.shared_headers(self._secret)
+        self.response = SharedResponse(await self._servers.read(self._read, headers))
         # The gate calls all clients back before the event loop runs this callback. A later client
         # must not get this response, so there is no use in keeping it.
         asyncio.get_running_loop().call_soon(self._forget)
 
     def _forget(self) -> None:
         self.response = None
-        self._answers.clear()
 
 
 class CoalescedReads:
@@ -137,6 +95,9 @@ class CoalescedReads:
         spawn: Runs a coroutine in the agent's task group.
         ready: Tells whether the view learns of changes at once. While it does not, requests are
             left to the ordinary routes.
+
+    Attributes:
+        watches: The blocking queries that wait at servers.
     """
 
     def __init__(
@@ -152,6 +113,7 @@ class CoalescedReads:
         self.servers = servers
         self.spawn = spawn
         self.ready = ready
+        self.watches = SharedWatches(context, servers, spawn)
         self._reads: OrderedDict[tuple[str, str], CoalescedRead] = OrderedDict()
         self._polls = 0
         self._timer: asyncio.TimerHandle | None = None
@@ -176,9 +138,8 @@ class CoalescedReads:
         self, label: str, path: str, query_string: str, options: ReadOptions, query: CatalogQuery
     ) -> FastRoute:
         """Create the route of a request line (a `fastpath.catalog.MakeRemoteRoute`)."""
-        params = query_from(query_string)
-        all_params = {name: list(params.all(name)) for name in params}
-        return CoalescedReadRoute(self, label, options, query, (path, all_params))
+        read = SharedRead.of(path, query_from(query_string))
+        return CoalescedReadRoute(self, label, options, query, read)
 
     def read(self, route: CoalescedReadRoute, secret: str) -> CoalescedRead:
         """Return the read for a route and a token.
@@ -186,11 +147,11 @@ class CoalescedReads:
         Request lines that differ only in `index` and `wait` share one. At `READS_MAX` the oldest
         one is dropped; clients that wait for it still get its response.
         """
-        found = self._reads.get((route.key, secret))
+        found = self._reads.get((route.read.target, secret))
         if found is None:
             version = self._view_version(route.query)
-            found = CoalescedRead(self.servers, route.key, secret, version, self.spawn)
-            self._reads[route.key, secret] = found
+            found = CoalescedRead(self.servers, route.read, secret, version, self.spawn)
+            self._reads[route.read.target, secret] = found
             if len(self._reads) > READS_MAX:
                 self._reads.popitem(last=False)
         return found
@@ -212,7 +173,7 @@ class CoalescedReadRoute:
         label: Path pattern, for metrics.
         options: Options of the request.
         query: The same read of the view.
-        target: Path and parameters of the request.
+        read: The read for a server.
     """
 
     def __init__(
@@ -221,17 +182,14 @@ class CoalescedReadRoute:
         label: str,
         options: ReadOptions,
         query: CatalogQuery,
-        target: tuple[str, Params],
+        read: SharedRead,
     ) -> None:
         self.shared = shared
         self.label = label
         self.options = options
         self.query = query
         self.topics = (*query.topics, NEEDS_CURRENT)
-        self.target = target
-        path, params = target
-        content = encode_params({name: params[name] for name in params if name not in _WAITING})
-        self.key = f"{path}?{content}" if content else path
+        self.read = read
 
     def serve(self, caller: Caller) -> bool:
         """See `FastRoute.serve`."""
@@ -289,17 +247,20 @@ class _PendingRead:
         if error is not None:
             send_error(context, route.label, caller, error, timed=not route.options.index)
             return
-        known, found = route.options.index, self._read.index
+        response = self._read.response
+        assert response is not None
+        known, found = route.options.index, response.index
         left_s = self._until_s - context.now()
         if known and found and self._has_other_rights(caller):
             found = max(found, route.shared.source.catalog().index)  # see `index_min`
             left_s = 0.0
         if not known or not found or found > known or left_s <= 0:
-            answer = self._read.answer(gzip=caller.gzip)
+            answer = response.prepared(gzip=caller.gzip)
             send_response(context, route.label, caller, answer, found or None, timed=not known)
         elif found < known:
             # The client's index is of another read, or from before a restore: a server decides.
-            route.shared.spawn(self._read_alone(caller, left_s))
+            headers = route.shared.servers.shared_headers(caller.token.forwarded)
+            route.shared.watches.find(route.read, headers, known).serve(caller, route.label, left_s)
         else:
             self._wait(caller, left_s)
 
@@ -307,29 +268,6 @@ class _PendingRead:
         """Return whether the rights of the client have changed since its request."""
         access = self._route.shared.context.authorizer.find(caller.token)
         return access is None or access.rights is not self._rights
-
-    async def _read_alone(self, caller: Caller, wait_s: float) -> None:
-        """Send the client's blocking query to a server as it is."""
-        route, context = self._route, self._route.shared.context
-        path, params = route.target
-        task = asyncio.current_task()
-        assert task is not None
-        if not caller.wait(task.cancel):
-            return
-        try:
-            secret = caller.token.forwarded
-            response = await route.shared.servers.watch(path, params, secret, wait_s)
-        except RaftregError as error:
-            send_error(context, route.label, caller, error, timed=False)
-        except asyncio.CancelledError:
-            context.meter.observe(route.label, "GET", 499, 0.0)
-            raise
-        except Exception:  # noqa: BLE001 - a fault must not end the agent; it is logged in full
-            _log.exception("request_failed", method="GET", path=path)
-            caller.abort()
-        else:
-            answer = response.prepared(gzip=caller.gzip)
-            send_response(context, route.label, caller, answer, None, timed=False)
 
     # -- the response was not newer: wait for a change of the view
 

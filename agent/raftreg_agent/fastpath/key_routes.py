@@ -1,4 +1,4 @@
-"""Fast routes that forward the reads and writes of single keys. A server checks the permission."""
+"""Fast routes that forward reads, writes and watches of keys. A server checks the permission."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 from functools import partial
 from typing import Final
 
+import msgspec
 import structlog
 
 from raftreg.errors import RaftregError
@@ -15,17 +16,20 @@ from raftreg.http.fastpath.head import request_id_in
 from raftreg.http.fastpath.reads import ReadContext
 from raftreg.http.fastpath.responses import INTERNAL_ERROR, PreparedResponse, prepared_error
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute
-from raftreg.http.params import Consistency
-from raftreg.remote.forwarding.first_attempts import FirstAttempt, ShortRequest
+from raftreg.http.params import Consistency, query_from
+from raftreg.remote.forwarding.first_attempts import FirstAttempt, Headers, ShortRequest
 from raftreg.remote.forwarding.forwarder import KV_PREFIX, Forwarder
+from raftreg.remote.forwarding.shared_reads import SharedRead
+from raftreg_agent.fastpath.shared_watches import SharedWatches
 
 _LABEL: Final = "/v1/{tail}"  #: in metrics, as for the ordinary route
-#: Requests with other options may wait, or have a long response. They are left to aiohttp.
+#: Options of requests that neither wait nor have a long response.
 _OPTIONS: Final = {
     "GET": frozenset({"dc", "stale", "consistent", "raw"}),
     "PUT": frozenset({"dc", "cas", "flags", "acquire", "release", "ttl", "renew"}),
     "DELETE": frozenset({"dc", "cas"}),
 }
+_WATCH_OPTIONS: Final = _OPTIONS["GET"] | {"index", "wait", "recurse", "keys", "separator"}
 
 _log = structlog.get_logger("raftreg_agent.key_routes")
 
@@ -35,15 +39,22 @@ class KeyRoutes:
 
     Args:
         forwarder: Sends the requests.
+        watches: Shares blocking queries.
         context: Clock and metrics.
         spawn: Runs a coroutine in the agent's task group.
         datacenter: Name of this datacenter.
     """
 
     def __init__(
-        self, forwarder: Forwarder, context: ReadContext, spawn: Spawn, datacenter: str
+        self,
+        forwarder: Forwarder,
+        watches: SharedWatches,
+        context: ReadContext,
+        spawn: Spawn,
+        datacenter: str,
     ) -> None:
         self._forwarder = forwarder
+        self._watches = watches
         self._context = context
         self._spawn = spawn
         self._datacenter = datacenter
@@ -58,9 +69,28 @@ class KeyRoutes:
     def _route(self, method: str, key: str, query: str) -> FastRoute | None:
         options = fast_options(query, _OPTIONS[method], self._datacenter)
         if options is None:
-            return None
+            return self._watch_route(key, query) if method == "GET" else None
         target = f"{KV_PREFIX}{key}?{query}" if query else KV_PREFIX + key
         return _KeyRoute(self, method, target, is_stale=options.consistency is Consistency.STALE)
+
+    def _watch_route(self, key: str, query: str) -> FastRoute | None:
+        query = query.replace("%2F", "/")  # the usual separator
+        options = fast_options(query, _WATCH_OPTIONS, self._datacenter)
+        if options is None or not options.index:
+            return None
+        is_stale = options.consistency is Consistency.STALE
+        read = SharedRead.of(KV_PREFIX + key, query_from(query), is_stale=is_stale)
+        return _WatchRoute(self, read, options.index, options.wait_s)
+
+    def watch(self, route: _WatchRoute, caller: Caller) -> bool:
+        """Let a client wait with all others that want the same; see `FastRoute.serve`."""
+        watch = self._watches.find(route.read, self._headers(caller), route.index)
+        watch.serve(caller, _LABEL, route.wait_s)
+        return True
+
+    def _headers(self, caller: Caller) -> Headers:
+        token, address = caller.token, caller.fields.forwarded_for or caller.client
+        return self._forwarder.headers_for(token.token, address, is_local=token.is_local)
 
     def forward(self, route: _KeyRoute, caller: Caller) -> bool:
         """Begin to forward a request; see `FastRoute.serve`."""
@@ -69,9 +99,7 @@ class KeyRoutes:
         body_bytes_max = 0 if route.method == "GET" else forwarder.limits.body_bytes_max
         if request_id is None or len(body) > body_bytes_max:
             return False
-        token, address = fields.token, fields.forwarded_for or caller.client
-        headers = forwarder.headers_for(token.token, address, is_local=token.is_local)
-        request = ShortRequest(route.method, route.target, headers, body, request_id)
+        request = ShortRequest(route.method, route.target, self._headers(caller), body, request_id)
         forwarder.begin(request, partial(self._attempt_ended, route, caller))
         return True
 
@@ -125,3 +153,16 @@ class _KeyRoute:
     def serve(self, caller: Caller) -> bool:
         """See `FastRoute.serve`."""
         return self._routes.forward(self, caller)
+
+
+class _WatchRoute(msgspec.Struct, frozen=True):
+    """The route of the request line of a blocking query."""
+
+    routes: KeyRoutes
+    read: SharedRead
+    index: int
+    wait_s: float
+
+    def serve(self, caller: Caller) -> bool:
+        """See `FastRoute.serve`."""
+        return self.routes.watch(self, caller)

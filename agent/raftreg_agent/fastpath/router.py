@@ -93,7 +93,8 @@ def agent_router(
         lambda options: allows(options, 0.0),
         shared.route,
     )
-    keys = KeyRoutes(servers, context, spawn, source.datacenter).endpoints()
+    servers.share_watch = shared.watches.response
+    keys = KeyRoutes(servers, shared.watches, context, spawn, source.datacenter).endpoints()
     return FastRouter((*keys, *local_endpoints(local, context, spawn), *reads), access.lacks_tables)
 
 

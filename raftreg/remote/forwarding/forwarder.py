@@ -8,7 +8,7 @@ are, without the headers of the connection.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Container, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Mapping
 from contextlib import asynccontextmanager
 from typing import NamedTuple
 from urllib.parse import quote, unquote
@@ -63,6 +63,7 @@ from raftreg.remote.forwarding.first_attempts import (
     ShortRequest,
 )
 from raftreg.remote.forwarding.responses import ServerResponse, end_to_end
+from raftreg.remote.forwarding.shared_reads import SharedRead, SharedResponse
 from raftreg.schema import json
 from raftreg.schema.config.author import AUTHOR_HEADER, MESSAGE_HEADER
 
@@ -96,6 +97,9 @@ _FORWARDED = (
 )
 
 log = structlog.get_logger("raftreg_agent.proxy")
+
+#: Has the arguments of `Forwarder.watch`, and sends equal queries once.
+ShareWatch = Callable[[SharedRead, Headers, int, float], Awaitable[SharedResponse]]
 
 
 class _Read(NamedTuple):
@@ -142,7 +146,8 @@ class Forwarder:
 
     Attributes:
         limits: See the argument.
-        watches: Number of blocking queries and streams at present.
+        watches: Number of blocking queries and streams at servers.
+        share_watch: Gets the blocking queries of keys; None sends each by itself.
     """
 
     _compares_ages = True  # an old response is a reason to ask the current server
@@ -168,6 +173,7 @@ class Forwarder:
         # all descriptors stay free.
         self._watches_max = min(WATCHES_MAX, descriptor_limit() // 4)
         self.watches = 0
+        self.share_watch: ShareWatch | None = None
         self._waits: dict[Wait, None] = {}
         self._is_stopping = False
 
@@ -199,8 +205,13 @@ class Forwarder:
         is_stale = options.consistency is Consistency.STALE
         if not options.index and not follows:
             return await self._ask(request, 0.0, is_stale=is_stale)
+        request[UNTIMED] = True
+        if self.share_watch is not None and not follows and _reads_present_keys(request):
+            read = SharedRead.of(_raw_path(request), query_of(request), is_stale=is_stale)
+            headers = tuple(self._forwarded(request).items())
+            response = await self.share_watch(read, headers, options.index, options.wait_s)
+            return response.reply(gzip=wants_gzip(request))
         async with self._watch():
-            request[UNTIMED] = True
             if follows:
                 return await self._follow(request, is_stale=is_stale)
             return await self._ask(request, options.wait_s, is_stale=is_stale)
@@ -264,21 +275,25 @@ class Forwarder:
             sent = self._write(request.method, request.target, {}, headers, request.body, progress)
         return ServerResponse.of(await sent)
 
-    async def read(self, target: str, secret: str) -> ServerResponse:
+    async def read(self, read: SharedRead, headers: Headers) -> ServerResponse:
         """Send a read that many clients share."""
         ended = asyncio.Event()
-        request = ShortRequest("GET", target, self._shared_headers(secret))
+        request = ShortRequest("GET", read.target, headers)
         with self.begin(request, lambda _: ended.set()) as attempt:
             await ended.wait()
-            return attempt.response or await self.finish(attempt)
+            return attempt.response or await self.finish(attempt, is_stale=read.is_stale)
 
-    async def watch(self, path: str, params: Params, secret: str, wait_s: float) -> ServerResponse:
-        """Send a blocking query, which counts in `watches`."""
-        read = _Read(path, params, dict(self._shared_headers(secret)), wait_s, needs_current=True)
+    async def watch(
+        self, read: SharedRead, headers: Headers, index: int, wait_s: float
+    ) -> ServerResponse:
+        """Send it as a blocking query, which counts in `watches`."""
+        params: Params = {**dict(read.params), "index": index}
+        sent = _Read(read.path, params, dict(headers), wait_s, not read.is_stale).with_wait(wait_s)
         async with self._watch():
-            return ServerResponse.of(await self._read(read, Progress()))
+            return ServerResponse.of(await self._read(sent, Progress()))
 
-    def _shared_headers(self, secret: str) -> Headers:
+    def shared_headers(self, secret: str) -> Headers:
+        """Return the headers for all clients with this `SentToken.forwarded`."""
         return self.headers_for(Token(secret, "header"), "", is_local=True)
 
     async def _ask(
@@ -499,6 +514,12 @@ def bound_session(body: bytes, node: str) -> bytes:
     ):
         return body
     return json.dumps({**{k: v for k, v in fields.items() if k.lower() != "node"}, "Node": node})
+
+
+def _reads_present_keys(request: web.Request) -> bool:
+    path = _raw_path(request)
+    is_read = request.method == "GET" and "at" not in request.query
+    return is_read and path.startswith(KV_PREFIX) and path.isascii()
 
 
 def _raw_path(request: web.Request) -> str:

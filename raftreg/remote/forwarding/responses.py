@@ -82,15 +82,16 @@ class ServerResponse(msgspec.Struct, frozen=True, gc=False):
 
     def prepared(self, *, gzip: bool) -> PreparedResponse:
         """Return it for the fast path, compressed if `gzip` is set and the size is right."""
-        sent = self._packed() if gzip else self
+        sent = self.packed() if gzip else self
         return PreparedResponse(sent.body, sent.status, sent.kind, sent.head)
 
     def reply(self, *, gzip: bool) -> Reply:
         """Return it for aiohttp; see `prepared`."""
-        sent = self._packed() if gzip else self
+        sent = self.packed() if gzip else self
         return Reply(sent.body, sent.status, sent.kind, sent.head, sent.date.decode("ascii"))
 
-    def _packed(self) -> ServerResponse:
+    def packed(self) -> ServerResponse:
+        """Return it compressed, if the size is right."""
         if not is_worth_packing(self.body):
             return self
         return msgspec.structs.replace(self, body=gzip_bytes(self.body), head=self.head + GZIP_HEAD)

@@ -32,6 +32,7 @@ from raftreg.http.reads.discovery import CatalogSource
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.watch import WatchHub
 from raftreg.remote.forwarding.responses import ServerResponse
+from raftreg.remote.forwarding.shared_reads import SharedRead
 from raftreg_agent.fastpath.coalesced_reads import CoalescedReadRoute, CoalescedReads
 
 PATH = "/v1/health/service/web"
@@ -99,16 +100,23 @@ class Servers:
         self.secrets: list[str] = []
         self._answers: list[asyncio.Future[Response]] = []
 
-    async def read(self, target: str, secret: str) -> ServerResponse:
-        """Wait for `answer` or `fail`."""
-        path, _, query = target.partition("?")
-        return await self.watch(path, parse_qs(query, keep_blank_values=True), secret, 0.0)
+    def shared_headers(self, secret: str) -> Any:
+        """Return the token as a header."""
+        return (("token", secret),)
 
-    async def watch(self, path: str, params: Any, secret: str, wait_s: float) -> ServerResponse:
+    async def read(self, read: SharedRead, headers: Any) -> ServerResponse:
         """Wait for `answer` or `fail`."""
+        return await self.watch(read, headers, 0, 0.0)
+
+    async def watch(
+        self, read: SharedRead, headers: Any, index: int, wait_s: float
+    ) -> ServerResponse:
+        """Wait for `answer` or `fail`."""
+        path, _, query = read.target.partition("?")
         assert path == PATH
-        self.sent.append((dict(params), wait_s))
-        self.secrets.append(secret)
+        params = parse_qs(query, keep_blank_values=True)
+        self.sent.append((params | {"index": index} if index else params, wait_s))
+        self.secrets.append(dict(headers)["token"])
         self._answers.append(asyncio.get_running_loop().create_future())
         return ServerResponse.of(await self._answers[-1])
 
@@ -295,15 +303,13 @@ async def test_a_wait_that_is_over_is_answered_with_what_there_is(rig: Rig) -> N
 
 
 async def test_an_index_from_elsewhere_is_for_a_server_to_judge(rig: Rig) -> None:
-    """It is sent alone, as the client put it."""
-    caller = rig.ask("index=900&wait=60s")
+    """Equal queries share the wait there."""
+    callers = [rig.ask("index=900&wait=60s") for _ in range(3)]
     await rig.servers.answer(7)
-    await _until(lambda: len(rig.servers.sent) == 2)
-    params, wait_s = rig.servers.sent[1]
-    assert (params, wait_s) == ({"index": ["900"], "wait": ["60s"]}, 60.0)
     await rig.servers.answer(8)
-    await _until(lambda: caller.answers)
-    assert _indexes(caller) == [8]
+    await _until(lambda: callers[-1].answers)
+    assert rig.servers.sent[1:] == [({"index": 900}, 60.0)]
+    assert _indexes(*callers) == [8, 8, 8]
 
 
 async def test_without_a_server_all_are_refused(rig: Rig) -> None:
