@@ -5,7 +5,7 @@ Each concern has its own module. They run in this order:
     access (intentions, rate limit) -> route -> deadline -> injected faults
       -> for each attempt: target (failover, breaker) -> place (bulkhead)
       -> instance (breakers, load balancer) -> SEND
-      -> result (breakers, outlier detection) -> retry, else fallback
+      -> result (blame, breakers, outlier detection) -> retry, else fallback
 
 The caller does what `step` says, and then calls the method that this step names (see `steps`).
 Everything that a call holds (a place, an instance, trials of breakers) is given back exactly once,
@@ -19,8 +19,6 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, assert_never
 
-import msgspec
-
 from raftreg.core.config.chain import is_http
 from raftreg.core.config.entries.mesh_settings import (
     Bandwidth,
@@ -29,6 +27,7 @@ from raftreg.core.config.entries.mesh_settings import (
     TimeoutSettings,
 )
 from raftreg.mesh.advice import missing
+from raftreg.mesh.blame import blamed, deadline_class, may_break_off, of_sidecar
 from raftreg.mesh.deadline import BadDeadline, deadline_s
 from raftreg.mesh.events import (
     AttemptBegan,
@@ -46,12 +45,11 @@ from raftreg.mesh.resilience.bulkhead import Ticket
 from raftreg.mesh.resilience.fault import Injection
 from raftreg.mesh.resilience.last_good import Answer, LastGood
 from raftreg.mesh.resilience.retry import Again, GiveUp, Settled, Tries
-from raftreg.mesh.resilience.retry_on import NOT_BEGUN, UNBEGUN_HEADER
+from raftreg.mesh.resilience.retry_on import NOT_BEGUN
 from raftreg.mesh.route import Routed
-from raftreg.mesh.stats import causes
 from raftreg.mesh.steps import STATUSES, Done, Refusal, Send, Step, Substitute, Wait, WaitFor
 from raftreg.mesh.target import Assignment, TargetState
-from raftreg.mesh.types import BLOCKING, Call, Failure, Instance, Outcome, Reason
+from raftreg.mesh.types import SWITCHED, Blame, Call, Failure, Instance, Outcome, Reason
 from raftreg.mesh.upstream import Generation, Leg, Upstream
 
 #: Greatest number of other services that one call can be sent to by fallbacks.
@@ -86,6 +84,8 @@ _ANSWERED: Final = Result.ANSWERED
 _REFUSED: Final = Result.REFUSED
 _MEASURED: Final = Sample.MEASURED
 _TIMEOUT: Final = Failure.TIMEOUT
+_SERVICE: Final = Blame.SERVICE
+_RESET: Final = Outcome(failure=Failure.RESET)
 
 
 class Misuse(RuntimeError):
@@ -104,6 +104,7 @@ class CallMachine:
             that `resume` is due. None: not called.
         now_s: Monotonic time in seconds.
         deadline_s: Monotonic time when the caller stops waiting.
+        inherited_s: See `Mesh.begin`.
 
     Attributes:
         step: Next step.
@@ -118,15 +119,18 @@ class CallMachine:
         "_call",
         "_environment",
         "_generation",
+        "_headers",
         "_in_blackhole",
         "_injection",
         "_leg",
         "_name",
         "_outcome",
+        "_own_s",
         "_place",
         "_replayable",
         "_sent",
         "_sent_s",
+        "_short",
         "_stage",
         "_state",
         "_target",
@@ -150,6 +154,7 @@ class CallMachine:
         wake: Callable[[], None] | None,
         now_s: float,
         deadline_s: float = math.inf,
+        inherited_s: float = math.inf,
     ) -> None:
         self._name = upstream.name
         self._upstream = upstream
@@ -176,8 +181,12 @@ class CallMachine:
         self._injection: Injection | None = None
         self._in_blackhole = False
         self._bandwidth: Bandwidth | None = None
+        self._headers = _NO_HEADERS
+        #: Deadline by the program's own timeout alone.
+        self._own_s = deadline_s
+        self._short = 0  #: its `deadline_class`
         self.attempts = 0
-        self.deadline_s = deadline_s
+        self.deadline_s = inherited_s if inherited_s < deadline_s else deadline_s
         self.step: Step = self._admit(now_s)
 
     @property
@@ -219,6 +228,18 @@ class CallMachine:
             self.step = self._attempt(now_s) if paused else self._after_fault(now_s)
         return self.step
 
+    def uploads(self, now_s: float) -> None:
+        """Report that this attempt sends a body at the caller's pace, so that it holds up nobody.
+
+        Raises:
+            Misuse: No request is being sent.
+        """
+        state, assignment, place = self._state, self._assignment, self._place
+        if self._stage is not _SENT or state is None or assignment is None or place is None:
+            raise Misuse(f"uploads: the call is {self._stage.value}")
+        self._assignment = state.without_trials(assignment)
+        state.stream(place, now_s)
+
     def finished(
         self,
         outcome: Outcome,
@@ -226,6 +247,7 @@ class CallMachine:
         *,
         headers: Mapping[str, str] = _NO_HEADERS,
         replayable: bool = True,
+        uploading: bool = False,
     ) -> Step:
         """Report the result of an attempt: the head of the response, or a failure.
 
@@ -234,6 +256,7 @@ class CallMachine:
             now_s: Monotonic time in seconds.
             headers: Response headers by name in lower case.
             replayable: Whether the whole request can be sent again.
+            uploading: Whether the instance was still waiting for the caller's body.
 
         Raises:
             Misuse: No request is being sent.
@@ -241,8 +264,9 @@ class CallMachine:
         state, assignment, tries = self._state, self._assignment, self._tries
         if self._stage is not _SENT or state is None or assignment is None or tries is None:
             raise Misuse(f"finished: the call is {self._stage.value}")
-        if outcome.status >= 400 and assignment.instance.secure:
-            outcome = _of_sidecar(outcome, headers)
+        self._headers = headers
+        if outcome.status >= 400 or outcome.failure is not None:
+            outcome = self._blamed(outcome, assignment, uploading=uploading)
         state.learn(assignment, outcome, now_s)
         self._report_attempt(state, assignment, outcome)
         if self._uncounted is not None:
@@ -268,6 +292,12 @@ class CallMachine:
             assert_never(verdict)
         return self.step
 
+    def _blamed(self, outcome: Outcome, assignment: Assignment, *, uploading: bool) -> Outcome:
+        if outcome.status and assignment.instance.secure:
+            outcome = of_sidecar(outcome, self._headers)
+        short_s = self.deadline_s - self._sent_s if self._short else None
+        return blamed(outcome, self._call, short_s=short_s, uploading=uploading)
+
     def close(self, now_s: float, *, broke: bool = False) -> None:
         """End the call after its response was passed on. Does nothing if the call is over.
 
@@ -283,22 +313,25 @@ class CallMachine:
         state, assignment, outcome = self._state, self._assignment, self._outcome
         if self._stage is not _SERVING or state is None or assignment is None or outcome is None:
             raise Misuse(f"close: the call is {self._stage.value}")
-        if broke:
-            state.response_broke(assignment, now_s)
+        if broke and not may_break_off(self._headers):
+            reset = self._blamed(_RESET, assignment, uploading=False)
+            state.response_broke(assignment, reset, now_s)
         self._release(outcome, now_s)
         self._end(
             _REFUSED if outcome.blocked else _ANSWERED, outcome.blocked, outcome.status, now_s
         )
 
-    def abandon(self, now_s: float) -> None:
+    def abandon(self, now_s: float, *, uploading: bool = False) -> None:
         """End the call, as the caller left.
 
-        Possible in all stages; does nothing if the call is over.
+        Possible in all stages; does nothing if the call is over. For `uploading`, see `finished`.
         """
         if self._stage is _OVER:
             return
         state, assignment = self._state, self._assignment
-        outcome = self._outcome or Outcome(duration_s=max(now_s - self._sent_s, 0.0))
+        outcome = self._outcome or Outcome(
+            duration_s=max(now_s - self._sent_s, 0.0), blame=Blame.UPLOAD if uploading else _SERVICE
+        )
         if self._stage is _SENT and state is not None and assignment is not None:
             state.release(assignment)
             self._report_attempt(state, assignment, None)
@@ -357,6 +390,10 @@ class CallMachine:
             return self._refuse(Reason.BAD_REQUEST, now_s, detail=error.message)
         if until_s < self.deadline_s:  # noqa: PLR1730 - once a call, where `min` costs more
             self.deadline_s = until_s
+        limit_s = timeouts.request_s or math.inf
+        if self.deadline_s < now_s + limit_s:
+            limit_s = min(limit_s, self._own_s - self._began_s)
+            self._short = deadline_class(self.deadline_s - self._began_s, limit_s)
         self._tries = leg.retry.begin(call, now_s, self.deadline_s)
         return None
 
@@ -402,11 +439,15 @@ class CallMachine:
             return self._fail(Reason.DEADLINE, now_s)
         states = self._leg.states if self._leg is not None else ()
         for state in states:
-            if state.has_healthy and state.would_admit(now_s):
+            if state.has_healthy and state.would_admit(now_s, self._short):
                 break
         else:
             # Instances that are not healthy are better than none, once no target has others.
-            found = (each for each in states if each.has_instances and each.would_admit(now_s))
+            found = (
+                each
+                for each in states
+                if each.has_instances and each.would_admit(now_s, self._short)
+            )
             last = next(found, None)
             if last is None:
                 return self._fail_unavailable(states, now_s)
@@ -414,7 +455,9 @@ class CallMachine:
         if self._uncounted is not None and state is not states[0]:
             self._report_version(None, refused=states[0].is_shut(now_s))
         self._state = state
-        self._place = place = state.bulkhead.enter(now_s, self.deadline_s)
+        self._place = place = state.bulkhead.enter(
+            now_s, self.deadline_s, upgrade=self._call.upgrade
+        )
         if place.stage is _ADMITTED:
             return self._send(state, now_s)
         if place.stage is PlaceStage.WAITING:
@@ -450,7 +493,7 @@ class CallMachine:
         leg, tries = self._leg, self._tries
         assert leg is not None
         assert tries is not None
-        assignment = state.take(self._call, now_s, tries.avoid)
+        assignment = state.take(self._call, now_s, tries.avoid, self._short)
         if assignment is None:
             self._leave_bulkhead(Sample.IGNORED, now_s)
             if self._leave(state, now_s):
@@ -477,7 +520,7 @@ class CallMachine:
 
     def _leave(self, state: TargetState, now_s: float) -> bool:
         """Send further attempts to the other targets (`failover`); False if there are none."""
-        rest = self._leg and rest_of(self._leg, state, self.attempts, now_s)
+        rest = self._leg and rest_of(self._leg, state, self.attempts, now_s, self._short)
         if rest is not None:
             self._leg = rest
             self._report_version(None, refused=True)
@@ -508,6 +551,8 @@ class CallMachine:
             self._stage = _SERVING
             self._outcome = outcome
             assert self._leg is not None
+            if self._state is not None and self._place is not None:
+                self._state.stream(self._place, now_s, upgraded=outcome.status == SWITCHED)
             return Done(self._leg.routed, self._bandwidth)
         self._release(outcome, now_s)
         if now_s >= self.deadline_s:
@@ -524,7 +569,9 @@ class CallMachine:
         """Fail because no target can be called: breakers are open, or there are no instances."""
         if self._uncounted is not None:
             self._report_version(None, refused=states[0].is_shut(now_s))
-        waits_s = [state.retry_after_s(now_s) for state in states if state.has_instances]
+        waits_s = [
+            state.retry_after_s(now_s, self._short) for state in states if state.has_instances
+        ]
         targets = [state.target for state in states[:_NAMED_MAX]]
         if waits_s:
             names = ",".join(each.name for each in targets)
@@ -651,30 +698,20 @@ class CallMachine:
         assignment, self._assignment = self._assignment, None
         if assignment is not None and self._state is not None:
             self._state.give_back(assignment, outcome, now_s)
-        self._leave_bulkhead(Sample.IGNORED if ignored else _sample(outcome), now_s)
+        self._leave_bulkhead(
+            Sample.IGNORED if ignored else _sample(outcome), now_s, outcome.duration_s
+        )
 
-    def _leave_bulkhead(self, sample: Sample, now_s: float) -> None:
+    def _leave_bulkhead(self, sample: Sample, now_s: float, took_s: float = 0.0) -> None:
         place, self._place = self._place, None
         if place is not None and self._state is not None:
-            self._state.leave(place, sample, now_s)
-
-
-def _of_sidecar(outcome: Outcome, headers: Mapping[str, str]) -> Outcome:
-    """Add what the called sidecar says of an error, such as that it did not pass the request on.
-
-    The reason alone would prove nothing: a service may forward it from a call of its own.
-    """
-    unbegun = UNBEGUN_HEADER in headers
-    if outcome.status >= 500:
-        cause = causes.of_sidecar(headers, unbegun=unbegun)
-        return msgspec.structs.replace(outcome, unbegun=unbegun or outcome.unbegun, cause=cause)
-    if not unbegun:
-        return outcome
-    return msgspec.structs.replace(outcome, blocked=BLOCKING.get(headers.get("x-raftreg-reason")))
+            self._state.leave(place, sample, now_s, took_s)
 
 
 def _sample(outcome: Outcome) -> Sample:
     """Return what a result tells an adaptive limit about the capacity of the service."""
+    if outcome.blame is not _SERVICE:
+        return Sample.IGNORED
     if outcome.failure is _TIMEOUT or outcome.status in _TOO_MUCH:
         return Sample.DROPPED
     return Sample.IGNORED if outcome.failed else _MEASURED

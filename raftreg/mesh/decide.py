@@ -147,6 +147,7 @@ class Mesh:
         request_target: str = "",
         wake: Callable[[], None] | None = None,
         deadline_s: float = math.inf,
+        inherited_s: float = math.inf,
     ) -> CallMachine:
         """Begin a call. The `step` of the result says what to do.
 
@@ -159,6 +160,8 @@ class Mesh:
                 None: `resume` is called at the end of the wait.
             deadline_s: Monotonic time when the caller stops waiting. Request headers and settings
                 can end the call earlier.
+            inherited_s: Deadline of the work that the call is a part of. Like one in a header,
+                it may be short (`raftreg.mesh.blame`).
 
         Raises:
             UnknownUpstream: The configuration has no upstream with this name.
@@ -168,7 +171,9 @@ class Mesh:
         if found is None:
             raise UnknownUpstream(upstream)
         generation.calls += 1
-        return CallMachine(found, call, request_target, generation, wake, now_s, deadline_s)
+        return CallMachine(
+            found, call, request_target, generation, wake, now_s, deadline_s, inherited_s
+        )
 
     # -- time ----------------------------------------------------------------------------------
 

@@ -43,15 +43,16 @@ def gives_up_on(
     return is_gone and (left_s < 2 * outcome.duration_s or state.has_only(tried))
 
 
-def rest_of(leg: Leg, state: TargetState, attempts: int, now_s: float) -> Leg | None:
+def rest_of(leg: Leg, state: TargetState, attempts: int, now_s: float, short: int) -> Leg | None:
     """Return a leg with the other targets that can take a call now; None if the call stays.
 
-    Datacenters that are down are left out, so that a local error does not wait for them.
+    Datacenters that are down are left out, so that a local error does not wait for them. `short`
+    is the call's `deadline_class`.
     """
     retries_max = leg.retry.settings.retries_max
     attempts_max = 1 + retries_max + EXTRA_ATTEMPTS_MAX if retries_max else 1
     if attempts >= attempts_max or not any(t.remote for t in leg.routed.destination.targets):
         return None
     others = (each for each in leg.states if each is not state and not each.target.down)
-    ready = tuple(each for each in others if each.has_healthy and each.would_admit(now_s))
+    ready = tuple(each for each in others if each.has_healthy and each.would_admit(now_s, short))
     return msgspec.structs.replace(leg, states=ready) if ready else None

@@ -355,6 +355,7 @@ def inbound_table(config: ProxyConfig) -> MeshTable:
             concurrent_max=min(inbound.calls_max or INBOUND_MAX, INBOUND_MAX),
             adaptive=None,
         ),
+        limits_streams=bool(inbound.calls_max),
         retry=msgspec.structs.replace(own.retry, retries_max=0, per_try_timeout_s=None),
         timeouts=timeouts,
         tcp_idle_s=own.tcp_idle_s if inbound.idle_timeout_ms is None else timeouts.idle_s,

@@ -44,9 +44,13 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True):
         near_first: Whether instances in the caller's zone are preferred while they can take the
             calls.
         breaker: Circuit breaker of each target; None: none.
+        breaker_counts_500: Whether it counts errors of single pages: `Breaker` or `Fallback` is
+            written.
         instance_breaker: Circuit breaker of each instance; None: none.
         outlier: Ejection of failing instances; None: none.
         bulkhead: Limits on concurrent and waiting calls.
+        limits_streams: Whether TCP connections and streamed bodies stay in the bulkhead: its limit
+            is written.
         retry: Retries.
         budget: Limit on the retries of all calls together.
         learn: Learning of the best times for retries; None: none.
@@ -61,9 +65,11 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True):
     pool: PoolSettings = PoolSettings()
     near_first: bool = False
     breaker: BreakerSettings | None = BreakerSettings()
+    breaker_counts_500: bool = False
     instance_breaker: BreakerSettings | None = None
     outlier: OutlierSettings | None = OutlierSettings()
     bulkhead: BulkheadSettings = BulkheadSettings()
+    limits_streams: bool = False
     retry: RetrySettings = RetrySettings()
     budget: BudgetSettings = BudgetSettings()
     learn: LearnSettings | None = LearnSettings()

@@ -113,24 +113,27 @@ def with_upstream_config(settings: ServiceSettings, config: UpstreamConfig) -> S
     Raises:
         MeshConfigError: A duration is invalid.
     """
-    bulkhead = _with_limits(settings.bulkhead, config.get("Limits", {}))
+    settings = _with_limits(settings, config.get("Limits", {}))
     check = config.get("PassiveHealthCheck")
     outlier = settings.outlier
     if check:
         outlier = _with_health_check(outlier or OutlierSettings(), check)
-    return msgspec.structs.replace(settings, bulkhead=bulkhead, outlier=outlier)
+    return msgspec.structs.replace(settings, outlier=outlier)
 
 
-def _with_limits(bulkhead: BulkheadSettings, limits: UpstreamLimits) -> BulkheadSettings:
+def _with_limits(settings: ServiceSettings, limits: UpstreamLimits) -> ServiceSettings:
     """Apply the lower limit of connections and requests: each call has its own connection."""
+    bulkhead = settings.bulkhead
     concurrent = [limits.get("MaxConnections"), limits.get("MaxConcurrentRequests")]
     queue_max = limits.get("MaxPendingRequests") or bulkhead.queue_max
-    return adjusted(
+    bulkhead = adjusted(
         bulkhead,
         concurrent_max=min(filter(None, concurrent), default=bulkhead.concurrent_max),
         queue_max=queue_max,
         lifo_above=min(bulkhead.lifo_above, queue_max),
     )
+    is_written = settings.limits_streams or any(concurrent)
+    return msgspec.structs.replace(settings, bulkhead=bulkhead, limits_streams=is_written)
 
 
 def _with_health_check(outlier: OutlierSettings, check: PassiveHealthCheck) -> OutlierSettings:
@@ -163,9 +166,11 @@ def _settings(block: Block) -> ServiceSettings:
         pool=_pool(block.get("Balance", {})),
         near_first=block.get("Balance", {}).get("NearFirst", False),
         breaker=_group(BreakerSettings, block, "Breaker", DEFAULTS.breaker),
+        breaker_counts_500=any(block.get(name) is not None for name in ("Breaker", "Fallback")),
         instance_breaker=_group(BreakerSettings, block, "InstanceBreaker"),
         outlier=_group(OutlierSettings, block, "Outlier", DEFAULTS.outlier),
         bulkhead=_group(BulkheadSettings, block, "Bulkhead") or DEFAULTS.bulkhead,
+        limits_streams=not {"ConcurrentMax", "Adaptive"}.isdisjoint(block.get("Bulkhead") or ()),
         retry=_group(RetrySettings, block, "Retry") or DEFAULTS.retry,
         budget=_group(BudgetSettings, block, "Budget") or DEFAULTS.budget,
         learn=_group(LearnSettings, block, "Learn", DEFAULTS.learn),

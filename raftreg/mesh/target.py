@@ -19,16 +19,14 @@ from raftreg.mesh.resilience.bulkhead import Bulkhead, Ticket
 from raftreg.mesh.resilience.outlier import OutlierDetector
 from raftreg.mesh.route import Target
 from raftreg.mesh.settings import ServiceSettings
-from raftreg.mesh.types import Call, Failure, Instance, Outcome, Randomness
+from raftreg.mesh.target_breaker import TargetBreaker
+from raftreg.mesh.types import Blame, Call, Instance, Outcome, Randomness
 
 #: Number of instances that a call tries if their breakers refuse it.
 _CHOICES_MAX: Final = 8
-#: Failures in a row after which an instance counts as persistently failing.
-_STREAK_MAX: Final = 3
-#: Instances that must fail in trials before the whole target counts as failing.
-_TRIED_MAX: Final = 5
 _CLOSED: Final = State.CLOSED
-_RESET: Final = Outcome(failure=Failure.RESET)
+_OF_PROGRAM: Final = (Blame.SERVICE, Blame.PAGE)
+_REQUEST: Final = Blame.REQUEST
 
 
 class Assignment(msgspec.Struct, frozen=True):
@@ -36,13 +34,13 @@ class Assignment(msgspec.Struct, frozen=True):
 
     Attributes:
         instance: The instance.
-        permit: Permit of the target's breaker; None if it has no breaker.
-        own: Breaker of the instance and its permit; None if it has no breaker.
+        permits: Breakers of the target with their permits; None for a trial that was given back.
+        own: Breaker of the instance and its permit, likewise; None if it has no breaker.
     """
 
     instance: Instance
-    permit: Permit | None
-    own: tuple[Breaker, Permit] | None
+    permits: Sequence[tuple[TargetBreaker, Permit | None]]
+    own: tuple[Breaker, Permit | None] | None
 
 
 class TargetSnapshot(msgspec.Struct, frozen=True):
@@ -99,14 +97,20 @@ class TargetState:
         self.in_flight = 0
         self.closed_s = now_s
         self._sink = sink
+        self._rng = rng
         self._pool = Pool(pool, rng)
         self._instances: Sequence[Instance] = ()
         self._critical: frozenset[str] = frozenset()
         #: End of the open state of instance breakers, by key.
         self._breaker_open_until_s: dict[str, float] = {}
         self._breaker: Breaker | None = None
+        #: Further breakers for calls with short deadlines, by `deadline_class`.
+        self._by_deadline: dict[int, TargetBreaker] = {}
+        self._of_all: tuple[TargetBreaker, ...] = ()
         if settings.breaker is not None:
             self._breaker = Breaker(target.id, settings.breaker, rng, self._on_breaker)
+            counted = _OF_PROGRAM if settings.breaker_counts_500 else (Blame.SERVICE,)
+            self._of_all = (TargetBreaker(self._breaker, self._pool, counted),)
         self._breakers: InstanceBreakers | None = None
         if settings.instance_breaker is not None:
             self._breakers = InstanceBreakers(
@@ -115,12 +119,6 @@ class TargetState:
         self._outlier: OutlierDetector | None = None
         if settings.outlier is not None:
             self._outlier = OutlierDetector(settings.outlier, now_s)
-        #: Keys of the instances that failed since the last success of any instance.
-        self._failing: set[str] = set()
-        #: Failures in a row, by key of the instance.
-        self._streaks: dict[str, int] = {}
-        #: Permit of the last trial of the target's breaker.
-        self._trial: Permit | None = None
         #: The health of an instance changed, and `_refill` has not told the load balancer yet.
         self._stale = False
         #: Functions that wake the calls waiting for a place in the bulkhead.
@@ -146,8 +144,8 @@ class TargetState:
         passing_again = self._critical.difference(critical).intersection(keys)
         self._instances = instances
         self._critical = frozenset(critical)
-        if self._streaks:
-            self._streaks = {key: self._streaks[key] for key in keys if key in self._streaks}
+        for each in (*self._of_all, *self._by_deadline.values()):
+            each.update(keys, passing_again, now_s)
         if self._outlier is not None:
             for key in self._outlier.update(keys):
                 self._sink(Returned(self.upstream, self.target.id, key))
@@ -162,12 +160,9 @@ class TargetState:
         self._refill(now_s)
 
     def _readmit_recovered(self, recovered: Collection[str], now_s: float) -> None:
-        """Use instances again whose checks pass again. The target's breaker allows a trial too."""
-        if self._breaker is not None:
-            self._breaker.allow_trial(now_s)
+        """Use instances again whose checks pass again."""
         self._return_ejected(recovered)
         for key in recovered:
-            self._streaks.pop(key, None)
             self._breaker_open_until_s.pop(key, None)
             own = self._breakers.get(key) if self._breakers is not None else None
             if own is not None:
@@ -213,8 +208,21 @@ class TargetState:
 
     # -- calls ---------------------------------------------------------------------------------
 
-    def would_admit(self, now_s: float) -> bool:
-        """Return whether the target's breaker could admit a call. Changes nothing."""
+    def _breakers_of(self, short: int) -> tuple[TargetBreaker, ...]:
+        """Return the target's breakers for a `deadline_class`; create its own at the first use."""
+        if not (short and self._of_all):
+            return self._of_all
+        (common,) = self._of_all
+        if short not in self._by_deadline:
+            breaker = Breaker(self.target.id, common.breaker.settings, self._rng)
+            counted = (*common.counted, Blame.DEADLINE)
+            self._by_deadline[short] = TargetBreaker(breaker, self._pool, counted)
+        return self._by_deadline[short], common
+
+    def would_admit(self, now_s: float, short: int = 0) -> bool:
+        """Return whether the target's breakers could admit a call of a `deadline_class`."""
+        if short:
+            return all(each.breaker.would_admit(now_s) for each in self._breakers_of(short))
         breaker = self._breaker
         return breaker is None or breaker.state is _CLOSED or breaker.would_admit(now_s)
 
@@ -222,9 +230,10 @@ class TargetState:
         """Return whether `keys` contains all instances that get calls."""
         return self._pool.within(keys)
 
-    def retry_after_s(self, now_s: float) -> float:
-        """Return the seconds until the target's breaker can admit a call; 0 if it can now."""
-        return 0.0 if self._breaker is None else self._breaker.retry_after_s(now_s)
+    def retry_after_s(self, now_s: float, short: int = 0) -> float:
+        """Return the seconds until the target's breakers can admit a call; 0 if they can now."""
+        waits_s = (each.breaker.retry_after_s(now_s) for each in self._breakers_of(short))
+        return max(waits_s, default=0.0)
 
     def is_shut(self, now_s: float) -> bool:
         """Return whether breakers or ejections keep calls away from a target that can't take any.
@@ -234,7 +243,9 @@ class TargetState:
         passing = any(each.key not in self._critical for each in self._instances)
         return passing or (bool(self._instances) and not self.would_admit(now_s))
 
-    def take(self, call: Call, now_s: float, avoid: Collection[str] = ()) -> Assignment | None:
+    def take(
+        self, call: Call, now_s: float, avoid: Collection[str] = (), short: int = 0
+    ) -> Assignment | None:
         """Choose an instance for a call, and take permits of the breakers that admit it.
 
         End each assignment by one call of `learn` or `release`, and then one of `give_back`.
@@ -243,51 +254,32 @@ class TargetState:
             call: The call.
             now_s: Monotonic time in seconds.
             avoid: Keys of the instances that were tried for this call.
+            short: Its `deadline_class`.
 
         Returns:
             The instance; None if the target's breaker is open, there is no instance, or the
             breakers of all instances that were tried (at most `_CHOICES_MAX`) are open.
         """
-        permit: Permit | None = None
-        if self._breaker is not None:
-            permit = self._breaker.admit(now_s)
+        permits: list[tuple[TargetBreaker, Permit | None]] = []
+        for each in self._breakers_of(short):
+            permit = each.admit(now_s)
             if permit is None:
+                _release(permits)
                 return None
-            if self._breaker.state is not _CLOSED:
-                self._trial = permit
+            permits.append((each, permit))
         if self._stale:
             self._refill(now_s)
-        if self._streaks and (avoid or self._on_trial()):
-            avoid = self._instances_to_avoid(avoid)
+        for each, _ in permits:
+            if each.streaks:
+                avoid = each.instances_to_avoid(avoid)
         found = self._choose(call, now_s, avoid)
         if found is None:
-            if self._breaker is not None and permit is not None:
-                self._breaker.release(permit)
+            _release(permits)
             return None
         instance, own = found
         self._pool.began(instance, now_s)
         self.in_flight += 1
-        return Assignment(instance, permit, own)
-
-    def _instances_to_avoid(self, tried: Collection[str]) -> Collection[str]:
-        """Return the keys of the instances that a retry or a trial should avoid.
-
-        These are the tried ones and those that fail persistently. If no instance would be left,
-        they are the tried ones and those that failed since the last success, or else only the tried
-        ones.
-        """
-        for failing in (self._persistently_failing(), self._failing):
-            avoided = failing.union(tried)
-            if not self._pool.within(avoided):
-                return avoided
-        return tried
-
-    def _on_trial(self) -> bool:
-        return self._breaker is not None and self._breaker.state is State.HALF_OPEN
-
-    def _persistently_failing(self) -> set[str]:
-        """Return the keys of the instances with more than `_STREAK_MAX` failures in a row."""
-        return {key for key, streak in self._streaks.items() if streak > _STREAK_MAX}
+        return Assignment(instance, permits, own)
 
     def _choose(
         self, call: Call, now_s: float, avoid: Collection[str]
@@ -320,79 +312,47 @@ class TargetState:
 
         Called when the head of the response arrives, or when the attempt fails.
         """
-        if self._breaker is not None and assignment.permit is not None:
-            if self._counts_for_target(assignment, outcome):
-                self._breaker.record(assignment.permit, outcome, now_s)
-            else:
-                self._breaker.release(assignment.permit)
-            if self._streaks and self._was_last(assignment.instance.key, outcome):
+        key = assignment.instance.key
+        for each, permit in assignment.permits:
+            each.record(permit, key, outcome, now_s)
+            if each.streaks and each.was_last(key, outcome):
                 self._return_ejected()
         if assignment.own is not None:
-            breaker, permit = assignment.own
-            breaker.record(permit, outcome, now_s)
-        self._detect_outlier(assignment.instance.key, outcome, now_s)
+            _record_own(*assignment.own, outcome, now_s)
+        if outcome.blame is not _REQUEST:
+            self._detect_outlier(key, outcome, now_s)
 
-    def _was_last(self, key: str, outcome: Outcome) -> bool:
-        """Return whether an instance has just stopped taking calls, and all others in use fail.
-
-        Ejected instances are the better choice then: they may have restarted unseen by any check.
-        """
-        is_gone = outcome.unbegun or outcome.failure is Failure.CONNECT
-        streak = self._streaks.get(key, 0)
-        return is_gone and 0 < streak <= _STREAK_MAX and self._pool.within(self._streaks)
-
-    def _counts_for_target(self, assignment: Assignment, outcome: Outcome) -> bool:
-        """Decide whether a result counts for the breaker of the whole target.
-
-        If an instance dies, all its calls break at once. So of the failures in a row, only the
-        first of each instance counts, and all of them once every instance has failed. Failures of
-        an instance that fails persistently do not count while there is any other. While the breaker
-        is half-open, trials go to different instances: one healthy instance is enough to close it.
-        """
-        key, failing, streaks = assignment.instance.key, self._failing, self._streaks
-        if not outcome.failed:
-            failing.clear()
-            if streaks:
-                streaks.pop(key, None)
-            return True
-        streaks[key] = streak = streaks.get(key, 0) + 1
-        if streak > _STREAK_MAX and not self._pool.within(self._persistently_failing()):
-            return False
-        if self._on_trial():
-            if assignment.permit == self._trial:  # Not a call from before the trial.
-                failing.add(key)
-            return len(failing) >= _TRIED_MAX or self._pool.within(failing)
-        if streak > _STREAK_MAX:
-            return True
-        if key not in failing:
-            failing.add(key)
-            return True
-        return self._pool.within(failing)
-
-    def response_broke(self, assignment: Assignment, now_s: float) -> None:
+    def response_broke(self, assignment: Assignment, outcome: Outcome, now_s: float) -> None:
         """Count a response that broke off after `learn` had counted its head as a success."""
-        own = assignment.own[0] if assignment.own is not None else None
-        whole = self._breaker
-        if whole is not None and not self._counts_for_target(assignment, _RESET):
-            whole = None
-        for breaker in (whole, own):
-            # While half-open, the trial of this call has ended, and it must not take another one.
-            if breaker is not None and breaker.state is State.CLOSED:
-                permit = breaker.admit(now_s)
-                if permit is not None:
-                    breaker.record(permit, _RESET, now_s)
-        self._detect_outlier(assignment.instance.key, _RESET, now_s, broke=True)
+        key, own = assignment.instance.key, assignment.own
+        # While half-open, the trial of this call has ended, and it must not take another one.
+        for each, _ in assignment.permits:
+            if each.breaker.state is _CLOSED:
+                each.record(None, key, outcome, now_s)
+        if own is not None and own[0].state is _CLOSED:
+            _record_own(own[0], None, outcome, now_s)
+        self._detect_outlier(key, outcome, now_s, broke=True)
+
+    def without_trials(self, assignment: Assignment) -> Assignment:
+        """Leave the trials of half-open breakers to other calls. The result will still count."""
+        self.release(assignment)
+        own = assignment.own
+        return Assignment(
+            assignment.instance,
+            [(it, _unless_trial(it.breaker, permit)) for it, permit in assignment.permits],
+            own and (own[0], _unless_trial(*own)),
+        )
 
     def release(self, assignment: Assignment) -> None:
         """Return the permits of the breakers without a result, as the caller left.
 
         Called instead of `learn`.
         """
-        if self._breaker is not None and assignment.permit is not None:
-            self._breaker.release(assignment.permit)
+        _release(assignment.permits)
         if assignment.own is not None:
             breaker, permit = assignment.own
-            breaker.release(permit)
+            if permit is not None:
+                breaker.release(permit)
 
     def give_back(self, assignment: Assignment, outcome: Outcome, now_s: float) -> None:
         """Tell the load balancer that the call no longer uses the instance.
@@ -415,11 +375,24 @@ class TargetState:
         self._wakes.pop(ticket, None)
         self.bulkhead.give_up(ticket)
 
-    def leave(self, ticket: Ticket, sample: Sample, now_s: float) -> None:
+    def stream(self, ticket: Ticket, now_s: float, *, upgraded: bool = False) -> None:
+        """Free the place of a call whose length its caller decides from now on.
+
+        Except after an upgrade, the call keeps it if the limit is written or streams are too many.
+        """
+        leaves = upgraded or (not self.settings.limits_streams and self.bulkhead.streams_left > 0)
+        if leaves and (called := self.bulkhead.stream(ticket, now_s)):
+            self._wake(called)
+
+    def leave(self, ticket: Ticket, sample: Sample, now_s: float, took_s: float) -> None:
         """Give back a place in the bulkhead, and wake the calls that no longer wait."""
         if self._wakes:
             self._wakes.pop(ticket, None)
-        for called in self.bulkhead.leave(ticket, sample, now_s):
+        if called := self.bulkhead.leave(ticket, sample, now_s, took_s):
+            self._wake(called)
+
+    def _wake(self, tickets: Sequence[Ticket]) -> None:
+        for called in tickets:
             wake = self._wakes.pop(called, None)
             if wake is not None:
                 wake()
@@ -456,7 +429,6 @@ class TargetState:
     def _on_breaker(self, transition: Transition) -> None:
         if transition.after is State.HALF_OPEN:
             # All instances may have recovered, so none is excluded from the trials.
-            self._failing.clear()
             self._return_ejected()
         if _CLOSED in {transition.before, transition.after}:
             self.closed_s = transition.at_s
@@ -470,3 +442,24 @@ class TargetState:
             self._breaker_open_until_s.pop(key, None)
         self._stale = True
         self._sink(BreakerChanged(self.upstream, self.target.id, transition))
+
+
+def _release(permits: Sequence[tuple[TargetBreaker, Permit | None]]) -> None:
+    for each, permit in permits:
+        if permit is not None:
+            each.breaker.release(permit)
+
+
+def _unless_trial(breaker: Breaker, permit: Permit | None) -> Permit | None:
+    return permit if breaker.state is _CLOSED else None
+
+
+def _record_own(breaker: Breaker, permit: Permit | None, outcome: Outcome, now_s: float) -> None:
+    """Count a result for the breaker of an instance; without a permit, only if one is free now."""
+    permit = permit or breaker.admit(now_s)
+    if permit is None:
+        return
+    if outcome.blame in _OF_PROGRAM:
+        breaker.record(permit, outcome, now_s)
+    else:
+        breaker.release(permit)

@@ -10,6 +10,10 @@ import msgspec
 
 #: Start of the keys of instances in other datacenters: `@east/node/service id`.
 REMOTE_KEY: Final = "@"
+#: Statuses of a service that is dead, overloaded or hangs.
+GATEWAY: Final = frozenset({502, 503, 504})
+#: Status of a response that upgrades its connection.
+SWITCHED: Final = 101
 
 
 class Instance(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,6 +50,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
         headers: Values by name in lower case; several lines of one name are joined by ", ".
         source: Calling service; "": unknown.
         source_address: IP address of the caller.
+        upgrade: Whether the request asks for another protocol, such as WebSocket.
     """
 
     method: str = ""
@@ -54,6 +59,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
     headers: Mapping[str, str] = {}
     source: str = ""
     source_address: str = ""
+    upgrade: bool = False
 
 
 class Failure(enum.Enum):
@@ -85,6 +91,16 @@ class Cause(enum.Enum):
     FAULT = "fault"
 
 
+class Blame(enum.Enum):
+    """Possible origins of a result. `raftreg.mesh.blame` says where each one counts."""
+
+    SERVICE = "service"
+    PAGE = "page"  #: an error of the program, such as 500, that other requests need not get
+    DEADLINE = "deadline"  #: the caller left much less time than the configuration
+    UPLOAD = "upload"  #: the caller had not sent its whole body
+    REQUEST = "request"  #: a healthy instance would have refused it, too
+
+
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     """Result of one attempt.
 
@@ -95,6 +111,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
         unbegun: Whether the responding sidecar did not pass the request on.
         blocked: `DENIED` or `RATE_LIMIT` if that sidecar refused the request for this reason.
         cause: Cause of a failure, if more is known than `failure` and `status` say.
+        blame: Origin of the result.
     """
 
     status: int = 0
@@ -103,11 +120,17 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     unbegun: bool = False
     blocked: Reason | None = None
     cause: Cause | None = None
+    blame: Blame = Blame.SERVICE
 
     @property
     def failed(self) -> bool:
         """True if there was no response, or a server error (5xx)."""
         return self.failure is not None or self.status >= 500
+
+    @property
+    def timed_out(self) -> bool:
+        """True if the time was over, here or at a later hop."""
+        return self.failure is Failure.TIMEOUT or self.status == 504
 
 
 class Reason(enum.Enum):

@@ -72,6 +72,7 @@ def test_breakers_ejections_and_bulkheads_are_shown() -> None:
     assert value(tell, "requests_total", destination="api", code="503") == 12
     assert value(tell, "instances", destination="api") == 2
     assert value(tell, "bulkhead_in_flight", destination="api") == 0
+    assert value(tell, "bulkhead_streams", destination="api") == 0
     assert value(tell, "bulkhead_limit", destination="api") > 0
 
 

@@ -103,7 +103,7 @@ class Rig:
         for state in self.mesh.targets():
             assert state.in_flight == 0
             assert state.bulkhead.in_flight == 0
-            assert state.bulkhead.waiting == 0
+            assert state.bulkhead.waiting == state.bulkhead.streams == 0
         assert len(self.told(AttemptBegan)) == len(self.told(AttemptEnded))
 
 

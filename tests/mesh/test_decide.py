@@ -180,7 +180,7 @@ def test_failover_before_panic() -> None:
 def test_bulkhead_queues_and_wakes() -> None:
     """Who finds no place waits and is woken by the next that leaves; who finds no queue goes."""
     bulkhead = BulkheadSettings(concurrent_max=1, queue_max=1, wait_s_max=2.0)
-    rig = Rig(msgspec.structs.replace(PLAIN, bulkhead=bulkhead))
+    rig = Rig(msgspec.structs.replace(PLAIN, bulkhead=bulkhead, limits_streams=True))
     woken: list[str] = []
     first = rig.begin()
     second = rig.begin(wake=lambda: woken.append("second"))

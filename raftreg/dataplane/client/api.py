@@ -348,7 +348,8 @@ class MeshClient:
         if self._loop is not asyncio.get_running_loop():
             raise RuntimeError("a MeshClient belongs to one event loop: create one for each")
         url = _url(url, options.get("params"))
-        deadline_s = self._deadline_s(options.get("timeout_s"))
+        timeout_s = options.get("timeout_s")
+        deadline_s = math.inf if timeout_s is None else self.engine.now_s() + timeout_s
         silence_s = options.get("silence_s") or math.inf
         upload = Upload(options.get("data"), options.get("json"))
         request: Request
@@ -360,22 +361,16 @@ class MeshClient:
         else:
             upstream = upstream_of(url)
             if not self._source.want(upstream):
-                await self._source.obtain(
-                    upstream, min(deadline_s - self.engine.now_s(), silence_s)
-                )
+                until_s = min(deadline_s, context.inherited().deadline_s)
+                await self._source.obtain(upstream, min(until_s - self.engine.now_s(), silence_s))
             inherited = context.inherited().headers
             headers = _headers(inherited, upload.content_type, options.get("headers"))
             report = self._reporter(headers)
-            call = call_of(method, url, headers, self.service)
+            call = call_of(method, url, headers, self.service, upgrade=kind is WebSocketRequest)
             request = kind(self.engine.outbound, upstream, call, url, upload, self._pools)
         request.body_bytes_max = self.body_bytes_max
         request.silence_s = silence_s
         return ClientCall(request, deadline_s, self._clock.monotonic, report)
-
-    def _deadline_s(self, timeout_s: float | None) -> float:
-        """Return the deadline of a call that begins now, in monotonic seconds."""
-        deadline_s = context.inherited().deadline_s
-        return deadline_s if timeout_s is None else min(deadline_s, self.engine.now_s() + timeout_s)
 
     def _reporter(self, headers: dict[str, str]) -> Callable[[ClientCall], None] | None:
         """Return the function that reports a call to the observer; None without an observer.

@@ -28,6 +28,7 @@ class Upload:
         json: A value to send as JSON instead.
 
     Attributes:
+        awaits_caller: The last attempt is waiting, or ended waiting, for the caller's stream.
         content_type: Content type that follows from the kind of body; "" if unknown.
         error: Exception that the caller's stream raised while it was sent; None without one.
         sent_bytes: Length of all that was sent, in all attempts together.
@@ -36,9 +37,19 @@ class Upload:
         InvalidRequest: Both `data` and `json` are given, or the value can't be sent.
     """
 
-    __slots__ = ("_make", "_once", "_spent", "_value", "content_type", "error", "sent_bytes")
+    __slots__ = (
+        "_make",
+        "_once",
+        "_spent",
+        "_value",
+        "awaits_caller",
+        "content_type",
+        "error",
+        "sent_bytes",
+    )
 
     def __init__(self, data: Body, json: Any = None) -> None:
+        self.awaits_caller = False
         self.content_type = ""
         self.error: Exception | None = None
         self.sent_bytes = 0
@@ -78,28 +89,41 @@ class Upload:
         """True if another attempt can send the whole body."""
         return not self._spent
 
-    def for_attempt(self) -> Any:
-        """Return the body for one attempt, as aiohttp takes it."""
+    @property
+    def is_stream(self) -> bool:
+        """True if the caller decides how fast the body is sent."""
+        return self._make is not None
+
+    def for_attempt(self, on_sent: Callable[[], None]) -> Any:
+        """Return the body for one attempt, as aiohttp takes it. A stream ends with `on_sent`."""
         if self._make is None:
             self.sent_bytes += len(self._value or b"")
             large = self._value is not None and len(self._value) > AT_ONCE_BYTES
             return io.BytesIO(self._value or b"") if large else self._value
+        self.awaits_caller = False
         stream = self._make()
         if isinstance(stream, aiohttp.FormData):
             self._spent = self._once
             return stream
-        return self._read(stream)
+        return self._read(stream, on_sent)
 
-    async def _read(self, stream: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
+    async def _read(
+        self, stream: AsyncIterable[bytes], on_sent: Callable[[], None]
+    ) -> AsyncIterator[bytes]:
         """Yield the caller's stream, and store its exception.
 
         aiohttp would report that exception as a failure of the connection.
         """
         self._spent = self._once
+        self.awaits_caller = True
         try:
             async for chunk in stream:
                 self.sent_bytes += len(chunk)
+                self.awaits_caller = False
                 yield chunk
+                self.awaits_caller = True
+            self.awaits_caller = False
+            on_sent()
         except Exception as error:
             self.error = error
             raise

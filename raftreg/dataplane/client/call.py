@@ -13,6 +13,7 @@ from multidict import CIMultiDict, CIMultiDictProxy
 
 from raftreg.clock import Clock
 from raftreg.core.config.entries.mesh_settings import Bandwidth
+from raftreg.dataplane.client.context import inherited
 from raftreg.dataplane.client.failures import MeshRefused, Unanswered
 from raftreg.dataplane.client.request import Request
 from raftreg.dataplane.client.response import Response
@@ -61,7 +62,8 @@ class ClientCall:
 
     Args:
         request: Sends the attempts.
-        deadline_s: Time by which the call must have ended, in monotonic seconds.
+        deadline_s: Time by which the call must have ended, in monotonic seconds. The deadline
+            of the context applies, too.
         now_s: Returns monotonic seconds.
         on_ended: Called once after the call; None: nobody is interested.
 
@@ -102,6 +104,7 @@ class ClientCall:
             request_target=request.target,
             wake=self._waker,
             deadline_s=deadline_s,
+            inherited_s=inherited().deadline_s,
         )
         self.status = 0
         self.reason = self.detail = ""
@@ -118,8 +121,10 @@ class ClientCall:
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        end = self.machine.close if exc_type is None else self.machine.abandon
-        end(self._now_s())
+        if exc_type is None:
+            self.machine.close(self._now_s())
+        else:
+            self.machine.abandon(self._now_s(), uploading=self.request.upload.awaits_caller)
         self.request.end()
         if self._on_ended is not None:
             self._on_ended(self)
@@ -144,12 +149,15 @@ class ClientCall:
         while True:
             step = machine.step
             if isinstance(step, Send):
+                if request.upload.is_stream:
+                    machine.uploads(now_s())
                 outcome = await request.send(step)
                 after = machine.finished(
                     outcome,
                     now_s(),
                     headers=request.response_headers,
                     replayable=request.upload.replayable,
+                    uploading=request.upload.awaits_caller,
                 )
                 if isinstance(after, Done):
                     return after
@@ -228,17 +236,25 @@ class ClientCall:
     async def _stream(
         self, response: aiohttp.ClientResponse, bandwidth: Bandwidth | None
     ) -> AsyncIterator[bytes]:
-        """Yield the body as it arrives; report a failure to the mesh."""
+        """Yield the body as it arrives; report a failure to the mesh.
+
+        At the deadline only silence is a failure, not a long download or a slow reader.
+        """
+        began_s = asked_s = self._now_s()
         try:
             async for chunk in response.content.iter_any():
                 self.read_bytes += len(chunk)
                 if bandwidth is not None:
                     await self._delay(len(chunk), bandwidth)
                 yield chunk
+                asked_s = self._now_s()
         except (aiohttp.ClientError, OSError, RuntimeError) as error:
             # RuntimeError: the response was closed by this client.
-            self.machine.close(self._now_s(), broke=True)
-            if self._now_s() >= self.machine.deadline_s:
+            now_s = self._now_s()
+            is_over = now_s >= self.machine.deadline_s
+            was_silent = asked_s < (began_s + self.machine.deadline_s) / 2
+            self.machine.close(now_s, broke=was_silent or not is_over)
+            if is_over:
                 raise self._too_late() from error
             url = self.request.url
             raise ConnectionLost(

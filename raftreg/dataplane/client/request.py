@@ -76,7 +76,9 @@ def _upstream(scheme: str, host: str, port: int | None) -> str:
     return name
 
 
-def call_of(method: str, url: URL, headers: Mapping[str, str], source: str) -> Call:
+def call_of(
+    method: str, url: URL, headers: Mapping[str, str], source: str, *, upgrade: bool = False
+) -> Call:
     """Describe a call for the decisions of the mesh.
 
     Args:
@@ -84,6 +86,7 @@ def call_of(method: str, url: URL, headers: Mapping[str, str], source: str) -> C
         url: URL that is called.
         headers: Headers by name in lower case.
         source: Service that makes the call.
+        upgrade: Whether it opens a WebSocket.
     """
     path = url.raw_path
     return Call(
@@ -92,6 +95,7 @@ def call_of(method: str, url: URL, headers: Mapping[str, str], source: str) -> C
         query=dict(url.query) if url.raw_query_string else {},
         headers=headers,
         source=source,
+        upgrade=upgrade,
     )
 
 
@@ -149,6 +153,7 @@ class Request:
         self._pool: TargetPool | None = None
         self.response: aiohttp.ClientResponse | None = None
         self.body: bytes | None = None
+        self._sent_s = 0.0
         self.instance = ""
         self.last_error = ""
         self.may_have_acted = False
@@ -166,12 +171,12 @@ class Request:
             TooLarge: The response body is over the limit.
             Exception: The caller's own stream failed.
         """
-        began_s = self.now_s()
+        self._sent_s = began_s = self.now_s()
         self.instance = step.instance.key
         self._use(self._pools.of(step.target))
         try:
             status = await self._send_within_limits(step, began_s)
-            duration_s = self.now_s() - began_s
+            duration_s = self.now_s() - self._sent_s
             if self.response is not None and status < 500 and self._reads(self.response):
                 self.body = await _read_body(self.response, self.body_bytes_max)
         except TooLarge:
@@ -184,6 +189,10 @@ class Request:
             raise _unsendable(error) from error
         self.may_have_acted = True
         return Outcome(status=status, duration_s=duration_s)
+
+    def _body_sent(self) -> None:
+        """Measure the latency from now on: the time of the caller's stream is not a part of it."""
+        self._sent_s = self.now_s()
 
     def _reads(self, response: aiohttp.ClientResponse) -> bool:
         """Tell whether the body of a response is read as a part of the attempt."""
@@ -250,7 +259,7 @@ class Request:
             self.url_for(step),
             headers=headers,
             skip_auto_headers=("content-type",) if has_no_type else None,
-            data=self.upload.for_attempt(),
+            data=self.upload.for_attempt(self._body_sent),
             allow_redirects=False,
             ssl=await pool.tls(step),
             server_hostname=step.target.sni if step.instance.secure else None,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from contextlib import suppress
 from socket import SHUT_RDWR
 
@@ -14,8 +15,7 @@ from raftreg.dataplane.client.failures import BadStatus
 from raftreg.dataplane.client.request import Request
 from raftreg.dataplane.long_connections import LongConnection, LongConnections
 from raftreg.mesh.steps import Send, Substitute
-
-SWITCHED = 101
+from raftreg.mesh.types import SWITCHED
 
 
 class WebSocketRequest(Request):
@@ -28,9 +28,16 @@ class WebSocketRequest(Request):
 
     socket: aiohttp.ClientWebSocketResponse | None = None
     refused_status: int = 0
+    _refused_headers: Mapping[str, str] | None = None
+
+    @property
+    def response_headers(self) -> Mapping[str, str]:
+        """Headers of the last attempt's refusal; empty without one."""
+        return self._refused_headers or {}
 
     async def send_head(self, pool: TargetPool, step: Send, left_s: float) -> int:
         """Open the WebSocket; return status 101, or that of the refusal."""
+        self._refused_headers = None
         try:
             async with asyncio.timeout(min(step.timeout_s, left_s)):
                 self.socket = await pool.session.ws_connect(
@@ -40,7 +47,7 @@ class WebSocketRequest(Request):
                     server_hostname=step.target.sni if step.instance.secure else None,
                 )
         except aiohttp.WSServerHandshakeError as error:
-            self.refused_status = error.status
+            self.refused_status, self._refused_headers = error.status, error.headers
             return error.status
         return SWITCHED
 

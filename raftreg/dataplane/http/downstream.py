@@ -90,6 +90,7 @@ class ProxyContext(Protocol):
         unix_s: Returns seconds since the epoch.
         pools: Connections to instances.
         long_connections: Ends tunnels when they are due.
+        tunnels: Number of connections that are tunnels now.
         request_lines: Parses request lines without their CRLF.
         request_fields: Parses header fields, from the CRLF before them to the empty line.
         dates: Creates the `Date` line.
@@ -100,6 +101,7 @@ class ProxyContext(Protocol):
     unix_s: Callable[[], float]
     pools: Pools
     long_connections: LongConnections
+    tunnels: int
     request_lines: ParseCache[RequestLine]
     request_fields: ParseCache[RequestFields]
     dates: DateLine
@@ -151,6 +153,7 @@ class DownstreamConnection(asyncio.Protocol):
         active: The request under way; None between requests.
         address: IP address of the client.
         closing: The current request is the last one on this connection.
+        idle_since_s: Time of the last response, or of the start of the connection.
         now: Returns monotonic seconds.
         policy: Policy of the listener.
         pools: Connections to instances.
@@ -182,6 +185,7 @@ class DownstreamConnection(asyncio.Protocol):
         "active",
         "address",
         "closing",
+        "idle_since_s",
         "now",
         "policy",
         "pools",
@@ -219,6 +223,7 @@ class DownstreamConnection(asyncio.Protocol):
         self._reading = True
         self.write_paused = False
         self.closing = False
+        self.idle_since_s = self.now()
 
     # -- called by asyncio ---------------------------------------------------------------------
 
@@ -304,6 +309,7 @@ class DownstreamConnection(asyncio.Protocol):
             close: The response said that the connection closes.
         """
         self.active = None
+        self.idle_since_s = now_s
         if close or self.closing:
             self._end()
             return
@@ -337,9 +343,11 @@ class DownstreamConnection(asyncio.Protocol):
         """End a tunnel when its instance is withdrawn, or a peer is dead."""
         watched = LongConnection(self.policy.mesh, machine, tunnel.ends, tunnel.abort)
         self._proxy.long_connections.add(watched)
+        self._proxy.tunnels += 1
 
     def tunnel_closed(self) -> None:
         """Handle the end of the transport that was handed over."""
+        self._proxy.tunnels -= 1
         self.active = None
         self.connection_lost(None)
 

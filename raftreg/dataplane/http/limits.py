@@ -18,7 +18,8 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
         stall_s: Longest pause while a request body arrives.
         idle_s: A client connection without a request is closed after this time.
         linger_s: Longest pause of a client that still sends after its last response.
-        connections_max: Client connections on all listeners together; further ones get a 503.
+        connections_max: Client connections on all listeners together, without tunnels. A further
+            one replaces the longest idle ones; if none is idle, it gets a 503.
         pool_idle_max: Idle connections per instance.
         pool_idle_s: An idle connection to an instance is closed after this time.
         upstream_wait_s: Time for which a request waits for an upstream that is being discovered.

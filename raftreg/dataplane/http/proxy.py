@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import heapq
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -82,6 +83,7 @@ class HttpProxy:
             _CACHED_HEAD_BYTES_MAX,
         )
         self.long_connections = engine.long_connections
+        self.tunnels = 0
         self.dates = DateLine()
         self.pools = Pools(self.limits, response_heads, tasks, identity)
         self._engine = engine
@@ -209,9 +211,20 @@ class HttpProxy:
         if not connection.source and self._is_refused(connection):
             connection.abort()
             return False
+        count = len(self._connections) - self.tunnels
+        has_room = count < self.limits.connections_max or self._close_longest_idle()
         self._connections.add(connection)
         connection.closing = self._draining
-        return len(self._connections) <= self.limits.connections_max
+        return has_room
+
+    def _close_longest_idle(self) -> bool:
+        """Close connections without a call, up to 1% of the limit; return whether there is room."""
+        limit = self.limits.connections_max
+        idle = (each for each in self._connections if each.active is None)
+        for each in heapq.nsmallest(limit // 100 + 1, idle, key=lambda it: it.idle_since_s):
+            self._connections.discard(each)
+            each.abort()
+        return len(self._connections) - self.tunnels < limit
 
     def closed(self, connection: DownstreamConnection) -> None:
         """Remove a connection that has ended."""

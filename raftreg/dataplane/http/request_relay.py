@@ -28,13 +28,13 @@ from raftreg.dataplane.http.response_relay import ResponseRelay
 from raftreg.dataplane.http.response_writer import ResponseWriter
 from raftreg.dataplane.http.tunnel import Tunnel
 from raftreg.dataplane.http.upload import Upload
-from raftreg.dataplane.http.upstream_connection import SWITCHED, UpstreamConnection
+from raftreg.dataplane.http.upstream_connection import UpstreamConnection
 from raftreg.dataplane.observe import Exchange
 from raftreg.mesh.call_machine import CallMachine
 from raftreg.mesh.decide import UnknownUpstream
 from raftreg.mesh.resilience.retry_on import IDEMPOTENT
 from raftreg.mesh.steps import Done, Refusal, Send, Step, Substitute, Wait
-from raftreg.mesh.types import Call, Cause, Failure, Outcome, Reason
+from raftreg.mesh.types import SWITCHED, Call, Cause, Failure, Outcome, Reason
 
 
 class Phase(enum.Enum):
@@ -125,6 +125,7 @@ class RequestRelay:
             headers=fields.headers,
             source=downstream.source,
             source_address=downstream.address,
+            upgrade=fields.control.upgrade != "",
         )
 
     # -- decisions of the mesh -----------------------------------------------------------------
@@ -305,6 +306,8 @@ class RequestRelay:
         if self._upload is None:
             upstream.send_request(self, head + self._body)
             return
+        if self._is_uploading():
+            self._machine.uploads(downstream.now())
         self._upload_paused = fields.control.expects_continue and not self._upload.received_bytes
         if self._is_uploading() and not self._upload_paused:
             downstream.timer.set(downstream.now() + downstream.stall_s)
@@ -322,7 +325,9 @@ class RequestRelay:
         assert self._machine is not None
         now_s = self._downstream.now()
         outcome = Outcome(failure=failure, cause=cause, duration_s=now_s - self._sent_s)
-        step = self._machine.finished(outcome, now_s, replayable=self._is_replayable())
+        step = self._machine.finished(
+            outcome, now_s, replayable=self._is_replayable(), uploading=self._awaits_client(outcome)
+        )
         self._carry_out(step, now_s)
 
     def _is_replayable(self) -> bool:
@@ -333,6 +338,13 @@ class RequestRelay:
     def _is_uploading(self) -> bool:
         """Tell whether a part of the request body has yet to arrive."""
         return self._upload is not None and not self._upload.complete
+
+    def _awaits_client(self, outcome: Outcome) -> bool:
+        """Tell whether the body is incomplete, and not because the instance hangs."""
+        upload = self._upload
+        if upload is None or upload.complete:
+            return False
+        return not (outcome.timed_out and self._upload_paused and upload.received_bytes)
 
     def upload_received(self, content: bytes, trailers: bytes | None) -> None:
         """Forward a part of the body; buffer it while there is no connection to an instance."""
@@ -409,11 +421,13 @@ class RequestRelay:
             self._fail_attempt(Failure.RESET)
             return None
         now_s = self._downstream.now()
+        outcome = Outcome(status=head.status, duration_s=now_s - self._sent_s)
         step = self._machine.finished(
-            Outcome(status=head.status, duration_s=now_s - self._sent_s),
+            outcome,
             now_s,
             headers=head.headers,
             replayable=self._is_replayable(),
+            uploading=self._upload is not None and self._awaits_client(outcome),
         )
         if isinstance(step, Done) and not switched:
             return self._write_response(step, head, content, trailers, now_s)
@@ -566,7 +580,7 @@ class RequestRelay:
         """Release everything that the call holds."""
         self._close_upstream()
         if self._machine is not None:
-            self._machine.abandon(self._downstream.now())
+            self._machine.abandon(self._downstream.now(), uploading=self._is_uploading())
 
     def _end(self, status: int, reason: str, detail: str, sent_bytes: int = 0) -> None:
         """Mark the request as over, and report it to the observer.

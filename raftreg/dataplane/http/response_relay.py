@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from typing import Final
 
 from raftreg.dataplane.http.downstream import DownstreamConnection
 from raftreg.dataplane.http.errors import ProtocolError
@@ -19,6 +20,8 @@ from raftreg.mesh.call_machine import CallMachine
 
 #: Receives the end of a call: status (0 for none), reason and detail of a refusal, body bytes sent.
 OnEnded = Callable[[int, str, str, int], None]
+#: The next hop may end a call this much before its deadline, as times are rounded.
+_EARLY_S: Final = 0.01
 
 
 class ResponseRelay:
@@ -45,6 +48,7 @@ class ResponseRelay:
         "_progress_s",
         "_upload",
         "_upstream",
+        "_was_paused",
         "_writer",
     )
 
@@ -66,6 +70,7 @@ class ResponseRelay:
         self._deadline_s = deadline_s
         self._idle_s = machine.timeouts.idle_s or math.inf
         self._on_ended = on_ended
+        self._was_paused = False  # the client has read more slowly than the instance sent
 
     def begin(self, writer: ResponseWriter, trailers: bytes | None) -> None:
         """Start, after the head was written.
@@ -112,21 +117,14 @@ class ResponseRelay:
 
     def set_receiving(self, on: bool) -> None:
         """Pause or resume reading the response."""
+        self._was_paused = self._was_paused or self._downstream.write_paused
         if self._upstream is not None:
             self._upstream.set_reading(on=on and not self._downstream.write_paused)
 
     def deadline_reached(self) -> None:
-        """Abort the response: no data for too long, or the call's time is over.
-
-        Only silence counts as a failure of the instance. An instance that was still sending is
-        healthy: a few long downloads must not open its circuit breaker.
-        """
-        now_s = self._downstream.now()
-        if now_s < self._deadline_s:
-            self._abort("no data for too long")
-        else:
-            silent_s, total_s = now_s - self._progress_s, now_s - self._began_s
-            self._abort("the call's time was over", instance_failed=silent_s >= total_s / 2)
+        """Abort the response: no data for too long, or the call's time is over."""
+        is_over = self._downstream.now() >= self._deadline_s
+        self._abort("the call's time was over" if is_over else "no data for too long")
 
     def resume(self) -> None:
         """Do nothing: the request does not wait any more."""
@@ -169,20 +167,27 @@ class ResponseRelay:
         self._on_ended(writer.status, "", "", writer.sent_bytes)
         self._downstream.request_finished(now_s, close=writer.close)
 
-    def _abort(self, why: str, *, instance_failed: bool = True) -> None:
-        """Abort the client's connection in the middle of the response.
+    def _instance_failed(self, now_s: float) -> bool:
+        """Tell whether a response that breaks off now counts against the instance.
 
-        Args:
-            why: Reason for the access log.
-            instance_failed: Count a failure of the instance. This has no effect while the client
-                reads too slowly, as then the instance can't send.
+        An instance may give up on a slow client. At the deadline only silence counts: a few long
+        downloads must not open a circuit breaker.
         """
+        if self._was_paused or not (self._upload is None or self._upload.complete):
+            return False
+        if now_s < self._deadline_s - self._machine.timeouts.hop_s - _EARLY_S:
+            return True
+        return now_s - self._progress_s >= (now_s - self._began_s) / 2
+
+    def _abort(self, why: str) -> None:
+        """Abort the client's connection in the middle of the response; `why` is for the log."""
         downstream, writer = self._downstream, self._writer
         if downstream.write_paused:
             self.client_disconnected()
         else:
             self._close_upstream()
-            self._machine.close(downstream.now(), broke=instance_failed)
+            now_s = downstream.now()
+            self._machine.close(now_s, broke=self._instance_failed(now_s))
             self._on_ended(writer.status, "", f"the response broke off: {why}", writer.sent_bytes)
         downstream.abort_request(must_reset=writer.until_close)
 

@@ -14,10 +14,9 @@ from raftreg.dataplane.http.parse_cache import ParseCache
 from raftreg.dataplane.http.response_head import ResponseHead
 from raftreg.dataplane.http.unread import had_ended, unread_bytes
 from raftreg.dataplane.log import get_logger
-from raftreg.mesh.types import Cause
+from raftreg.mesh.types import SWITCHED, Cause
 from raftreg.tls.transport import TlsTransport
 
-SWITCHED: Final = 101
 _BEGINNING: Final = b"HTTP/1."
 #: A connection is not reused in the last second before the instance closes it (`Keep-Alive`).
 _MARGIN_S: Final = 1.0

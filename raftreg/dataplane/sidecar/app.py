@@ -426,7 +426,7 @@ def _shown(state: TargetState) -> dict[str, Any]:
         "Ejected": shown.ejected,
         "BreakersOpen": shown.open_breakers,
         "Breaker": shown.breaker.value if shown.breaker is not None else "",
-        "UnderWay": state.bulkhead.in_flight,
+        "UnderWay": state.in_flight,
         "Waiting": state.bulkhead.waiting,
         "Limit": state.bulkhead.limit,
     }

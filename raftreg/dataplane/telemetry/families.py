@@ -188,6 +188,7 @@ def _states(engine: MeshEngine) -> Iterator[Metric]:
             ("bulkhead_in_flight", "Calls in progress, as the bulkhead counts them"),
             ("bulkhead_waiting", "Calls in the queue of the bulkhead"),
             ("bulkhead_limit", "Limit on calls in progress"),
+            ("bulkhead_streams", "Upgraded connections and other streams outside that limit"),
         )
     }
     for state in engine.outbound.targets():
@@ -200,6 +201,7 @@ def _states(engine: MeshEngine) -> Iterator[Metric]:
             state.bulkhead.in_flight,
             state.bulkhead.waiting,
             state.bulkhead.limit,
+            state.bulkhead.streams,
         )
         for family, value in zip(gauges.values(), values, strict=True):
             family.add_metric(names, value)

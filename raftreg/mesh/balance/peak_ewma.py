@@ -12,12 +12,13 @@ from typing import Final
 
 from raftreg.core.config.entries.mesh_settings import PeakEwmaSettings, SlowStart
 from raftreg.mesh.balance.least_request import LeastCost, Load
-from raftreg.mesh.types import Instance, Outcome, Randomness
+from raftreg.mesh.types import Blame, Instance, Outcome, Randomness
 
 #: Cost of an instance with open calls that has not responded yet: it gets no second call before.
 _UNPROVEN: Final = 1e6
 #: Least latency that is stored, as 0 means that nothing was measured.
 _LATENCY_MIN_S: Final = 1e-9
+_UNMEASURED: Final = (Blame.REQUEST, Blame.UPLOAD)
 
 
 class LatencyLoad(Load):
@@ -75,9 +76,9 @@ class PeakEwma(LeastCost[LatencyLoad]):
     def ended(self, instance: Instance, outcome: Outcome, now_s: float) -> None:
         """Remove a call that ended, and measure it if the instance is still in the set."""
         load = self._loads.ended(instance)
-        if load is None:
+        if load is None or outcome.blame in _UNMEASURED:
             return
         duration_s = outcome.duration_s
-        if outcome.failed:
+        if outcome.failed and not (outcome.blame is Blame.DEADLINE and outcome.timed_out):
             duration_s = max(duration_s, self._settings.failure_cost_s)
         load.observe(duration_s, now_s, self._settings.decay_s)

@@ -6,6 +6,9 @@ refused at once. The queue is first in, first out. With `lifo_above` set, it rev
 (adaptive LIFO; B. Maurer, "Fail at Scale", ACM Queue 13:8, 2015): the newest call is served first,
 since its caller is most likely still waiting, and the oldest ones time out.
 
+A call whose length its caller decides, such as a WebSocket, can exchange its place for one of
+`streams_max` others. So idle callers keep nobody out.
+
 There are no timers here: the owner of a waiting ticket waits until `until_s` and then calls
 `give_up`.
 """
@@ -20,6 +23,13 @@ from typing import Final
 from raftreg.core.config.entries.mesh_settings import BulkheadSettings
 from raftreg.mesh.resilience.adaptive import AdaptiveLimit, Sample
 
+STREAMS_MAX: Final = 8192
+
+
+def streams_max(settings: BulkheadSettings) -> int:
+    """Return the limit on the upgraded connections and other streams of a target."""
+    return max(STREAMS_MAX, settings.concurrent_max)
+
 
 class Stage(enum.Enum):
     """Stages of a call in a bulkhead."""
@@ -27,12 +37,14 @@ class Stage(enum.Enum):
     ADMITTED = "admitted"
     WAITING = "waiting"
     REFUSED = "refused"
+    STREAMING = "streaming"
     LEFT = "left"
 
 
 #: Looking up enum members is slow, and each call needs these.
 _ADMITTED: Final = Stage.ADMITTED
 _WAITING: Final = Stage.WAITING
+_STREAMING: Final = Stage.STREAMING
 _LEFT: Final = Stage.LEFT
 
 
@@ -41,6 +53,7 @@ class Overload(enum.Enum):
 
     QUEUE_FULL = "queue-full"
     WAITED_TOO_LONG = "waited-too-long"
+    STREAMS = "too-many-streams"
 
 
 class Ticket:
@@ -69,14 +82,16 @@ class Bulkhead:
         settings: Limits.
 
     Attributes:
-        in_flight: Admitted calls.
+        in_flight: Admitted calls, without streams.
+        streams_left: Free places for streams. Upgrades that were under way can make it negative.
     """
 
-    __slots__ = ("_adaptive", "_limit", "_queue", "in_flight", "settings")
+    __slots__ = ("_adaptive", "_limit", "_queue", "in_flight", "settings", "streams_left")
 
     def __init__(self, settings: BulkheadSettings) -> None:
         self.settings = settings
         self.in_flight = 0
+        self.streams_left = streams_max(settings)
         self._queue: OrderedDict[Ticket, None] = OrderedDict()
         self._limit = settings.concurrent_max
         self._adaptive: AdaptiveLimit | None = None
@@ -94,16 +109,26 @@ class Bulkhead:
         """Calls in the queue."""
         return len(self._queue)
 
-    def enter(self, now_s: float, deadline_s: float = math.inf) -> Ticket:
+    @property
+    def streams(self) -> int:
+        """Calls that have become streams."""
+        return streams_max(self.settings) - self.streams_left
+
+    def enter(self, now_s: float, deadline_s: float = math.inf, *, upgrade: bool = False) -> Ticket:
         """Ask for a place.
 
         Args:
             now_s: Monotonic time in seconds.
             deadline_s: End of the call's own time. It does not wait longer.
+            upgrade: The call will need a place for a stream.
 
         Returns:
             A ticket that is admitted, waiting or refused.
         """
+        if upgrade and self.streams_left <= 0:
+            ticket = Ticket(_WAITING, now_s, now_s)
+            _refuse(ticket, Overload.STREAMS)
+            return ticket
         if self.in_flight < self._limit and not self._queue:
             self.in_flight += 1
             return Ticket(_ADMITTED, now_s, now_s)
@@ -130,13 +155,25 @@ class Bulkhead:
         _refuse(ticket, Overload.WAITED_TOO_LONG)
         return True
 
-    def leave(self, ticket: Ticket, sample: Sample, now_s: float) -> list[Ticket]:
+    def stream(self, ticket: Ticket, now_s: float) -> list[Ticket]:
+        """Move an admitted call to the streams, at most once. Return the same as `leave`."""
+        if ticket.stage is not _ADMITTED:
+            return []
+        ticket.stage = _STREAMING
+        self.streams_left -= 1
+        self.in_flight -= 1
+        return self._admit_waiting(now_s) if self._queue else []
+
+    def leave(
+        self, ticket: Ticket, sample: Sample, now_s: float, took_s: float | None = None
+    ) -> list[Ticket]:
         """Give back a place, taken or waited for. A second time does nothing.
 
         Args:
             ticket: Ticket of the call that ended.
             sample: Result of the call for an adaptive limit.
             now_s: Monotonic time in seconds.
+            took_s: Latency for an adaptive limit; None: the time since the admission.
 
         Returns:
             Tickets that no longer wait: each is admitted now, or refused as its time was over.
@@ -144,10 +181,13 @@ class Bulkhead:
         stage, ticket.stage = ticket.stage, _LEFT
         if stage is _WAITING:
             del self._queue[ticket]
+        elif stage is _STREAMING:
+            self.streams_left += 1
         if stage is not _ADMITTED:
             return []
         if self._adaptive is not None:
-            self._adaptive.observe(sample, now_s - ticket.since_s, self.in_flight, now_s)
+            took_s = now_s - ticket.since_s if took_s is None else took_s
+            self._adaptive.observe(sample, took_s, self.in_flight, now_s)
             self._limit = self._adaptive.limit
         self.in_flight -= 1
         return self._admit_waiting(now_s) if self._queue else []

@@ -17,14 +17,11 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Iterable, Sequence
-from typing import Final
 
 import msgspec
 
 from raftreg.core.config.entries.mesh_settings import OutlierSettings
-from raftreg.mesh.types import Outcome
-
-_GATEWAY: Final = frozenset({502, 503, 504})
+from raftreg.mesh.types import GATEWAY, Outcome
 
 
 class Cause(enum.Enum):
@@ -89,7 +86,7 @@ class _Record:
             return
         self.failures += 1
         self.in_row += 1
-        gateway = outcome.failure is not None or outcome.status in _GATEWAY
+        gateway = outcome.failure is not None or outcome.status in GATEWAY
         self.in_row_gateway = self.in_row_gateway + 1 if gateway else 0
 
     def take_back(self) -> None:

@@ -18,7 +18,7 @@ from raftreg.core.config.entries.mesh_settings import RetrySettings
 from raftreg.mesh.resilience.backoff import backoff_s, retry_after_s
 from raftreg.mesh.resilience.budget import RetryBudget
 from raftreg.mesh.resilience.retry_on import Repeatable
-from raftreg.mesh.types import Call, Failure, Outcome, Randomness
+from raftreg.mesh.types import Call, Cause, Failure, Outcome, Randomness
 
 _NO_HEADERS: Final[Mapping[str, str]] = {}
 
@@ -251,7 +251,8 @@ class Tries:
             return GiveUp(Stop.DEADLINE)
         # Without a connection there was no load, so the retry costs no budget. (As with gRPC's
         # transparent retries, https://github.com/grpc/proposal/blob/master/A6-client-retries.md.)
-        if outcome.failure is not Failure.CONNECT and not policy.budget.withdraw(now_s):
+        is_free = outcome.failure is Failure.CONNECT or outcome.cause is Cause.NOT_LISTENING
+        if not is_free and not policy.budget.withdraw(now_s):
             return GiveUp(Stop.BUDGET)
         return Again(wait_s)
 

@@ -9,6 +9,7 @@ import pytest
 from raftreg.dataplane.http.limits import Limits
 from raftreg.dataplane.http.request_fields import HOPS_MAX
 from tests.dataplane.http.rig import Peer, echo, field, rig, status_of
+from tests.support.waiting import eventually
 
 _POST = b"POST / HTTP/1.1\r\nHost: a\r\n"
 _CHUNKS = _POST + b"Transfer-Encoding: chunked\r\n\r\n"
@@ -182,13 +183,13 @@ async def test_drop_by_drop() -> None:
 
 
 async def test_too_many_connections() -> None:
-    """A connection above the limit gets an error response; the others continue."""
+    """A connection above the limit gets an error if none is idle; the others continue."""
     async with rig(echo, limits=Limits(connections_max=2)) as proxy:
         first, second = await proxy.caller(), await proxy.caller()
         for caller in (first, second):
-            caller.send(_GET + b"\r\n")
-            assert status_of((await caller.answer())[0]) == 200
+            caller.send(_GET + b"Transfer-Encoding: chunked\r\n\r\n")
+        await eventually(lambda: proxy.engine.outbound.calls == 2)
         third = await proxy.caller()
         assert status_of((await third.answer())[0]) == 503
-        first.send(_GET + b"\r\n")
+        first.send(b"0\r\n\r\n")
         assert status_of((await first.answer())[0]) == 200

@@ -99,7 +99,7 @@ def test_a_lasting_failure_is_listed_with_its_cause_until_it_ends(outcome, words
 
 def test_an_open_breaker_does_not_hide_the_cause_and_silence_ends_the_problem():
     fleet = Fleet()
-    (problem,) = fleet.run(90, lambda *_: ERROR, 30)
+    (problem,) = fleet.run(90, lambda *_: Outcome(status=503), 30)
     assert problem.fact.endswith("5xx. So its circuit breaker is open.")
     assert fleet.statistics.failing.present(fleet.now_s + 25) == []
 

@@ -112,6 +112,8 @@ class WindowKind(enum.Enum):
 class BreakerSettings(Settings, frozen=True, kw_only=True):
     """Thresholds and timing of a circuit breaker. A threshold of 0 is off.
 
+    Status 500 counts as a failure only if this group or `Fallback` is written.
+
     Attributes:
         consecutive_failures_max: Consecutive failures that open the breaker, at any volume.
         error_rate_max: Share of failed calls in the window that opens the breaker.
@@ -245,7 +247,8 @@ class BulkheadSettings(Settings, frozen=True, kw_only=True):
     """Limits on the concurrent calls to a service, and on those that wait.
 
     Attributes:
-        concurrent_max: Limit for concurrent calls.
+        concurrent_max: Limit for concurrent calls, without upgraded connections. TCP connections
+            and streamed bodies count only if you write a value.
         queue_max: Calls that can wait in the queue; 0: none.
         wait_s_max: Longest wait.
         lifo_above: Length of the queue above which the newest call is served first; 0: never.

@@ -1,23 +1,39 @@
 -- The circuit breaker of raftreg/mesh/resilience/breaker.py for Envoy, which has none: same states,
 -- rules and settings. Each worker thread of Envoy has its own Lua state, and so its own breakers.
--- It counts calls, not attempts: Envoy's retries happen after this filter.
+-- It counts calls, not attempts: Envoy's retries happen after this filter. Which results count
+-- is explained in raftreg/mesh/blame.py.
 --
 -- The settings are in the route (`filter_context`) and are read once. Times are in milliseconds.
 
 local NUMBERS = {
   "row_max", "error_rate_max", "slow_rate_max", "slow_call", "volume_min", "slots", "slot_width",
   "open", "open_factor", "open_max", "open_jitter", "health", "trials_max", "trial_successes_min",
-  "trial_patience",
+  "trial_patience", "counts_500",
 }
 -- Largest number of concurrent calls that are tracked. Beyond it the oldest ones are not counted.
 local CALLS_MAX = 65536
+-- Shortest time between two searches for trials whose callers have left.
+local COLLECT_EVERY = 20
+local GATEWAY = {[502] = true, [503] = true, [504] = true}
+local OF_REQUEST = {[501] = true, [505] = true, [508] = true}
+local GRPC_UNITS = {H = 3600000, M = 60000, S = 1000, m = 1, u = 1e-3, n = 1e-6}
+local WEAK_VALUES = {__mode = "v"}
 
 -- Breakers by key (name and settings), and the present key of each name.
 local breakers, keys = {}, {}
 local calls, last_call = {}, 0
+local collected = 0
 
 local function window()
   return {calls = 0, failures = 0, slow = 0, at = 0, slots = {}}
+end
+
+local function created(set)
+  return {
+    set = set, state = "closed", permit = 1, row = 0, window = window(), closed_since = -math.huge,
+    open = 0, open_until = 0, trials = {}, successes = 0, last_trial = 0,
+    patience = set.trial_patience, by_deadline = {},
+  }
 end
 
 -- Return the breaker of a route. A read of the context is expensive, so it happens once per call.
@@ -28,13 +44,20 @@ local function found(context)
   local name, set = context:get("name"), {}
   for _, field in ipairs(NUMBERS) do set[field] = tonumber(context:get(field)) end
   if keys[name] then breakers[keys[name]] = nil end -- its settings have changed
-  breaker = {
-    set = set, state = "closed", permit = 1, row = 0, window = window(), closed_since = -math.huge,
-    open = 0, open_until = 0, trials = 0, successes = 0, last_trial = 0,
-    patience = set.trial_patience,
-  }
+  breaker = created(set)
   breakers[key], keys[name] = breaker, key
   return breaker
+end
+
+-- Return the further breaker of a call with a short deadline; nil for other calls.
+local function of_deadline(breaker, headers, context)
+  local left = tonumber((headers:get("x-raftreg-deadline") or ""):match("^%d+$")) or math.huge
+  local count, unit = (headers:get("grpc-timeout") or ""):match("^(%d+)([HMSmun])$")
+  if count then left = math.min(left, count * GRPC_UNITS[unit]) end
+  if left == math.huge or left >= tonumber(context:get("short_below")) then return nil end
+  local _, class = math.frexp(math.max(left, 1))
+  breaker.by_deadline[class] = breaker.by_deadline[class] or created(breaker.set)
+  return breaker.by_deadline[class]
 end
 
 local function go(breaker, state)
@@ -52,20 +75,30 @@ local function trip(breaker, now)
   go(breaker, "open")
 end
 
+-- Return whether all trials are taken. Envoy does not report a caller that leaves, but it drops the
+-- coroutine of its request. So `trials` holds these weakly, and a collection removes such trials.
+local function all_taken(breaker, now)
+  local taken = 0
+  for _ in pairs(breaker.trials) do taken = taken + 1 end
+  if taken < breaker.set.trials_max then return false end
+  if math.abs(now - collected) < COLLECT_EVERY then return true end
+  collected = now
+  collectgarbage()
+  return all_taken(breaker, now)
+end
+
 -- Return whether a call is allowed now.
 local function admit(breaker, now)
   if breaker.state == "closed" then return true end
   if breaker.state == "open" then
     if now < breaker.open_until then return false end
-    breaker.successes, breaker.trials = 0, 0
+    breaker.successes, breaker.trials = 0, setmetatable({}, WEAK_VALUES)
     go(breaker, "half-open")
-  elseif breaker.trials >= breaker.set.trials_max then
+  elseif all_taken(breaker, now) then
     -- Trial calls that never end must not keep the breaker half-open forever.
     if now - breaker.last_trial >= breaker.patience then trip(breaker, now) end
     return false
   end
-  breaker.trials = breaker.trials + 1
-  breaker.last_trial = now
   return true
 end
 
@@ -107,7 +140,6 @@ local function record(breaker, failed, slow, now)
     if (failed or slow) and tripped(breaker) then trip(breaker, now) end
     return
   end
-  breaker.trials = breaker.trials - 1
   if failed or (slow and breaker.set.slow_rate_max > 0) then
     trip(breaker, now)
   else
@@ -119,26 +151,58 @@ local function record(breaker, failed, slow, now)
   end
 end
 
--- Return whether the call did not reach the service, because of a limit or a missing instance. Such
--- calls are not counted. Responses of the service have `x-envoy-upstream-service-time`.
-local function uncalled(headers)
-  local reason = headers:get("x-raftreg-reason")
-  return (reason == "overload" or reason == "no-healthy-instance")
-    and headers:get("x-envoy-upstream-service-time") == nil
+-- Return the origin of a result. "request" includes calls that a limit or a missing instance kept
+-- from the service: only responses of the service have `x-envoy-upstream-service-time`.
+local function blame_of(call, status, headers)
+  if status < 400 then return "service" end
+  local reason, unbegun = headers:get("x-raftreg-reason"), headers:get("x-raftreg-unbegun")
+  if OF_REQUEST[status] then return "request" end
+  if status < 500 then return unbegun and "request" or "service" end
+  if not GATEWAY[status] then return "page" end
+  if headers:get("x-envoy-upstream-service-time") == nil then
+    if reason == "overload" or reason == "no-healthy-instance" then return "request" end
+    local connected = headers:get("x-raftreg-detail") ~= "connect-failure"
+    return call.uploading and connected and "upload" or "service"
+  end
+  if unbegun and status ~= 504 then
+    return call.upgrade and reason == "overload" and "request" or "service"
+  end
+  if call.uploading and status ~= 503 then return "upload" end
+  return call.short and "deadline" or "service"
+end
+
+local function refuse(handle, breaker, now)
+  local wait = math.max(math.ceil((breaker.open_until - now) / 1000), 1)
+  handle:respond(
+    {[":status"] = "503", ["x-raftreg-reason"] = "circuit-open", ["retry-after"] = tostring(wait)},
+    "circuit-open\n")
 end
 
 function envoy_on_request(handle)
-  local breaker, now = found(handle:filterContext()), tonumber(handle:timestamp())
-  if not admit(breaker, now) then
-    local wait = math.max(math.ceil((breaker.open_until - now) / 1000), 1)
-    handle:respond(
-      {[":status"] = "503", ["x-raftreg-reason"] = "circuit-open", ["retry-after"] = tostring(wait)},
-      "circuit-open\n")
-    return
+  local context, headers = handle:filterContext(), handle:headers()
+  local common, now = found(context), tonumber(handle:timestamp())
+  local short = of_deadline(common, headers, context)
+  local call = {permits = {}, short = short, upgrade = headers:get("upgrade"), began = now}
+  for _, breaker in ipairs({common, short}) do
+    if not admit(breaker, now) then
+      refuse(handle, breaker, now)
+      return
+    end
+    call.permits[breaker] = breaker.permit
   end
   last_call = last_call + 1
-  calls[last_call % CALLS_MAX] = {last_call, breaker, breaker.permit, now}
+  call.number, calls[last_call % CALLS_MAX] = last_call, call
   handle:streamInfo():dynamicMetadata():set("raftreg.breaker", "call", last_call)
+  if not call.upgrade then -- A call is timed, and is a trial, only once its body is complete.
+    call.uploading = true
+    for _ in handle:bodyChunks() do call.began = tonumber(handle:timestamp()) end
+    call.uploading = false
+  end
+  for breaker, permit in pairs(call.permits) do
+    if breaker.state == "half-open" and breaker.permit == permit then
+      breaker.trials[call], breaker.last_trial = coroutine.running(), call.began
+    end
+  end
 end
 
 function envoy_on_response(handle)
@@ -146,20 +210,21 @@ function envoy_on_response(handle)
   if kept == nil then return end -- another filter has responded
   local number = kept["call"]
   local call = calls[number % CALLS_MAX]
-  if call == nil or call[1] ~= number then return end
+  if call == nil or call.number ~= number then return end
   calls[number % CALLS_MAX] = nil
-  local breaker, now = call[2], tonumber(handle:timestamp())
-  local headers = handle:headers()
-  local failed, took = tonumber(headers:get(":status")) >= 500, now - call[4]
-  if call[3] ~= breaker.permit then -- the breaker has changed its state since
-    -- A trial may have counted as hung, and was only slow: the next ones get more time.
-    if not failed and took >= breaker.patience then breaker.patience = 2 * took end
-    return
+  local headers, now = handle:headers(), tonumber(handle:timestamp())
+  local status, took = tonumber(headers:get(":status")), now - call.began
+  local failed, blame = status >= 500, blame_of(call, status, headers)
+  for breaker, permit in pairs(call.permits) do
+    local set = breaker.set
+    breaker.trials[call], call.permits[breaker] = nil, nil
+    if permit ~= breaker.permit then -- the breaker has changed its state since
+      -- A trial may have counted as hung, and was only slow: the next ones get more time.
+      if not failed and took >= breaker.patience then breaker.patience = 2 * took end
+    elseif blame == "service" or (blame == "page" and set.counts_500 > 0)
+      or (blame == "deadline" and breaker == call.short) then
+      local slow = set.slow_call > 0 and took >= set.slow_call and not call.uploading
+      record(breaker, failed, slow, now)
+    end
   end
-  if uncalled(headers) then
-    if breaker.state == "half-open" then breaker.trials = breaker.trials - 1 end
-    return
-  end
-  local slow_call = breaker.set.slow_call
-  record(breaker, failed, slow_call > 0 and took >= slow_call, now)
 end

@@ -6,6 +6,7 @@ from importlib.resources import files
 from typing import Final
 
 from raftreg.core.config.entries.mesh_settings import BreakerSettings, WindowKind
+from raftreg.mesh.blame import short_below_s
 from raftreg_agent.mesh.xds.resources.messages import FILTERS, Json, typed
 
 NAME: Final = "raftreg.breaker"
@@ -19,15 +20,20 @@ def breaker_filter() -> Json:
     return {"name": NAME, "disabled": True, "typed_config": config}
 
 
-def breaker_of(name: str, settings: BreakerSettings) -> dict[str, Json]:
+def breaker_of(
+    name: str, settings: BreakerSettings, limit_s: float, *, counts_500: bool
+) -> dict[str, Json]:
     """Return the settings of a breaker, by the name of the filter.
 
     Args:
         name: Name of the breaker. Routes with the same name share it.
         settings: Thresholds and recovery.
+        limit_s: Timeout of the route; 0: none.
+        counts_500: See `ServiceSettings.breaker_counts_500`.
     """
     by_time = settings.window_kind is WindowKind.TIME
     numbers = {
+        "counts_500": int(counts_500),
         "row_max": settings.consecutive_failures_max,
         "error_rate_max": settings.error_rate_max,
         "slow_rate_max": settings.slow_rate_max,
@@ -45,5 +51,5 @@ def breaker_of(name: str, settings: BreakerSettings) -> dict[str, Json]:
         "trial_patience": settings.trial_patience_s * 1000,
     }
     key = " ".join((name, *(f"{number:g}" for number in numbers.values())))
-    context = {"name": name, "key": key, **numbers}
+    context = {"name": name, "key": key, "short_below": short_below_s(limit_s) * 1000, **numbers}
     return {NAME: typed(f"{_LUA}.LuaPerRoute", filter_context=context)}

@@ -19,7 +19,6 @@ import msgspec
 from raftreg.config.addresses import is_address
 from raftreg.core.config.entries.mesh_settings import (
     BudgetSettings,
-    BulkheadSettings,
     OutlierSettings,
     PeakEwmaSettings,
     SlowStart,
@@ -31,6 +30,7 @@ from raftreg.mesh.balance.policy import RandomChoiceSettings, RoundRobinSettings
 from raftreg.mesh.balance.pool import PoolSettings
 from raftreg.mesh.balance.ring_hash import RingHashSettings
 from raftreg.mesh.proxy_config import Endpoint, ExposedPath, Health, InboundBody, ProxyConfig
+from raftreg.mesh.resilience.bulkhead import streams_max
 from raftreg.mesh.route import CONNECT_S, Target
 from raftreg.mesh.settings import ServiceSettings
 from raftreg.schema.catalog.proxies import HTTP2
@@ -77,7 +77,7 @@ def cluster(spec: ClusterSpec, config: ProxyConfig, source: Json, *, certified: 
     made: Json = {
         "name": spec.name,
         "connect_timeout": span(max(target.connect_timeout_s for target in timed)),
-        "circuit_breakers": limits(spec.settings.bulkhead, spec.budget, retries_all=fails_over),
+        "circuit_breakers": limits(spec.settings, spec.budget, retries_all=fails_over),
         "upstream_bind_config": {"socket_options": probes("STATE_PREBIND")},
         **load_balancing(spec.pool),
         **http_options(spec.protocol),
@@ -127,7 +127,7 @@ def local_cluster(
         "name": name,
         **({"type": "STATIC"} if is_address(inbound.local_address) else BY_NAME),
         "connect_timeout": span(inbound.connect_timeout_ms / 1000 or CONNECT_S),
-        "circuit_breakers": limits(settings.bulkhead, settings.budget),
+        "circuit_breakers": limits(settings, settings.budget),
         **http_options(inbound.protocol if exposed is None else "http"),
         "load_assignment": {
             "cluster_name": name,
@@ -277,17 +277,19 @@ def _slow_start(settings: SlowStart | None) -> Json:
     return {"slow_start_config": ramp}
 
 
-def limits(
-    bulkhead: BulkheadSettings, budget: BudgetSettings, *, retries_all: bool = False
-) -> Json:
+def limits(settings: ServiceSettings, budget: BudgetSettings, *, retries_all: bool = False) -> Json:
     """Return the limits on concurrent calls, waiting calls and retries.
 
     Envoy calls them "circuit breakers". In Envoy a call also waits for its connection, so more
     calls may wait than `queue_max`. With a queue the number of connections is limited, and calls
     wait for one. Without a queue the number of calls is limited, and further calls are refused.
     With `retries_all`, all calls may be retried at once, as a failover to another datacenter needs.
+
+    Upgrades have the limits of the priority `HIGH`. Envoy can't move other streams out of a limit,
+    so one that is not written has room for them.
     """
-    concurrent_max = bulkhead.concurrent_max
+    bulkhead, upgrades_max = settings.bulkhead, streams_max(settings.bulkhead)
+    concurrent_max = bulkhead.concurrent_max + (0 if settings.limits_streams else upgrades_max)
     retries_min = concurrent_max if retries_all else math.ceil(budget.per_second_min * _RETRY_S)
     threshold = {
         "max_connections": concurrent_max if bulkhead.queue_max else _NO_LIMIT,
@@ -300,7 +302,14 @@ def limits(
         },
         "track_remaining": True,
     }
-    return {"thresholds": [threshold]}
+    of_upgrades = {
+        **threshold,
+        "priority": "HIGH",
+        "max_connections": _NO_LIMIT,
+        "max_pending_requests": upgrades_max,
+        "max_requests": upgrades_max,
+    }
+    return {"thresholds": [threshold, of_upgrades]}
 
 
 def outlier_settings(settings: ServiceSettings, *, has_fallback: bool) -> OutlierSettings | None:

@@ -12,7 +12,7 @@ from typing import Final
 
 from raftreg.mesh.proxy_config import InboundBody, ProxyConfig, UpstreamBody, exposed_at
 from raftreg.mesh.resilience.retry_on import UNBEGUN_HEADER
-from raftreg.mesh.types import Reason
+from raftreg.mesh.types import Failure, Reason
 from raftreg.mesh.upstream import MeshTable
 from raftreg_agent.mesh.xds.resources.access import connection_filter, intentions_filters
 from raftreg_agent.mesh.xds.resources.breaker import breaker_filter
@@ -54,6 +54,9 @@ _LOCAL_REPLIES: Final[Sequence[tuple[Sequence[str], Reason, int | None]]] = (
 #: Flags of calls that did not reach the service: over the limit, no instance, no connection.
 _UNBEGUN: Final = frozenset({"UO", "UH", "UF"})
 _NOT_PASSED_ON: Final[Json] = {"header": {"key": UNBEGUN_HEADER, "value": "1"}}
+_NOT_CONNECTED: Final[Json] = {
+    "header": {"key": "x-raftreg-detail", "value": Failure.CONNECT.value}
+}
 
 
 def outbound_listener(
@@ -201,6 +204,8 @@ def _reply(flags: Sequence[str], reason: Reason, status: int | None, *, inbound:
     mapper = _reason({"response_flag_filter": {"flags": list(flags)}}, reason)
     if inbound and _UNBEGUN.issuperset(flags):
         mapper["headers_to_add"].append(_NOT_PASSED_ON)
+    if "UF" in flags:
+        mapper["headers_to_add"].append(_NOT_CONNECTED)
     return mapper if status is None else {**mapper, "status_code": status}
 
 

@@ -90,11 +90,21 @@ def inbound_routes(config: ProxyConfig, table: MeshTable) -> Json:
     timeouts = table.upstreams[inbound.service].peer_timeouts or settings.timeouts
     action = {"cluster": INBOUND, **_times(timeouts)}
     route = {"match": {"prefix": "/"}, "route": action}
-    made = _route_table(INBOUND, [route], filters)
+    made = _route_table(INBOUND, [_for_upgrades(route), route], filters)
     return {
         **made,
         "request_headers_to_remove": [SOURCE_HEADER, PATH_HEADER, READ_HEADER],
         "response_headers_to_remove": [UNBEGUN_HEADER],  # only the proxy may send it
+    }
+
+
+def _for_upgrades(route: Json) -> Json:
+    """Return a route for the upgrades among the calls of another one; see `clusters.limits`."""
+    headers = [*route["match"].get("headers", ()), {"name": "upgrade", "present_match": True}]
+    return {
+        **route,
+        "match": {**route["match"], "headers": headers},
+        "route": {**route["route"], "priority": "HIGH"},
     }
 
 
@@ -120,7 +130,7 @@ def _matches(chain: Mapping[str, Any]) -> list[tuple[RouteHTTPMatch, Sequence[st
 class _Rule:
     """A rule of a routing table.
 
-    It becomes two routes if its methods have different retry policies.
+    It becomes a route for upgrades, and one for each retry policy of its methods.
 
     Args:
         match: Conditions on the request.
@@ -147,6 +157,11 @@ class _Rule:
         self._first = legs[0][0]  # retries and rewrite are the same for all legs
 
     def routes(self) -> list[Json]:
+        """Return the routes in their order."""
+        routes = self._by_method()
+        return [_for_upgrades(routes[0]), *routes]
+
+    def _by_method(self) -> list[Json]:
         """Return one route, or one for idempotent methods and one for all others."""
         retry = retries_of_route(self._settings, self._first.retry)
         unsafe_retry = unsafe(retry)
@@ -216,7 +231,12 @@ class _Rule:
         spec = self._spec(leg)
         filters = version_of(leg) if self._logs_versions else {}
         if spec.settings.breaker is not None and not spec.has_fallback:
-            filters |= breaker_of(spec.name, spec.settings.breaker)
+            filters |= breaker_of(
+                spec.name,
+                spec.settings.breaker,
+                self._limit_s(leg),
+                counts_500=spec.settings.breaker_counts_500,
+            )
         return {**made, "typed_per_filter_config": filters} if filters else made
 
     def _slowest(self) -> Routed:
