@@ -19,6 +19,7 @@ from raftreg.model import Session
 from raftreg.schema.fields import Fields
 from raftreg.schema.json import dumps
 from raftreg.server.access.permissions import require_by_state, unwritten_head
+from raftreg.server.catalog.own_node import until_registered
 from raftreg.server.catalog.spelling import as_stored
 from raftreg.server.expiry.renewals import Renewal
 from raftreg.server.handlers import Endpoints, ReadRequest
@@ -66,7 +67,9 @@ class Sessions(Endpoints):
             node=node,
             ttl_min_s=self._context.settings.session_ttl_min_s,
         )
-        command = await as_stored(self._context.reads, SessionCreate(session=session))
+        command = SessionCreate(session=session)
+        await until_registered(self._context, request, command)
+        command = await as_stored(self._context.reads, command)
         outcome = await self._context.store.write(request, command)
         return Reply(dumps({"ID": outcome.result}), head=write_head(outcome))
 

@@ -8,6 +8,7 @@ from raftreg.core import txn
 from raftreg.core.commands import Txn
 from raftreg.core.results import TxnItem, TxnResult
 from raftreg.errors import InvalidRequest
+from raftreg.http.access.authorizer import WaitingCaller
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, authorization_of
 from raftreg.http.operation import DATACENTER, Flag, Param, operation
 from raftreg.http.params import Consistency, ReadOptions
@@ -16,6 +17,7 @@ from raftreg.http.reply import Reply, value_reply
 from raftreg.http.request_options import options_of
 from raftreg.schema.catalog.json import Json, check_json, node_json, node_service_json
 from raftreg.server.access.permissions import require_by_state
+from raftreg.server.catalog.own_node import until_registered
 from raftreg.server.catalog.spelling import as_stored, respelled
 from raftreg.server.handlers import Endpoints
 from raftreg.server.kv.json import kv_json
@@ -60,6 +62,7 @@ class Transactions(Endpoints):
         command = Txn(operations=operations)
         if access is not UNCHECKED:
             return await self._run_allowed(request, command, options)
+        await until_registered(self._context, request, command)
         command = await as_stored(self._context.reads, command, options)
         result, head, reads = await self._result(request, command, options)
         return _answer(request, result, head, pretty=options.pretty, reads=reads)
@@ -74,6 +77,8 @@ class Transactions(Endpoints):
             await require_by_state(
                 reads, request, lambda access: shown.require(access, reads.state), options
             )
+            if await until_registered(self._context, request, command):
+                shown.require(WaitingCaller(request).check(), reads.state)
         except OperationsDenied as denied:
             result = TxnResult(ok=False, errors=denied.errors)
             return _answer(request, result, b"", pretty=options.pretty, reads=is_read_only(command))

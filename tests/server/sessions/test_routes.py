@@ -53,8 +53,9 @@ async def test_a_sessions_life(api: Running) -> None:
     assert (status, session in body) == (404, True)
 
 
-async def test_defaults(api: Running) -> None:
+async def test_defaults(api: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """A session without a body is on the server's node, with lock delay 15 s and serfHealth."""
+    monkeypatch.setattr("raftreg.server.catalog.own_node.REGISTRATION_WAIT_S", 0.0)
     status, body, _ = await api.ask("PUT", "/v1/session/create")
     assert (status, body) == (500, "Missing node registration")
     await api.register("s1", Check=SERF)
