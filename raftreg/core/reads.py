@@ -17,7 +17,7 @@ For each query, a function `topics_…` returns the topics that a watcher of the
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Generic, TypeVar
 
 import msgspec
@@ -175,15 +175,40 @@ def topics_instances() -> tuple[Topic, ...]:
     return (("services", ""), ("instances", ""), ("nodes", ""))
 
 
+def look_up(
+    catalog: Catalog,
+    name: str,
+    read: Callable[[Catalog, Sequence[ServiceInstance]], Sequence[_T]],
+    *,
+    connected: bool = False,
+) -> Iterable[_T | None]:
+    """Return what `read` finds for the present instances of a service, or its mesh endpoints.
+
+    If the service has to be read in slices (`CatalogRows.pinned`), the result is an iterator. Then
+    `read` gets one row at a time, and None is a step without a result.
+    """
+    pinned = catalog.pinned(name)
+    if pinned is None:
+        return read(catalog, catalog.connected(name) if connected else catalog.instances(name))
+
+    def steps() -> Iterator[_T | None]:
+        for row in (yield from pinned.scan_instances(name, connected=connected)):
+            yield from read(pinned, (row,)) or (None,)
+
+    return steps()
+
+
 def service_instances(
     catalog: Catalog,
     name: str,
     tags: Sequence[str] = (),
     node_meta: MetaFilter = (),
-) -> Found[list[ServiceEntry]]:
-    """Return the instances of a service with all of these tags, without checks, by node and id."""
+) -> Found[Iterable[ServiceEntry | None]]:
+    """`look_up` the instances with all of these tags, without checks, by node and id."""
     index = catalog.last_change(topics_service(name))
-    return Found(index, entries_of(catalog, catalog.instances(name), tags, node_meta))
+    return Found(
+        index, look_up(catalog, name, lambda at, rows: entries_of(at, rows, tags, node_meta))
+    )
 
 
 def topics_service(name: str) -> tuple[Topic, ...]:
@@ -274,15 +299,18 @@ def topics_checks_of_node(name: str) -> tuple[Topic, ...]:
 
 def checks_of_service(
     catalog: Catalog, name: str, node_meta: MetaFilter = ()
-) -> Found[list[Check]]:
-    """Return the checks of a service's instances, without those of their nodes, by node and id."""
+) -> Found[Iterable[Check | None]]:
+    """`look_up` the checks of a service, without those of its nodes, by node and id."""
+
+    def checks(at: Catalog, rows: Iterable[ServiceInstance]) -> list[Check]:
+        return [
+            check
+            for entry in entries_of(at, rows, (), node_meta)
+            for check in at.checks_of_instance(entry.node.name, entry.service.id)
+        ]
+
     index = catalog.last_change(topics_checks_of_service(name))
-    checks = [
-        check
-        for entry in entries_of(catalog, catalog.instances(name), (), node_meta)
-        for check in catalog.checks_of_instance(entry.node.name, entry.service.id)
-    ]
-    return Found(index, checks)
+    return Found(index, look_up(catalog, name, checks))
 
 
 def topics_checks_of_service(name: str) -> tuple[Topic, ...]:

@@ -54,6 +54,7 @@ from raftreg.dns.question import (
     read_name,
 )
 from raftreg.model import SERVER_SERVICE, Node
+from raftreg.slices import Steps, listed
 
 NAME_SERVERS_MAX = 3
 CNAME_CHAIN_MAX = 3
@@ -167,11 +168,11 @@ class Collector:
         """Do as `_collect` for a parsed name, from `question.view`."""
         match lookup:
             case ServiceName() | ConnectName():
-                self._service(draft, question, lookup)
+                _begin(draft, self._service(draft, question, lookup))
             case IngressName() | QueryName():
                 self._external(draft, question, _query_key(lookup))
             case VirtualName():
-                self._virtual(draft, question, lookup)
+                _begin(draft, self._virtual(draft, question, lookup))
             case NodeName():
                 self._node(draft, question, lookup)
             case AddressName():
@@ -243,19 +244,22 @@ class Collector:
 
     # -- services ------------------------------------------------------------------------------
 
-    def _service(self, draft: Draft, question: Question, lookup: ServiceName | ConnectName) -> None:
+    def _service(
+        self, draft: Draft, question: Question, lookup: ServiceName | ConnectName
+    ) -> Steps[None]:
         """Answer with the healthy instances of a service, in random order."""
         catalog, view = self._catalog_lookup, question.view
         only_passing = self._settings.only_passing
         if isinstance(lookup, ConnectName):
             draft.topics = topics_health_connected(lookup.name)
-            rows = catalog.connect_instances(view, lookup.name, only_passing=only_passing)
+            found = catalog.connect_instances(view, lookup.name, only_passing=only_passing)
         else:
             draft.topics = topics_health_service(lookup.name)
-            rows = catalog.instances(view, lookup.name, lookup.tag, only_passing=only_passing)
+            found = catalog.instances(view, lookup.name, lookup.tag, only_passing=only_passing)
+        rows: list[Row] = found if isinstance(found, list) else (yield from listed(found))
         self._rng.shuffle(rows)
         draft.shuffles = True
-        self._add_instances(draft, question, rows, self._ttls.of(lookup.name))
+        yield from self._add_instances(draft, question, rows, self._ttls.of(lookup.name))
 
     def _external(self, draft: Draft, question: Question, key: QueryKey) -> None:
         """Answer with the result of a prepared query or a gateway lookup, in its order."""
@@ -275,7 +279,7 @@ class Collector:
                 if key.kind is LookupKind.INGRESS:
                     rows = self._healthy(rows)
                 question = self._after_failover(question, key.datacenter, found.datacenter.lower())
-                self._add_instances(draft, question, rows, ttl_s)
+                _begin(draft, self._add_instances(draft, question, rows, ttl_s))
 
     def _healthy(self, rows: list[Row]) -> list[Row]:
         """Return the healthy instances in random order."""
@@ -284,16 +288,14 @@ class Collector:
         self._rng.shuffle(found)
         return found
 
-    def _add_instances(self, draft: Draft, question: Question, rows: list[Row], ttl_s: int) -> None:
+    def _add_instances(
+        self, draft: Draft, question: Question, rows: list[Row], ttl_s: int
+    ) -> Iterator[None]:
         """Answer with these instances, in this order. Without any, the name does not exist."""
         draft.exists = bool(rows)
         draft.work += len(rows) // _ROWS_OF_RECORD
         add = self._add_srvs if question.rdtype == SRV else self._add_addresses
-        steps = add(draft, question, rows, ttl_s)
-        for count, _ in enumerate(steps):
-            if max(draft.work, count // 2) > AT_ONCE_MAX:
-                draft.rest = steps
-                return
+        return add(draft, question, rows, ttl_s)
 
     def _add_srvs(
         self, draft: Draft, question: Question, rows: list[Row], ttl_s: int
@@ -311,7 +313,7 @@ class Collector:
         for row in found.values():
             target = question.zone.namer.target(row[0], row[1], question.name)
             if target is not None:
-                self._add_srv(draft, question, row, target, ttl_s)
+                yield from self._add_srv(draft, question, row, target, ttl_s)
             if len(draft.answers) > question.answers_max:
                 return
             yield
@@ -335,15 +337,18 @@ class Collector:
                     return
         if aliases and not draft.answers and question.rdtype in (A, AAAA, ANY):
             # A name has one CNAME or none (RFC 1034, 3.6.2); addresses are the better answer.
-            self._add_cname(draft, question, self._choose_alias(question, aliases), ttl_s)
+            yield from self._add_cname(
+                draft, question, self._choose_alias(question, aliases), ttl_s
+            )
 
     def _add_srv(
         self, draft: Draft, question: Question, row: Row, target: records.Target, ttl_s: int
-    ) -> None:
+    ) -> Steps[None]:
         """Add an SRV record for an instance, with the addresses of its target."""
         instance, node, _ = row
         answer = records.srv(question.name, ttl_s, _weight(row), instance.port, target.name)
-        draft.add(answer, *self._target_records(draft, question, target, node, ttl_s))
+        extras = yield from self._target_records(draft, question, target, node, ttl_s)
+        draft.add(answer, *extras)
 
     def _choose_alias(self, question: Question, aliases: list[dns.name.Name]) -> dns.name.Name:
         """Choose one of several host names.
@@ -362,7 +367,7 @@ class Collector:
 
     def _target_records(
         self, draft: Draft, question: Question, target: records.Target, node: Node, ttl_s: int
-    ) -> list[dns.rrset.RRset]:
+    ) -> Steps[list[dns.rrset.RRset]]:
         """Return the additional records of an SRV answer: target addresses, node metadata.
 
         With a host name as target, the draft can't be cached and may need further lookups.
@@ -371,30 +376,31 @@ class Collector:
             extras = [records.address_record(target.name, ttl_s, target.address)]
         else:
             draft.topics = None
-            extras = self._host_records(draft, question, target.name, (A, AAAA), ttl_s)
+            extras = yield from self._host_records(draft, question, target.name, (A, AAAA), ttl_s)
         if self._settings.node_meta_txt:
             owner = question.zone.namer.of_node(node.name)
             if owner is not None:
                 extras.extend(records.txt(owner, self._settings.node_ttl_s, node.meta))
         return extras
 
-    def _virtual(self, draft: Draft, question: Question, lookup: VirtualName) -> None:
+    def _virtual(self, draft: Draft, question: Question, lookup: VirtualName) -> Steps[None]:
         """Answer with the virtual addresses of a service. A service may exist without any."""
-        addresses = self._catalog_lookup.virtual(question.view, lookup.name)
+        addresses = yield from self._catalog_lookup.virtual(question.view, lookup.name)
         draft.exists = addresses is not None
         for address in addresses or ():
             self._add_address(draft, question, address, self._settings.node_ttl_s)
+            yield
 
     # -- host names ----------------------------------------------------------------------------
 
     def _add_cname(
         self, draft: Draft, question: Question, target: dns.name.Name, ttl_s: int
-    ) -> None:
+    ) -> Steps[None]:
         """Answer with a CNAME record and the known records of its target."""
         draft.topics = None
         draft.add(records.cname(question.name, ttl_s, target))
         rdtypes = (A, AAAA) if question.rdtype == ANY else (question.rdtype,)
-        for answer in self._host_records(draft, question, target, rdtypes, ttl_s):
+        for answer in (yield from self._host_records(draft, question, target, rdtypes, ttl_s)):
             if answer.name != question.name:  # ends a loop of CNAMEs
                 draft.add(answer)
 
@@ -405,7 +411,7 @@ class Collector:
         name: dns.name.Name,
         rdtypes: Iterable[dns.rdatatype.RdataType],
         ttl_s: int,
-    ) -> list[dns.rrset.RRset]:
+    ) -> Steps[list[dns.rrset.RRset]]:
         """Return the records of a host name, from the view or from external lookups.
 
         Lookups that are still to be done are added to `draft.missing`.
@@ -419,6 +425,7 @@ class Collector:
                     nested.missing = draft.missing
                     inner = msgspec.structs.replace(question.of(name, rdtype), zone=zone)
                     self._collect(nested, inner)
+                    yield from _until_looked_up(nested)
                     draft.work += nested.work
                     found.extend(nested.answers)  # of a large service only the first ones
             return _without_duplicates(found)
@@ -451,7 +458,7 @@ class Collector:
             and target.name != question.name
             and question.rdtype in (A, AAAA, ANY)
         ):
-            self._add_cname(draft, question, target.name, ttl_s)
+            _begin(draft, self._add_cname(draft, question, target.name, ttl_s))
             return  # a CNAME has no other records beside it
         texts = records.txt(question.name, ttl_s, node.meta)
         if question.rdtype in (TXT, ANY):
@@ -508,9 +515,8 @@ class Collector:
 
     def _name_servers(self, question: Question) -> list[tuple[dns.name.Name, IPAddress]]:
         """Return names and addresses of up to `NAME_SERVERS_MAX` servers of the cluster."""
-        found = self._catalog_lookup.instances(
-            question.view, SERVER_SERVICE, "", only_passing=False
-        )
+        rows = self._catalog_lookup.instances(question.view, SERVER_SERVICE, "", only_passing=False)
+        found = list(filter(None, rows))
         self._rng.shuffle(found)
         targets = {
             target.name: target.address
@@ -518,6 +524,23 @@ class Collector:
             if target is not None and target.address is not None
         }
         return list(targets.items())[:NAME_SERVERS_MAX]
+
+
+def _begin(draft: Draft, steps: Iterator[None]) -> None:
+    """Run the first steps of a draft, and leave any others to `Draft.rest`."""
+    for count, _ in enumerate(steps):
+        if max(draft.work, count // 2) > AT_ONCE_MAX:
+            draft.rest = steps
+            return
+
+
+def _until_looked_up(draft: Draft) -> Steps[None]:
+    """Continue a draft until it has the records that are made at once."""
+    if draft.rest is not None and not draft.work:
+        for _ in draft.rest:
+            if draft.work > AT_ONCE_MAX:
+                return
+            yield
 
 
 def _without_duplicates(found: Iterable[dns.rrset.RRset]) -> list[dns.rrset.RRset]:

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Collection, Iterable
+from functools import partial
 
 from raftreg.core.catalog.addresses import canonical
 from raftreg.core.catalog.table import Catalog
-from raftreg.core.reads import topics_nodes
+from raftreg.core.reads import look_up, topics_nodes
 from raftreg.dns.question import IPAddress
 from raftreg.model import Node, ServiceInstance, Status, worst_status
+from raftreg.slices import Steps
 
 #: Instances with one address that are read for a reverse query.
 REVERSE_INSTANCES_MAX = 2048
@@ -32,8 +34,10 @@ class CatalogLookup:
         self._version: tuple[Catalog, int] | None = None
         self._nodes: dict[str, list[str]] = {}
 
-    def instances(self, view: Catalog, name: str, tag: str, *, only_passing: bool) -> list[Row]:
-        """Return the instances of a service that are healthy enough for an answer.
+    def instances(
+        self, view: Catalog, name: str, tag: str, *, only_passing: bool
+    ) -> Iterable[Row | None]:
+        """`look_up` the instances of a service that are healthy enough for an answer.
 
         Args:
             view: The catalog.
@@ -41,16 +45,19 @@ class CatalogLookup:
             tag: A tag in lower case; "" for any.
             only_passing: Exclude instances in state warning.
         """
-        tagged = (row for row in view.instances(name) if _has_tag(row, tag))
-        return _healthy(view, tagged, only_passing=only_passing)
+        return look_up(view, name, partial(_healthy, tag=tag, only_passing=only_passing))
 
-    def connect_instances(self, view: Catalog, name: str, *, only_passing: bool) -> list[Row]:
-        """Return the proxies and native instances that accept mesh connections for a service."""
-        return _healthy(view, view.connected(name), only_passing=only_passing)
+    def connect_instances(
+        self, view: Catalog, name: str, *, only_passing: bool
+    ) -> Iterable[Row | None]:
+        """`look_up` the proxies and native instances that accept mesh connections for a service."""
+        return look_up(view, name, partial(_healthy, only_passing=only_passing), connected=True)
 
-    def virtual(self, view: Catalog, name: str) -> list[IPAddress] | None:
+    def virtual(self, view: Catalog, name: str) -> Steps[list[IPAddress] | None]:
         """Return the virtual addresses of a service; None if the service does not exist."""
-        rows = [*view.instances(name), *view.connected(name)]
+        view = view.pinned(name) or view
+        rows = yield from view.scan_instances(name)
+        rows += yield from view.scan_instances(name, connected=True)
         texts = {
             tagged.address
             for row in rows
@@ -79,10 +86,14 @@ def is_served(status: Status, *, only_passing: bool) -> bool:
     return status is Status.PASSING or (status is Status.WARNING and not only_passing)
 
 
-def _healthy(view: Catalog, rows: Iterable[ServiceInstance], *, only_passing: bool) -> list[Row]:
+def _healthy(
+    view: Catalog, rows: Iterable[ServiceInstance], *, tag: str = "", only_passing: bool
+) -> list[Row]:
     """Return the instances that are healthy enough for an answer, with their nodes and health."""
     found = []
     for instance in rows:
+        if tag and not any(tag == one.lower() for one in instance.tags):
+            continue
         node = view.nodes.get(instance.node)
         status = health(view, instance)
         if node is not None and is_served(status, only_passing=only_passing):
@@ -94,11 +105,6 @@ def health(view: Catalog, instance: ServiceInstance) -> Status:
     """Return the worst status among the checks of an instance and of its node."""
     own = view.checks_of_instance(instance.node, instance.id)
     return worst_status((*view.checks_of_node_itself(instance.node), *own))
-
-
-def _has_tag(instance: ServiceInstance, tag: str) -> bool:
-    """Return True if an instance has a tag (in lower case), or if the tag is ""."""
-    return not tag or any(tag == one.lower() for one in instance.tags)
 
 
 def as_ip(text: str) -> IPAddress | None:

@@ -33,7 +33,6 @@ def remote_endpoints(
     catalog: Catalog, wanted: Instances, datacenter: str, host: Node
 ) -> Steps[tuple[Endpoint, ...]]:
     """Return the endpoints of a target for the proxies of a host, sorted by key."""
-    yield from catalog.prefetch(wanted.service)
     ranked: list[tuple[bytes, int, ServiceInstance]] = []
     for at, row in enumerate(list(catalog.connected(wanted.service))):
         rank = blake2b(ascii((host.name, row.node, row.id)).encode(), 12)

@@ -7,7 +7,7 @@ as its node if it belongs to none. Only the list of service names does without `
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from copy import copy
 from itertools import filterfalse
 from typing import Final, TypeVar
@@ -236,9 +236,17 @@ class VisibleCatalog(Catalog):
         rows = self._complete.scan_checks(status)
         return (row if row and self._shows(row) else None for row in rows)
 
-    def prefetch(self, name: str) -> Iterator[None]:
-        """See `CatalogRows.prefetch`."""
-        return self._complete.prefetch(name)
+    def scan_instances(
+        self, name: str, *, connected: bool = False
+    ) -> Generator[None, None, list[ServiceInstance]]:
+        """See `CatalogRows.scan_instances`."""
+        rows = yield from self._complete.scan_instances(name, connected=connected)
+        return [] if connected and rows and not self.shows_service(name) else self._only(rows)
+
+    def pinned(self, name: str) -> VisibleCatalog | None:
+        """See `CatalogRows.pinned`."""
+        found = self._complete.pinned(name)
+        return None if found is None else self.over(found)
 
     def all_services(self) -> list[ServiceInstance]:
         """See `CatalogRows.all_services`."""

@@ -26,8 +26,13 @@ def frozen(catalog: _T) -> _T:
     found = copy(catalog)
     for name, table in vars(catalog).items():
         if isinstance(table, dict):
-            setattr(found, name, table | _changeable(table))
+            setattr(found, name, frozen_table(table))
     return found
+
+
+def frozen_table(table: dict[_K, _T]) -> dict[_K, _T]:
+    """Return a copy of one table, for reading."""
+    return table | _changeable(table)
 
 
 def writable(table: dict[_K, Any], key: _K) -> dict[Any, Any]:

@@ -10,9 +10,9 @@ spelling. All other methods expect a name as it is stored.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from itertools import islice
-from typing import TypeVar
+from typing import Self, TypeVar
 
 import msgspec
 
@@ -249,13 +249,21 @@ class CatalogRows:
             return iter(self.checks_by_state(status))
         return iter(sorted(self.all_checks(), key=lambda row: (row.node, row.check_id)))
 
-    def prefetch(self, name: str) -> Iterator[None]:
-        """Return steps after which a service's instances and checks are quick to read.
+    def scan_instances(
+        self, name: str, *, connected: bool = False
+    ) -> Generator[None, None, list[ServiceInstance]]:
+        """Return `instances` or `connected` in steps. Only a packed catalog needs any."""
+        yield from ()
+        return self.connected(name) if connected else self.instances(name)
 
-        A scan of a `frozen` catalog runs them before each service.
+    def pinned(self, name: str) -> Self | None:
+        """Return a copy in which a service no longer changes, if it has to be read in slices.
+
+        That covers its instances and mesh endpoints, with their nodes and checks. It costs far less
+        than `frozen`. None: read the service at once.
         """
-        del name  # only a packed catalog has steps
-        return iter(())
+        del name
+        return None
 
     def load(
         self, nodes: Iterable[Node], services: Iterable[ServiceInstance], checks: Iterable[Check]

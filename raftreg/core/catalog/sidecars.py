@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from raftreg.core import reads
 from raftreg.core.catalog.rows import mesh_service
@@ -54,9 +54,13 @@ def represented(
     return at_port or ([] if named else here)
 
 
-def paired(catalog: Catalog, name: str) -> list[Paired]:
-    """Return the instances of a service with their sidecars, then sidecars without an instance."""
-    sidecars = [row for row in catalog.connected(name) if is_sidecar(row)]
+def paired(catalog: Catalog, name: str) -> Iterator[Paired | None]:
+    """Yield the instances of a service with their sidecars, then sidecars without an instance.
+
+    None marks a step without a result.
+    """
+    instances = yield from catalog.scan_instances(name)
+    sidecars = list(filter(is_sidecar, (yield from catalog.scan_instances(name, connected=True))))
     taken = named_instances(sidecars)
     beside: dict[tuple[str, str], list[ServiceInstance]] = {}
     alone: list[Paired] = []
@@ -66,7 +70,10 @@ def paired(catalog: Catalog, name: str) -> list[Paired]:
             beside.setdefault((row.node, row.id), []).append(sidecar)
         if not rows:
             alone.append((sidecar, (sidecar,)))
-    return [(row, beside.get((row.node, row.id), ())) for row in catalog.instances(name)] + alone
+        yield None
+    for row in instances:
+        yield row, beside.get((row.node, row.id), ())
+    yield from alone
 
 
 def entries(
@@ -92,11 +99,23 @@ def health_service(
     node_meta: MetaFilter = (),
 ) -> Found[list[ServiceEntry]]:
     """Return the result of `reads.health_service`, with the checks of sidecars."""
-    found = entries(catalog, paired(catalog, name), tags, node_meta)
-    return Found(
-        catalog.last_change(topics_health_service(name)),
-        [entry for entry in found if not passing_only or entry.status is Status.PASSING],
-    )
+    found = scan_health(catalog, name, tags, passing_only, node_meta)
+    return Found(catalog.last_change(topics_health_service(name)), list(filter(None, found)))
+
+
+def scan_health(
+    catalog: Catalog, name: str, tags: Sequence[str], passing_only: bool, node_meta: MetaFilter
+) -> Iterable[ServiceEntry | None]:
+    """Return the entries of `health_service` in the form of `reads.look_up`."""
+
+    def steps(at: Catalog) -> Iterator[ServiceEntry | None]:
+        for pair in paired(at, name):
+            found = entries(at, (pair,), tags, node_meta) if pair else []
+            is_wanted = found and (not passing_only or found[0].status is Status.PASSING)
+            yield found[0] if is_wanted else None
+
+    pinned = catalog.pinned(name)
+    return list(filter(None, steps(catalog))) if pinned is None else steps(pinned)
 
 
 def topics_health_service(name: str) -> tuple[Topic, ...]:

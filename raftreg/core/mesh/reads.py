@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
@@ -16,6 +16,7 @@ from raftreg.core.reads import (
     MetaFilter,
     ServiceEntry,
     entries_of,
+    look_up,
     topics_config,
     topics_instances,
     with_checks,
@@ -51,10 +52,13 @@ class GatewayService(msgspec.Struct, frozen=True, kw_only=True):
 
 def connected(
     catalog: Catalog, name: str, tags: Sequence[str] = (), node_meta: MetaFilter = ()
-) -> Found[list[ServiceEntry]]:
-    """Return the mesh endpoints of a service (proxies, native instances) by node and id."""
+) -> Found[Iterable[ServiceEntry | None]]:
+    """`look_up` the mesh endpoints of a service (proxies, native instances) by node and id."""
     index = catalog.last_change(topics_connected(name))
-    return Found(index, entries_of(catalog, catalog.connected(name), tags, node_meta))
+    found = look_up(
+        catalog, name, lambda at, rows: entries_of(at, rows, tags, node_meta), connected=True
+    )
+    return Found(index, found)
 
 
 def topics_connected(name: str) -> tuple[Topic, ...]:

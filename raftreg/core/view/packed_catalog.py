@@ -5,16 +5,17 @@ Two reads of a row return equal objects, but not always the same one.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from copy import copy
 from itertools import islice
 from operator import attrgetter
 from typing import Any, Final, Self, TypeVar
+from weakref import WeakValueDictionary
 
 import msgspec
 
 from raftreg.core.catalog.addresses import bucket, canonical
-from raftreg.core.catalog.frozen import writable
+from raftreg.core.catalog.frozen import frozen_table, writable
 from raftreg.core.catalog.interning import intern_check
 from raftreg.core.catalog.rows import mesh_service
 from raftreg.core.catalog.table import Catalog
@@ -39,7 +40,7 @@ _CHECK_COLUMNS: Final = (_check_id, attrgetter("service_id"), attrgetter("status
 #: A check with larger tags is stored with `_TAGS_OF_INSTANCE`, and shares them when read.
 TAGS_BYTES_MAX: Final = 4096
 _TAGS_OF_INSTANCE: Final = ("",)
-#: `prefetch` unpacks a service with more instances in steps.
+#: A service with more instances and mesh endpoints is read in steps.
 AT_ONCE_MAX: Final = 200
 
 
@@ -69,6 +70,9 @@ class PackedCatalog(Catalog):
         #: False during writes, whose reads would fill the caches with rows that no client wants.
         self._caches = True
         self._is_copy = False
+        self._scanned = ""  # the last service of `scan_instances`
+        #: Results of `pinned` since the last write, for as long as they are being read.
+        self._pinned: WeakValueDictionary[str, Self] = WeakValueDictionary()
 
     def __copy__(self) -> Self:
         found = object.__new__(type(self))
@@ -168,25 +172,51 @@ class PackedCatalog(Catalog):
                     yield None
             yield from map(self._tagged, sorted(rows, key=_check_id)) if rows else (None,)
 
-    def prefetch(self, name: str) -> Iterator[None]:
-        """See `CatalogRows.prefetch`. A copy caches the rows of only one service."""
-        for packed in (self.packed_instances, self.packed_checks) if self._is_copy else ():
-            packed.clear_cache()
+    def scan_instances(
+        self, name: str, *, connected: bool = False
+    ) -> Generator[None, None, list[ServiceInstance]]:
+        """See `CatalogRows.scan_instances`. A `frozen` copy caches only its last service."""
+        if not self._is_copy:
+            return (yield from super().scan_instances(name, connected=connected))
+        if name != self._scanned:
+            self._scanned = name
+            self.packed_instances.clear_cache()
+            self.packed_checks.clear_cache()
+        table, column = (self._connected, _MESH_SERVICE) if connected else (self._instances, _NAME)
+        found: list[ServiceInstance] = []
+        for node in sorted(dict.fromkeys(self._nodes_of(table, name))):
+            found += yield from self.packed_instances.scan(node, column, fold(name))
             yield
-        has_sidecars = bool(self._nodes_of(self._connected, name))
-        for table in (self._instances, self._connected):
-            if len(self._nodes_of(table, name)) > AT_ONCE_MAX:
-                for row in self._of_service(table, name):
-                    self.checks_of_instance(row.node, row.id)
-                    if has_sidecars and table is self._instances:
-                        self.service(row.node, row.id)  # as `sidecars.represented` reads it
-                    yield
+        return found
+
+    def pinned(self, name: str) -> Self | None:
+        """See `CatalogRows.pinned`. The copy reads and fills the caches of this catalog."""
+        key, count = fold(name), 0
+        names = (key, *self._spellings.get(key, ()))
+        for each in names:
+            count += len(self._instances.get(each, ())) + len(self._connected.get(each, ()))
+        if count <= AT_ONCE_MAX:
+            return None
+        found = self if self._is_copy else self._pinned.get(key)
+        if found is None:
+            found = self._pinned[key] = copy(self)
+            found.packed_instances.original = self.packed_instances
+            found.packed_checks.original = self.packed_checks
+            vars(found).update(
+                nodes=copy(self.nodes),
+                _checks_of=frozen_table(self._checks_of),
+                _spellings={key: set(names[1:])},
+                _instances={each: list(self._instances.get(each, ())) for each in names},
+                _connected={each: list(self._connected.get(each, ())) for each in names},
+            )
+        return found
 
     # -- writes ------------------------------------------------------------------------------
 
     def apply_deltas(self, deltas: Iterable[CatalogDelta]) -> tuple[Topic, ...]:
         """See `Catalog.apply_deltas`."""
         self._caches = False
+        self._pinned.clear()
         try:
             return super().apply_deltas(deltas)
         finally:

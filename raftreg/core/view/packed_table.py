@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import zlib
 from collections import OrderedDict
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Generator, Hashable, Iterable, Iterator
 from copy import copy
 from typing import Final, Generic, Self, TypeVar
 
@@ -98,6 +98,8 @@ class PackedTable(Generic[_R]):
         self.dictionaries: list[bytes] = []
         #: Numbers of dictionaries, by the hash of the family.
         self._numbers: dict[int, int] = {}
+        #: A copy uses the cache of this table for the nodes that are still equal in both.
+        self.original: PackedTable[_R] | None = None
         self.clear_cache()
 
     def __copy__(self) -> Self:
@@ -116,13 +118,36 @@ class PackedTable(Generic[_R]):
         """Return the rows of a node that have a key, by id. `cache` keeps them unpacked."""
         if (known := self._cache.get((node, column, key))) is not None:
             return known[0]
+        if self.original is not None and (owner := self._cache_owner(node)) is not self:
+            return owner.find(node, column, key, cache=cache)
+        return self._collect((node, column, key), self._search(node, column, key), cache=cache)
+
+    def scan(self, node: str, column: int, key: str) -> Generator[None, None, tuple[_R, ...]]:
+        """Do as `find` in a copy, with a step for each row that has to be unpacked."""
+        query = node, column, key
+        if (known := self._cache_owner(node)._cache.get(query)) is not None:  # noqa: SLF001
+            return known[0]
+        matches = []
+        for match in self._search(node, column, key):
+            matches.append(match)
+            yield
+        return self._cache_owner(node)._collect(query, matches, cache=True)  # noqa: SLF001
+
+    def _cache_owner(self, node: str) -> PackedTable[_R]:
+        original = self.original
+        return original if original and original.nodes.get(node) is self.nodes.get(node) else self
+
+    def _collect(
+        self, query: tuple[str, int, str], matches: Iterable[tuple[int, _R, int]], *, cache: bool
+    ) -> tuple[_R, ...]:
+        """Return the result of `find` from that of `_search`."""
         rows, size_bytes = [], _ENTRY_BYTES
-        for _, row, row_bytes in self._search(node, column, key):
+        for _, row, row_bytes in matches:
             rows.append(row)
             size_bytes += _ROW_BYTES + row_bytes
         found = tuple(sorted(rows, key=self._columns[ID]) if len(rows) > 1 else rows)
-        if cache and size_bytes <= CACHE_BYTES_MAX:
-            self._cache[node, column, key] = found, size_bytes
+        if cache and size_bytes <= CACHE_BYTES_MAX and query not in self._cache:
+            self._cache[query] = found, size_bytes
             self._cache_bytes += size_bytes
             while self._cache_bytes > CACHE_BYTES_MAX:
                 self._cache_bytes -= self._cache.popitem(last=False)[1][1]

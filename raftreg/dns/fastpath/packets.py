@@ -282,7 +282,8 @@ class PacketCache:
     def _template(self, question: bytes, view: Catalog, since: int | None) -> _Template | None:
         """Return the template of a question.
 
-        None if it can't be cached. A template for a name that does not exist is not stored.
+        None if it can't be cached. A template for a name that does not exist is stored only if
+        it took slices to find that out.
         """
         key = question.lower()
         found = self._templates.get(key)
@@ -294,7 +295,7 @@ class PacketCache:
         except NotReady:
             self._keep(key, found)
             raise
-        if not exists:
+        if found.topics is None or not (exists or found.making):
             self._templates.pop(key, None)
             return None if found.topics is None else found
         self._keep(key, found)
@@ -364,7 +365,7 @@ class PacketCache:
             steps = _fill(template, draft, view.index, view.last_change(draft.topics or ()))
             made = at_once(steps) if draft.rest is None else start(steps)
             if isinstance(made, bool):
-                return made
+                return template.exists
             template.making = made
         raise NotReady(template.making)
 
@@ -446,7 +447,7 @@ class PacketCache:
 
 
 def _fill(template: _Template, draft: Draft, index: int, changed: int) -> Steps[bool]:
-    """Give a template the records of a draft from the view at an index; see `_refresh`."""
+    """Give a template the records of a draft from the view at an index; see `NotReady.ready`."""
     found = yield from answer_records(draft, template.name)
     template.topics = None if found is None else draft.topics
     template.exists = draft.exists and template.topics is not None
@@ -455,7 +456,7 @@ def _fill(template: _Template, draft: Draft, index: int, changed: int) -> Steps[
     template.directory, template.usage = draft.directory, draft.usage
     for ring in template.rings.values():
         ring.clear()
-    return template.exists
+    return template.topics is not None
 
 
 def _question_end(query: bytes) -> int | None:

@@ -158,18 +158,29 @@ class Assembler:
         found = self._render(ordered, total, with_txt=True) or self._render(
             ordered, total, with_txt=False
         )
-        low, high = 0, total
-        while found is None and low < high:
-            middle = (low + high + 1) // 2
-            if self._render(ordered, middle, with_txt=False) is None:
-                high = middle - 1
-            else:
-                low = middle
-        if found is None and low:
-            found = self._render(ordered, low, with_txt=False)
+        found = found or self._longest(ordered, total - 1)
         for count in (min(total, 1), 0):
             found = found or self._render(ordered, count, with_txt=False, with_extras=False)
         assert found is not None  # the question alone always fits
+        return found
+
+    def _longest(self, ordered: Sequence[AnswerRecord], high: int) -> Body | None:
+        """Build the longest packet without TXT, of at most `high` records; None if none fits.
+
+        A full packet of TCP takes milliseconds, so the search extrapolates from those that fit.
+        """
+        found, low, low_bytes, count = None, 0, 0, (high + 1) // 2
+        while low < high:
+            body = self._render(ordered, count, with_txt=False)
+            if body is None:
+                high, count = count - 1, (low + count) // 2
+                continue
+            size = len(body.rest)
+            more = (
+                (self._bytes_max - self._start - size) * (count - low) // max(size - low_bytes, 1)
+            )
+            found, low, low_bytes = body, count, size
+            count = min(count + max(more, 1), high)
         return found
 
     def _render(

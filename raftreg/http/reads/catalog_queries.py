@@ -6,6 +6,7 @@ Servers and agents run them on a `Catalog`. `raftreg.http.reads.discovery` has t
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -19,7 +20,7 @@ from raftreg.core.mesh import reads as mesh_reads
 from raftreg.core.reads import Found, MetaFilter, ServiceEntry
 from raftreg.errors import InvalidRequest
 from raftreg.http.params import ReadOptions
-from raftreg.model import Check, Node, Status
+from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.schema.catalog import json as catalog_json
 from raftreg.schema.catalog.json import CheckJson, HealthEntryJson, SidecarEntryJson
 from raftreg.schema.filter import Predicate, compile_filter, required_value, selected
@@ -28,8 +29,9 @@ from raftreg.schema.json import Members
 
 _INSTANCES: tuple[Topic, ...] = (("instances", ""),)
 _Name = tuple[str, list[str]]
-FindInstances = Callable[[Catalog, str, Sequence[str], MetaFilter], Found[list[ServiceEntry]]]
-FindHealth = Callable[[Catalog, str, Sequence[str], bool, MetaFilter], Found[list[ServiceEntry]]]
+_Entries = Iterable[ServiceEntry | None]
+FindInstances = Callable[[Catalog, str, Sequence[str], MetaFilter], Found[_Entries]]
+FindHealth = Callable[[Catalog, str, Sequence[str], bool, MetaFilter], _Entries]
 
 
 class Rows(msgspec.Struct, frozen=True):
@@ -50,11 +52,9 @@ class Rows(msgspec.Struct, frozen=True):
     def json(self, catalog: Catalog) -> Iterator[Mapping[str, Any] | None]:
         """Return the rows that the filter selects, rendered on demand."""
         found = self.find(catalog)
-        return (
-            map(self.render, found)
-            if self.holds is None
-            else selected(found, self.render, self.holds)
-        )
+        if self.holds is None and isinstance(found, list):
+            return map(self.render, found)
+        return selected(found, self.render, self.holds or (lambda _: True))
 
 
 class CatalogQuery(msgspec.Struct, frozen=True):
@@ -118,13 +118,28 @@ def health_query(
     """
     meta = options.node_meta
     rows = Rows(
-        lambda catalog: find(catalog, name, options.tags, options.passing, meta).value,
+        lambda catalog: find(catalog, name, options.tags, options.passing, meta),
         _instance_key,
         health_json,
         compile_filter(options.filter, HEALTH_ENTRY) if options.filter else None,
     )
     key = (kind, name, options.tags, options.passing, meta, options.filter)
     return CatalogQuery(key, topics, rows.json, rows)
+
+
+def _health(
+    catalog: Catalog,
+    name: str,
+    tags: Sequence[str],
+    passing: bool,
+    meta: MetaFilter,
+    *,
+    connected: bool = False,
+) -> _Entries:
+    def entries(at: Catalog, rows: Iterable[ServiceInstance]) -> list[ServiceEntry]:
+        return reads.with_checks(at, reads.entries_of(at, rows, tags, meta), passing_only=passing)
+
+    return reads.look_up(catalog, name, entries, connected=connected)
 
 
 def health_json(entry: ServiceEntry) -> HealthEntryJson:
@@ -220,9 +235,9 @@ def health_service_query(name: str, options: ReadOptions) -> CatalogQuery:
     """/v1/health/service/{name}."""
     if options.sidecars:
         topics = sidecars.topics_health_service(name)
-        return health_query("health-sidecars", name, options, topics, sidecars.health_service)
+        return health_query("health-sidecars", name, options, topics, sidecars.scan_health)
     topics = reads.topics_health_service(name)
-    return health_query("health-service", name, options, topics, reads.health_service)
+    return health_query("health-service", name, options, topics, _health)
 
 
 def health_checks_query(name: str, options: ReadOptions) -> CatalogQuery:
@@ -281,7 +296,7 @@ def catalog_connect_query(name: str, options: ReadOptions) -> CatalogQuery:
 def health_connect_query(name: str, options: ReadOptions) -> CatalogQuery:
     """/v1/health/connect/{name}."""
     topics = mesh_reads.topics_health_connected(name)
-    return health_query("health-connect", name, options, topics, mesh_reads.health_connected)
+    return health_query("health-connect", name, options, topics, partial(_health, connected=True))
 
 
 def node_services_query(name: str, options: ReadOptions) -> CatalogQuery:

@@ -184,11 +184,12 @@ def _page_json(catalog: Catalog, page: Page, holds: Predicate) -> Iterator[tuple
             break
         at += 1
         entries = yield from selected(catalog, name, page)
-        scanned += len(catalog.instances(name)) + 1
+        scanned += len((yield from catalog.scan_instances(name))) + 1
         if not entries or not holds(row := summary(name, entries)):
             continue
         returned += len(entries) if page.instances else 0
         rows.append({**row, "Instances": map(health_json, entries)} if page.instances else row)
+        yield None
     yield "Services", iter(rows)
     yield "After", cursor(names[at - 1]) if at < len(names) else ""
 

@@ -17,7 +17,7 @@ from raftreg.http.reads.rendered import RenderedCache
 from raftreg.model import ServiceInstance, Status
 from raftreg.schema.catalog.json import HealthEntryJson
 from raftreg.schema.filter_fields import fields_of
-from raftreg.slices import Steps
+from raftreg.slices import Steps, listed
 
 #: Limit for the values of one metadata key in a summary.
 META_VALUES_MAX: Final = 32
@@ -89,14 +89,16 @@ def selected(catalog: Catalog, name: str, selection: Selection) -> Steps[list[Se
 
     Names that differ in letter case have rows of their own.
     """
-    yield from catalog.prefetch(name)
     found: list[ServiceEntry] = []
     tags, meta = selection.tags, selection.node_meta
     if selection.sidecars:
-        pairs = [pair for pair in sidecars.paired(catalog, name) if _service_of(pair[0]) == name]
+        pairs = yield from listed(sidecars.paired(catalog, name))
+        pairs = [pair for pair in pairs if _service_of(pair[0]) == name]
     else:
-        pairs = [(row, ()) for row in catalog.instances(name) if row.name == name]
+        rows = yield from catalog.scan_instances(name)
+        pairs = [(row, ()) for row in rows if row.name == name]
     for at in range(0, len(pairs), _STEP_MAX):
+        yield
         part = pairs[at : at + _STEP_MAX]
         if selection.sidecars:
             entries = sidecars.entries(catalog, part, tags, meta)
@@ -104,7 +106,7 @@ def selected(catalog: Catalog, name: str, selection: Selection) -> Steps[list[Se
             entries = reads.entries_of(catalog, (row for row, _ in part), tags, meta)
             entries = reads.with_checks(catalog, entries, passing_only=False)
         found += filter(selection.holds, entries)
-        yield
+    yield
     return found
 
 

@@ -144,7 +144,7 @@ def call_keys(registry: Registry, service: str) -> dict[tuple[str, str], set[str
     """Return the keys under which callers report each instance, by its host and id."""
     return {
         (row.node, row.id): {f"{each.node}/{each.id}" for each in (row, *beside)}
-        for row, beside in paired(registry.catalog, service)
+        for row, beside in filter(None, paired(registry.catalog, service))
     }
 
 

@@ -115,13 +115,16 @@ class Endpoints:
         self._known: dict[tuple[str, str], tuple[Rows, Endpoint | None]] = {}
 
     def read(self, catalog: Catalog) -> Generator[None, None, tuple[Endpoint, ...]]:
-        """Return the endpoints at the time of one step, sorted by node and id."""
-        if not self._known:
-            yield from catalog.prefetch(self._wanted.service)
+        """Return the endpoints at the time of the first step, sorted by node and id."""
+        pinned, called = catalog.pinned(self._wanted.service), []
+        for each in called_rows(pinned or catalog, self._wanted):
+            called.append(each)
+            if pinned:
+                yield
         before, after = self._known, {}
         live: list[Endpoint] = []
         dead: list[Endpoint] = []
-        for rows in sorted(called_rows(catalog, self._wanted), key=_place):
+        for rows in sorted(filter(None, called), key=_place):
             key = _place(rows)
             known = before.get(key)
             if known is None or known[0] != rows:
@@ -177,12 +180,13 @@ def _place(rows: Rows) -> tuple[str, str]:
     return rows[1].node, rows[1].id
 
 
-def called_rows(catalog: Catalog, wanted: Instances) -> Iterator[Rows]:
-    """Yield the instances that calls to a service reach, those with TLS first."""
-    for row, other in callable_instances(catalog, wanted):
-        node = catalog.nodes.get(row.node)
-        if node is not None and row.port:
-            yield node, row, other, checks_of(catalog, row, other)
+def called_rows(catalog: Catalog, wanted: Instances) -> Iterator[Rows | None]:
+    """Yield the instances that calls to a service reach, those with TLS first; None for a step."""
+    for pair in callable_instances(catalog, wanted):
+        if pair and (node := catalog.nodes.get(pair[0].node)) and pair[0].port:
+            yield node, *pair, checks_of(catalog, *pair)
+        else:
+            yield None
 
 
 def remote_rows(catalog: Catalog, row: ServiceInstance) -> Rows | None:
@@ -238,11 +242,15 @@ def speaks_tls(row: ServiceInstance) -> bool:
     return row.kind == CONNECT_PROXY or row.connect.get("Native") is True
 
 
-def callable_instances(catalog: Catalog, wanted: Instances) -> Iterator[Pair]:
-    """Yield the sidecars of a service with their instances, and instances without a sidecar."""
-    plain = {(row.node, row.id): row for row in catalog.instances(wanted.service)}
+def callable_instances(catalog: Catalog, wanted: Instances) -> Iterator[Pair | None]:
+    """Yield the sidecars of a service with their instances, and instances without a sidecar.
+
+    None marks a step without a result.
+    """
+    instances = yield from catalog.scan_instances(wanted.service)
+    plain = {(row.node, row.id): row for row in instances}
     stopped: dict[tuple[str, str], ServiceInstance] = {}
-    connected = catalog.connected(wanted.service)
+    connected = yield from catalog.scan_instances(wanted.service, connected=True)
     named = sidecars.named_instances(connected)
     for row in connected:
         if row.kind != CONNECT_PROXY:
@@ -252,6 +260,7 @@ def callable_instances(catalog: Catalog, wanted: Instances) -> Iterator[Pair]:
         represented = sidecars.represented(catalog, row, wanted.service, named)
         if steps_aside(row) and not wanted.strict:
             stopped |= {(each.node, each.id): row for each in represented}
+            yield None
             continue
         yield row, represented[0] if len(represented) == 1 else None
         for each in represented:
@@ -290,12 +299,15 @@ def coverage(catalog: Catalog, entries: ConfigTable) -> Iterator[CoverageJson | 
     The catalog is `frozen`. None marks a step without a result.
     """
     for name in sorted({*catalog.service_names(), *catalog.connected_names()} - {SERVER_SERVICE}):
-        yield from catalog.prefetch(name)
-        rows = (*catalog.instances(name), *catalog.connected(name))
+        rows = yield from catalog.scan_instances(name)
+        rows += yield from catalog.scan_instances(name, connected=True)
         yield None
         if name not in (mesh_service(row) or ("" if row.kind else row.name) for row in rows):
             continue
-        called = [speaks_tls(row) for row, _ in callable_instances(catalog, Instances(name))]
+        called = []
+        for pair in callable_instances(catalog, Instances(name)):
+            called.append(pair and speaks_tls(pair[0]))
+            yield None
         yield CoverageJson(
             Service=name,
             Secured=called.count(True),

@@ -49,7 +49,6 @@ def supply_of(
     catalog: Catalog, wanted: Instances, *, is_remote: bool
 ) -> Generator[None, None, Supply]:
     """Examine the instances of a target, up to the first one that takes calls."""
-    yield from catalog.prefetch(wanted.service)
     try:
         endpoints = Endpoints(wanted)
     except InvalidRequest:  # a filter from an old snapshot
@@ -78,7 +77,7 @@ def _rows(catalog: Catalog, wanted: Instances, *, is_remote: bool) -> Iterator[R
     if is_remote:
         found = (remote_rows(catalog, row) for row in catalog.connected(wanted.service))
         return filter(None, found)
-    return called_rows(catalog, wanted)
+    return filter(None, called_rows(catalog, wanted))
 
 
 def _rank(called: ServiceInstance, check: Check) -> tuple[bool, ...]:

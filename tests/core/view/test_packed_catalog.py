@@ -90,6 +90,10 @@ def answers(catalog: Catalog) -> dict:
     return found
 
 
+def lookups(catalog: Catalog) -> list:
+    return [sidecars.scan_health(catalog, name, (), False, ()) for name in SERVICES]
+
+
 def restored(catalog: PackedCatalog) -> PackedCatalog:
     found = PackedCatalog(catalog.index)
     for data in packed_frames(catalog):
@@ -109,12 +113,13 @@ def test_reads_topics_and_indexes_equal_those_of_a_catalog(seed, monkeypatch):
     rng, server, plain, packed = Random(seed), Catalog(), Catalog(), PackedCatalog()
     for _ in range(4):
         kept, scan, before = frozen(packed), packed.scan_checks(None), answers(plain)
+        begun, expected = lookups(packed), lookups(plain)
         for _ in range(20):
             deltas = write(server, rng)
             topics = [set(each.apply_deltas(decode_deltas(deltas))) for each in (packed, plain)]
             assert topics[0] == topics[1]
             assert answers(packed) == answers(plain)
-        list(kept.prefetch("web"))
+        assert [list(filter(None, each)) for each in begun] == expected
         assert answers(kept) == before
         assert list(filter(None, scan)) == before[None]
         packed, plain = restored(packed), Catalog(plain.index)
@@ -145,7 +150,7 @@ def test_only_lookups_fill_the_cache_and_only_to_its_limit(large, monkeypatch):
     assert 0 < len(large.packed_instances._cache) < 50
 
 
-def test_a_scan_unpacks_a_large_service_in_steps(large, monkeypatch):
-    assert len(list(large.prefetch("web"))) >= 500
+def test_a_lookup_in_steps_fills_the_cache(large, monkeypatch):
+    assert len(list(lookups(large)[0])) > 1000
     monkeypatch.delattr(packed_table.PackedTable, "_unpack")
     assert len(sidecars.health_service(large, "web").value) == 500
