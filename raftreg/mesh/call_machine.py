@@ -17,6 +17,7 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final, assert_never
 
 from raftreg.core.config.chain import is_http
@@ -28,7 +29,7 @@ from raftreg.core.config.entries.mesh_settings import (
 )
 from raftreg.mesh.advice import missing
 from raftreg.mesh.blame import blamed, deadline_class, may_break_off, of_sidecar
-from raftreg.mesh.deadline import BadDeadline, deadline_s
+from raftreg.mesh.deadline import BadDeadline, caller_limit_s, deadline_s
 from raftreg.mesh.events import (
     AttemptBegan,
     AttemptEnded,
@@ -390,12 +391,19 @@ class CallMachine:
             return self._refuse(Reason.BAD_REQUEST, now_s, detail=error.message)
         if until_s < self.deadline_s:  # noqa: PLR1730 - once a call, where `min` costs more
             self.deadline_s = until_s
-        limit_s = timeouts.request_s or math.inf
-        if self.deadline_s < now_s + limit_s:
-            limit_s = min(limit_s, self._own_s - self._began_s)
-            self._short = deadline_class(self.deadline_s - self._began_s, limit_s)
         self._tries = leg.retry.begin(call, now_s, self.deadline_s)
+        self._classify_deadline(now_s)
         return None
+
+    def _classify_deadline(self, now_s: float) -> None:
+        """Note whether the caller leaves much less time than the call's own timeouts."""
+        limit_s, ends_s = self._timeouts.request_s or math.inf, self.deadline_s
+        if ends_s == math.inf:  # Headers that are not heeded here are passed on as they are.
+            with suppress(BadDeadline):
+                ends_s = now_s + caller_limit_s(self._call.headers)
+        if ends_s < now_s + limit_s:
+            limit_s = min(limit_s, self._own_s - self._began_s)
+            self._short = deadline_class(ends_s - self._began_s, limit_s)
 
     def _start_fault(self, now_s: float, injection: Injection) -> Step:
         """Wait for an injected delay, if there is one."""

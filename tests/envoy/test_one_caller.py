@@ -64,6 +64,18 @@ async def test_who_is_stopped(caller: Sidecar, env: Environment, api: str, ms: s
     assert (await caller.call(api)).status == (200 if ms == "3000" else 503)
 
 
+@pytest.mark.parametrize("group", [{}, {"Enabled": True}])
+async def test_written(caller: Sidecar, env: Environment, api: str, group: object) -> None:
+    """A breaker that is written counts 500, even with nothing but defaults."""
+    await http(env, api, Breaker=group)
+    await env.instance(api)
+
+    async def opens() -> bool:
+        return (await caller.call(api, x_want_status="500")).reason == "circuit-open"
+
+    await eventually(opens)
+
+
 async def test_ejection_leaves_instances(caller: Sidecar, env: Environment, api: str) -> None:
     for name in (api, f"{api}-spare"):
         await http(env, name)

@@ -99,6 +99,11 @@ def test_any_call_finds_a_dead_service_for_all(report):
     assert (sent(rig, REFUSED, **report), sent(rig, OK)) == (5, 0)
 
 
+def test_a_deadline_that_is_only_passed_on_is_short_too():
+    rig = rig_of(Timeouts={"Request": "0s", "HeedCaller": False})
+    assert (sent(rig, Outcome(status=504), within(1)), sent(rig, OK)) == (5, 50)
+
+
 def test_uploads_hold_no_trial_and_still_close_the_breaker():
     rig = rig_of(**WRITTEN)
     sent(rig, BAD)

@@ -112,10 +112,9 @@ class WindowKind(enum.Enum):
 class BreakerSettings(Settings, frozen=True, kw_only=True):
     """Thresholds and timing of a circuit breaker. A threshold of 0 is off.
 
-    Status 500 counts as a failure only if this group or `Fallback` is written.
-
     Attributes:
-        consecutive_failures_max: Consecutive failures that open the breaker, at any volume.
+        consecutive_failures_max: Consecutive failures that open the breaker, at any volume. Status
+            500 is a failure only if this group or `Fallback` is written.
         error_rate_max: Share of failed calls in the window that opens the breaker.
         slow_rate_max: Share of slow calls in the window that opens the breaker; needs
             `slow_call_s`.
