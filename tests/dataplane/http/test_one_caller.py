@@ -11,6 +11,7 @@ from raftreg.mesh.events import BreakerChanged
 from tests.dataplane.http.pair import between
 from tests.dataplane.http.rig import Peer, length_of, rig, status_of
 from tests.dataplane.http.test_tunnels import SWITCH, UPGRADE
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 
@@ -80,3 +81,14 @@ async def test_idle_connections_make_room_and_tunnels_need_none() -> None:
         used.send(request())
         assert status_of(await used.head()) == 200
         assert proxy.engine.outbound.calls == 3
+
+
+@pytest.mark.parametrize("sent", [request("POST /", LONG), request("GET /events")])
+async def test_idle_bodies_leave_the_bulkhead(sent: bytes) -> None:
+    async with rig(shop) as proxy:
+        (target,) = proxy.engine.outbound.targets()
+        caller = await proxy.caller()
+        caller.send(sent)
+        await eventually(lambda: (target.bulkhead.in_flight, target.bulkhead.streams) == (0, 1))
+        caller.reset()
+        await eventually(lambda: not target.bulkhead.streams)
