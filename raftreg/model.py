@@ -43,6 +43,8 @@ NODE_MAINTENANCE = "_node_maintenance"
 SERVICE_MAINTENANCE_PREFIX = "_service_maintenance:"
 #: Start of the id of the TTL check that a sidecar keeps passing.
 SIDECAR_CHECK_PREFIX = "raftreg-proxy:"
+#: Name of that check after an orderly stop, until the agent removes the registration.
+SIDECAR_STOPPED = "Sidecar stopped"
 
 
 class Status(enum.Enum):

@@ -427,6 +427,7 @@ class LocalAgent:
         check = self.state.checks.get(check_id)
         if check is None:
             return
+        self.requests.programs.prolong_held(check_id)
         if self.state.expire(check_id, self._clock.monotonic()):
             self._edge()
         # If its owner has renewed it meanwhile, there is a later deadline.

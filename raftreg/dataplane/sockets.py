@@ -19,12 +19,13 @@ PORTS_TRIED_MAX: Final = 1000
 _RESET: Final = struct.pack("ii", 1, 0)
 
 
-def bound(address: str, port: int) -> socket.socket:
+def bound(address: str, port: int, *, shared: bool = False) -> socket.socket:
     """Create a listening socket.
 
     Args:
         address: IP address.
         port: TCP port; 0 for any free port.
+        shared: Join a socket of the same user that allows it (SO_REUSEPORT).
 
     Raises:
         OSError: The address or port is not available.
@@ -32,7 +33,9 @@ def bound(address: str, port: int) -> socket.socket:
     if not is_address(address):  # a name look-up would block the event loop
         raise OSError(errno.EADDRNOTAVAIL, "not an IP address")
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    listening = socket.create_server((address, port), family=family, backlog=BACKLOG)
+    listening = socket.create_server(
+        (address, port), family=family, backlog=BACKLOG, reuse_port=shared
+    )
     listening.setblocking(False)
     return probing(listening)
 

@@ -17,6 +17,7 @@ EXCEPTIONS = {
     "* /v1/datacenter*": "raftreg's own",
     "* /v1/history*": "raftreg's own",
     "* /v1/mesh/*": "raftreg's own",
+    "PUT /v1/agent/check/hold/{id}": "raftreg's own",
     "GET /v1/agent/chaos/orders": "raftreg's own",
     "GET /v1/agent/problems": "raftreg's own",
     "GET /v1/problems": "raftreg's own",

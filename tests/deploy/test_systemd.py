@@ -14,6 +14,8 @@ from tests.support.tools import find
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
 UNITS = sorted((DEPLOY / "systemd").glob("*.service"))
+#: The others run programs of users, whose needs are unknown.
+OWN_UNITS = [unit for unit in UNITS if "$PROGRAM" not in unit.read_text()]
 HOST_UNITS = Path("/usr/lib/systemd/system")
 
 #: Directives of the units, for machines without systemd: a misspelt one is found there too.
@@ -28,7 +30,7 @@ KNOWN = {
         "ProtectKernelTunables ProtectKernelModules ProtectKernelLogs ProtectControlGroups "
         "ProtectClock ProtectHostname ProtectProc RestrictAddressFamilies "
         "SystemCallArchitectures SystemCallFilter SystemCallErrorNumber "
-        "RestartKillSignal ExecStop FileDescriptorStoreMax Environment"
+        "RestartKillSignal ExecStop FileDescriptorStoreMax Environment SuccessExitStatus"
     ),
     "Install": "WantedBy",
 }
@@ -81,7 +83,7 @@ def test_every_directive_is_known(unit: Path) -> None:
         assert set(found) <= set(KNOWN[section].split()), section
 
 
-@pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.stem)
+@pytest.mark.parametrize("unit", OWN_UNITS, ids=lambda unit: unit.stem)
 def test_the_unit_keeps_its_contract(unit: Path) -> None:
     """The process tells when it is ready, reloads on SIGHUP, writes to its own directory."""
     service = directives(unit)["Service"]
@@ -118,7 +120,7 @@ def test_systemd_finds_a_planted_mistake(tmp_path: Path) -> None:
     assert "ProtectHomes" in said
 
 
-@pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.stem)
+@pytest.mark.parametrize("unit", OWN_UNITS, ids=lambda unit: unit.stem)
 def test_systemd_rates_the_unit_as_well_protected(unit: Path) -> None:
     """The exposure that `systemd-analyze security` computes stays below 2.0 of 10."""
     code, said = analyze("security", "--offline=true", "--threshold=20", str(unit))

@@ -185,6 +185,13 @@ class CheckMachine:
             self.ttl_deadline_s = now_s + self._ttl_s
         return self._publish(status, now_s)
 
+    def prolong(self, now_s: float) -> None:
+        """Restart a running TTL, and the time until deregistration. The status stays."""
+        if self.ttl_deadline_s is not None:
+            self.ttl_deadline_s = now_s + self._ttl_s
+        if self.critical_since_s is not None:
+            self.critical_since_s = now_s
+
     def expire(self, now_s: float) -> bool:
         """Make a TTL check critical if its TTL is over. Return True if the status changed."""
         if self.ttl_deadline_s is None or now_s < self.ttl_deadline_s:

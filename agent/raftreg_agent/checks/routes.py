@@ -7,6 +7,7 @@ from typing import Literal
 
 from aiohttp import web
 
+from raftreg.client.liveness.program_check import HOLD_S
 from raftreg.core.access.rights import Resource
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.authorizer import token_of
@@ -19,7 +20,7 @@ from raftreg.schema.catalog import json as catalog_json
 from raftreg.schema.catalog.checks import CheckBody, CheckUpdateBody, check_definition
 from raftreg.schema.catalog.json import CheckJson
 from raftreg.schema.catalog.registration_warnings import check_warnings
-from raftreg.schema.fields import Fields
+from raftreg.schema.fields import Duration, Fields
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import CHECK
 from raftreg.slices import finish, listed
@@ -57,6 +58,7 @@ class CheckRoutes:
             ("PUT", "check/deregister/{id:(?s:.*)}", self.deregister),
             ("PUT", "check/{verb:pass|warn|fail}/{id:(?s:.*)}", self.set_status),
             ("PUT", "check/update/{id:(?s:.*)}", self.update),
+            ("PUT", "check/hold/{id:(?s:.*)}", self.hold),
         ]
 
     @operation(
@@ -148,6 +150,23 @@ class CheckRoutes:
         status, output = check_update(await request.read())
         await self._set_status(request, status, output)
         return web.Response()
+
+    @operation(
+        "Ties the instance of a `raftreg run` to this request",
+        tag="agent",
+        needs=BY_HANDLER,
+        about="Responds `true` after the wait, or `false` at once if no `raftreg run` has this "
+        "check. If the connection closes earlier, and no new request follows within a second, the "
+        "agent deregisters the instance.",
+        query=(Param("wait", "time to wait, at most 20 s", Duration),),
+        answer=bool,
+    )
+    async def hold(self, request: web.Request) -> web.Response:
+        """Hold the request of a `raftreg run`."""
+        check_id = id_in_path(request, "check ID")
+        require_check_change(authorization_of(request), self._local.state, check_id)
+        wait_s = min(options_of(request).wait_s, HOLD_S)
+        return json_response(request, await self._local.requests.programs.hold(check_id, wait_s))
 
     async def _set_status(self, request: web.Request, status: Status, output: str) -> None:
         check_id = id_in_path(request, "check ID")

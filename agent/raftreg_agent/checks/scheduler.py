@@ -13,6 +13,7 @@ import structlog
 from raftreg.background import logged_errors
 from raftreg.clock import Clock
 from raftreg.config.descriptors import descriptor_limit
+from raftreg.model import Status
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind, with_host
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import Runner, critical, reason
@@ -27,6 +28,9 @@ PROGRAMS = frozenset({CheckKind.SCRIPT, CheckKind.DOCKER, CheckKind.OS_SERVICE})
 #: The first probe starts within this time, at random. So the probes of a host are spread, and a new
 #: service does not wait for a whole interval.
 FIRST_WITHIN_S = 1.0
+#: A program that has started is probed at this interval until it passes, for a limited time.
+STARTING_INTERVAL_S = 0.5
+STARTING_S_MAX = 120.0
 #: Later probes start on a grid, since probes that share a wake-up need half of the CPU time.
 GRID_STEP_S_MAX = 0.5
 GRID_STEPS_PER_INTERVAL_MIN = 20
@@ -67,6 +71,7 @@ class CheckScheduler:
         self._in_flight_max = min(in_flight_max, descriptor_limit() // 8)
         self._definitions: dict[str, CheckDefinition] = {}
         self._schedule = Schedule()
+        self._starting_until_s: dict[str, float] = {}
         #: Ids of checks that are due, by whether they run a program.
         self._waiting: dict[bool, deque[str]] = {False: deque(), True: deque()}
         self._running: dict[str, asyncio.Task[None]] = {}
@@ -100,6 +105,14 @@ class CheckScheduler:
         else:
             self.remove(check.check_id)
 
+    def hurry(self, check_id: str) -> None:
+        """Probe now, and often until the first success. A running probe is dropped."""
+        if (check := self._definitions.get(check_id)) is not None:
+            self.remove(check_id)
+            self._definitions[check_id] = check
+            self._starting_until_s[check_id] = self._clock.monotonic() + STARTING_S_MAX
+            self._set(check_id, self._clock.monotonic())
+
     def expect(self, check_id: str, deadline_s: float | None) -> None:
         """Set the end of a TTL check's TTL; None changes nothing."""
         if deadline_s is not None:
@@ -108,6 +121,7 @@ class CheckScheduler:
     def remove(self, check_id: str) -> None:
         """Remove a check and cancel its probe."""
         self._definitions.pop(check_id, None)
+        self._starting_until_s.pop(check_id, None)
         self._schedule.remove(check_id)
         probe = self._running.pop(check_id, None)
         self._programs.discard(check_id)
@@ -179,8 +193,12 @@ class CheckScheduler:
         with logged_errors("result of a check"):
             self._observed(check.check_id, result)
         if check.check_id in self._definitions:
-            now_s = self._clock.monotonic()
-            self._set(check.check_id, max(now_s, _next_start_s(started_s, check.interval_s)))
+            now_s, interval_s = self._clock.monotonic(), check.interval_s
+            if result.status is not Status.CRITICAL:
+                self._starting_until_s.pop(check.check_id, None)
+            elif now_s < self._starting_until_s.get(check.check_id, now_s):
+                interval_s = min(interval_s, STARTING_INTERVAL_S)
+            self._set(check.check_id, max(now_s, _next_start_s(started_s, interval_s)))
         self._wake.set()
 
     def _set(self, key: str, due_s: float) -> None:

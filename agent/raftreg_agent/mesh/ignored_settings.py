@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
+from raftreg.client.liveness.program_check import PROGRAM
 from raftreg.model import ServiceInstance
 from raftreg.schema.catalog.proxies import ASIDE
 
@@ -16,6 +17,7 @@ from raftreg.schema.catalog.proxies import ASIDE
 _CONFIG: Final = frozenset(
     {
         ASIDE,
+        PROGRAM,
         "bind_address",
         "bind_port",
         "life",  # `raftreg proxy` writes this and `registered_by` into its own registration

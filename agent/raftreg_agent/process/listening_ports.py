@@ -1,4 +1,4 @@
-"""Reads the TCP listeners of this host. Unlike a probe, that disturbs no program.
+"""Reads the listeners of this host. Unlike a probe, that disturbs no program.
 
 psutil would also read all connections, and the files of all processes.
 """
@@ -27,6 +27,15 @@ def listening_ports() -> dict[int, set[str]]:
                 host, port = local.split(":")
                 found.setdefault(int(port, 16), set()).add(_address(host))
     return found
+
+
+def has_udp_port(port: int) -> bool:
+    """Return whether a UDP socket has this port; False on a system other than Linux. It blocks."""
+    for name in ("udp", "udp6"):
+        with suppress(OSError), Path("/proc/net", name).open(encoding="ascii") as table:
+            if any(line.split()[1].endswith(f":{port:04X}") for line in table):
+                return True
+    return False
 
 
 def _address(text: str) -> str:

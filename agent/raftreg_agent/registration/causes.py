@@ -18,6 +18,7 @@ REQUEST: Final = RowCause(cause="request")
 DEFINITION_FILE: Final = RowCause(cause="definition file")
 TIMEOUT: Final = RowCause(cause="timeout")
 CLOSED_PORT: Final = RowCause(cause="closed port")
+PROGRAM_ENDED: Final = RowCause(cause="program ended")
 ANTI_ENTROPY: Final = RowCause(cause="anti-entropy")
 #: Changes of further rows are sent without a cause.
 CAUSES_MAX: Final = 16_384

@@ -12,16 +12,18 @@ from pathlib import Path
 
 import structlog
 
+from raftreg.client.liveness.program_check import owner_of_proxy
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings
 from raftreg.dns.labels import NameWarnings
 from raftreg.errors import ConfigurationError, InvalidRequest, Rejected, TooLarge
-from raftreg.model import ServiceInstance
+from raftreg.model import ServiceInstance, Status
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
-from raftreg.schema.catalog.proxies import SIDECAR_PORT_MAX, SIDECAR_PORT_MIN
+from raftreg.schema.catalog.proxies import SIDECAR_PORT_MAX, SIDECAR_PORT_MIN, sidecar_id
 from raftreg.schema.catalog.service_definition import ServiceDefinition, with_port
 from raftreg_agent.checks.alias import AliasChecks
 from raftreg_agent.checks.grpc import require_grpc
+from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.scheduler import CheckScheduler
 from raftreg_agent.registration import definitions
 from raftreg_agent.registration.causes import DEFINITION_FILE
@@ -121,8 +123,20 @@ class Registrations:
         for check_id in checks:
             self._forget_check(check_id)
         self._persistence.drop_service(service_id)
+        proxy = self._state.service_rows().get(sidecar_id(service_id))
+        if proxy is not None and owner_of_proxy(proxy.proxy) in checks:
+            self.remove_service(proxy.id)
         self._changed()
         return True
+
+    def probe_anew(self, service_id: str) -> None:
+        """Drop the results of an instance's probes, as a new process serves it."""
+        unknown = CheckResult(Status.CRITICAL, "not probed since the start of the program")
+        for row in self._state.checks_of(service_id):
+            if self._state.checks[row.check_id].definition.interval_s:
+                if row.status is not Status.CRITICAL:
+                    self._state.mirror(row.check_id, unknown, self._clock.monotonic())
+                self._scheduler.hurry(row.check_id)
 
     def put_check(self, check: CheckDefinition, source: Source) -> None:
         """Register a check, or change it. As in `put_service`, the caller stores it.

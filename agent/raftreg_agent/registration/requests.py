@@ -20,6 +20,7 @@ from raftreg_agent.registration.causes import UNKNOWN
 from raftreg_agent.registration.ledger import SyncLedger
 from raftreg_agent.registration.own_rows import maintenance_check
 from raftreg_agent.registration.persistence import RegistrationPersistence
+from raftreg_agent.registration.programs import Programs
 from raftreg_agent.registration.registrar import Registrar
 from raftreg_agent.registration.registrations import Registrations
 from raftreg_agent.registration.state import LocalState, Source
@@ -48,6 +49,9 @@ class RegistrationRequests:
         lease: Reports whether the servers can be reached.
         clock: Source of time.
         data_dir: The data directory, for error texts.
+
+    Attributes:
+        programs: The instances that belong to a `raftreg run`.
     """
 
     def __init__(  # noqa: PLR0913 - the parts of an agent, by name
@@ -73,10 +77,12 @@ class RegistrationRequests:
         self._clock = clock
         self._data_dir = data_dir
         self._stopped = False
+        self.programs = Programs(state, registrations, clock.monotonic, registrar.kick)
 
     def stop(self) -> None:
         """Refuse all further changes with `NotProposed`."""
         self._stopped = True
+        self.programs.stop()
 
     async def register_service(
         self,
@@ -122,6 +128,8 @@ class RegistrationRequests:
         for check in (*definition.checks, *(sidecar.checks if sidecar else ())):
             self._registrations.admit(check)
         self._registrations.refuse_builtin(service_id)
+        with self._state.causes.by(by):
+            self.programs.make_room(definition)
         keys = []
         for each in (definition, sidecar):
             if each is not None:
@@ -132,6 +140,8 @@ class RegistrationRequests:
                 self._ledger.touch_service(each.service.id)  # there may be room for it by now
                 keys.append(service_key(each.service.id))
                 keys += (check_key(check.check_id) for check in each.checks)
+        for check in definition.checks:
+            self.programs.heard(check.check_id)
         return self._settle(*keys)
 
     async def deregister_service(
@@ -235,8 +245,10 @@ class RegistrationRequests:
         if check is not None and check.machine.status is not status:
             self._require_running()
         edge = self._state.set_ttl_status(check_id, status, output, self._clock.monotonic())
-        machine = self._state.checks[check_id].machine
-        self._scheduler.expect(check_id, machine.ttl_deadline_s)
+        check = self._state.checks[check_id]
+        self._scheduler.expect(check_id, check.machine.ttl_deadline_s)
+        if self.programs.heard(check_id) and edge and status is Status.PASSING:
+            self._registrations.probe_anew(check.definition.service_id)
         return self._settle() if edge else None
 
     async def set_maintenance(

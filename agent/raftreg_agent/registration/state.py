@@ -311,7 +311,7 @@ class LocalState:
         return self._after_result(check, edge=edge, now_s=now_s)
 
     def mirror(self, check_id: str, result: CheckResult, now_s: float) -> bool:
-        """Set the status of an alias check, without thresholds or damping.
+        """Set a status without thresholds or damping, as that of an alias check.
 
         Return True if it changed.
         """

@@ -69,6 +69,7 @@ def _writes() -> Iterator[Request]:
     yield Request("PUT /v1/agent/check/register", check)
     output = {"Status": "warning", "Output": "x" * (BODY_BYTES_MAX - 100)}
     yield from also_refused(Request("PUT /v1/agent/check/update/service:local-0", output))
+    yield Request("PUT /v1/agent/check/hold/service:local-0")
     yield Request("PUT /v1/agent/check/pass/service:local-0")
     yield Request(f"PUT /v1/agent/check/pass/{'local-' * 150}", expect=(404, 500))
     yield Request("PUT /v1/agent/check/deregister/large")

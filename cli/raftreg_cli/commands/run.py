@@ -4,33 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from typing import Any
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 
 import click
+import msgspec
 import structlog
 
-from raftreg.client.access.remedies import UNKNOWN_TOKEN
-from raftreg.client.api import RegistryClient
-from raftreg.client.failures import transient
-from raftreg.errors import RaftregError
+from raftreg.client.liveness import program_check
 from raftreg.mesh.chaos.orders import ORDERS_PATH
+from raftreg_agent.process.notify import STOPPING, sd_notify
 from raftreg_cli.call import Call, with_patient_client
 from raftreg_cli.commands.definition import ServiceOptions, definition, service_options
+from raftreg_cli.durations import DURATION
 from raftreg_cli.processes import logs
-from raftreg_cli.supervise import child
-from raftreg_cli.supervise.chaos_orders import OrderFollower
+from raftreg_cli.supervise import child, readiness
+from raftreg_cli.supervise.chaos_orders import OrderFollower, is_raftreg
+from raftreg_cli.supervise.instance import Instance
 from raftreg_cli.supervise.restarts import PARENT_VARIABLE
 
-#: Longest wait for the registration before the program starts.
-FIRST_TIMEOUT_S = 2.0
-#: Time limit for the deregistration after the program has ended.
-DEREGISTER_TIMEOUT_S = 5.0
 #: Time limit of a request for orders.
 ORDERS_DEADLINE_S = 5.0
-#: Interval at which the registration is checked: a reinstalled agent has lost it.
-CONFIRM_EVERY_S = 15.0
 #: Waits before a program is started again.
 RESTART_S_MIN = 1.0
 RESTART_S_MAX = 30.0
@@ -42,10 +35,22 @@ _log = structlog.get_logger("raftreg_cli.run")
 @click.command()
 @service_options
 @click.option("--restart", is_flag=True, help="Restart the program if it fails.")
+@click.option(
+    "--drain",
+    "drain_s",
+    type=DURATION,
+    default="2s",
+    show_default=True,
+    help="Time between leaving discovery and signalling a program that has a --port.",
+)
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @with_patient_client
 async def run(
-    call: Call, command: tuple[str, ...], restart: bool, service: ServiceOptions | None
+    call: Call,
+    command: tuple[str, ...],
+    restart: bool,
+    drain_s: float,
+    service: ServiceOptions | None,
 ) -> int:
     """Run a program, registered as a service while it runs.
 
@@ -53,8 +58,12 @@ async def run(
     raftreg run --name web --port 8080 --check-http http://127.0.0.1:8080/health -- ./web
 
     The program starts at once. If the agent can't be reached, registration is retried until it
-    succeeds. Signals are forwarded to the program. When the program ends, the service is
-    deregistered, and raftreg exits with the program's code.
+    succeeds. The instance enters discovery when its check passes, or else when its port is open.
+    If another `raftreg run` has its id, it gets the next of ID.2, ID.3 and so on.
+
+    Signals are forwarded to the program; before one that ends it, the instance leaves discovery.
+    When the program ends, the service is deregistered, and raftreg exits with the program's code.
+    See docs/guides/deploying.md.
 
     With --restart a program that fails is restarted, with a backoff from 1 to 30 seconds. It is not
     restarted if it exited with code 0, could not be started, or was asked to stop.
@@ -66,8 +75,22 @@ async def run(
         raise click.UsageError("give the service a --name")
     logs.configure("text", "warning")
     body = definition(service)
-    registered = await _register_first(call.client, body)
-    program = _Program(command, restarts=restart)
+    instance = Instance(call.client, body)
+    await instance.register_first()
+
+    async def announce() -> None:
+        if service.port and "Check" not in body:
+            await readiness.until_open(service.address or "", service.port)
+        instance.report(program_check.RUNNING)
+        is_called = bool(service.port) or "--local-port" in command
+        has_sidecar = is_called and is_raftreg(command) and "proxy" in command[:4]
+        await readiness.notify_when_usable(
+            call.client.request, lambda: instance.id, has_sidecar=has_sidecar
+        )
+
+    program = _Program(
+        command, instance, announce, restarts=restart, drain_s=drain_s if service.port else 0.0
+    )
 
     async def ask(params: Mapping[str, str]) -> bytes:
         response = await call.client.request(
@@ -75,20 +98,22 @@ async def run(
         )
         return response.body
 
-    instance, clock = service.id, call.client.clock
     orders = OrderFollower(
-        ask, clock, lambda: instance, command, lambda: program.child, restarts=restart
+        ask,
+        call.client.clock,
+        lambda: instance.id,
+        command,
+        lambda: program.child,
+        restarts=restart,
     )
     async with asyncio.TaskGroup() as group:
-        started = group.create_task(program.run())
-        others = (
-            group.create_task(_stay_registered(call.client, body, registered=registered)),
-            group.create_task(orders.run()),
-        )
-        code = await started
+        holding = group.create_task(instance.hold())
+        others = group.create_task(instance.keep()), group.create_task(orders.run())
+        code = await program.run()
         for task in others:
             task.cancel()
-    await _deregister(call.client, service.id)
+        await instance.deregister()
+        holding.cancel()  # only now may another program take the id
     return code
 
 
@@ -97,13 +122,27 @@ class _Program:
 
     Args:
         command: Program and its arguments.
+        instance: Gets the state of the program.
+        announce: Puts the instance into discovery after a start.
         restarts: Whether it is started again.
+        drain_s: Time between leaving discovery and the signal that ends the program.
 
     Attributes:
         child: The running program; None between two starts.
     """
 
-    def __init__(self, command: Sequence[str], *, restarts: bool) -> None:
+    def __init__(
+        self,
+        command: Sequence[str],
+        instance: Instance,
+        announce: Callable[[], Coroutine[None, None, None]],
+        *,
+        restarts: bool,
+        drain_s: float,
+    ) -> None:
+        self._instance = instance
+        self._announce = announce
+        self._drain_s = drain_s
         self._command = command
         self._restarts = restarts
         self.child: child.Child | None = None
@@ -112,19 +151,47 @@ class _Program:
         """Run the program; return the exit code of its last run."""
         clock, wait_s = asyncio.get_running_loop().time, RESTART_S_MIN
         variables = {PARENT_VARIABLE: str(os.getpid())} if self._restarts else {}
+        variables[program_check.OWNER_VARIABLE] = msgspec.json.encode(self._instance.owner).decode()
         while True:
             began_s = clock()
             async with child.started(self._command, extra_env=variables) as program:
                 self.child = program
-                code = await program.wait()
+                code = await self._supervise(program)
                 self.child = None
             if not self._restarts or program.ending or code in FINAL_CODES:
                 return code
             wait_s = RESTART_S_MIN if clock() - began_s > RESTART_S_MAX else wait_s
+            self._instance.report(program_check.FAILED)
             _log.warning("program_failed", code=code, restart_in_s=wait_s)
             if await _asked_to_end(wait_s):
                 return code
             wait_s = min(2 * wait_s, RESTART_S_MAX)
+
+    async def _supervise(self, program: child.Child) -> int:
+        """Keep one run of the program in discovery while it serves; return its exit code."""
+        async with asyncio.TaskGroup() as tasks:
+            step = tasks.create_task(self._announce())
+
+            def leave(forward: Callable[[], None]) -> None:
+                nonlocal step
+                step.cancel()
+                step = tasks.create_task(self._leave(forward))
+
+            program.before_end = leave
+            code = await program.wait()
+            program.before_end = None
+            step.cancel()
+        return code
+
+    async def _leave(self, forward: Callable[[], None]) -> None:
+        """Leave discovery, let callers finish, and then forward the signal."""
+        sd_notify(STOPPING)
+        was_announced = self._instance.output == program_check.RUNNING
+        self._instance.report(program_check.STOPPING)
+        if was_announced and self._instance.id:
+            await self._instance.reported()
+            await asyncio.sleep(self._drain_s)
+        forward()
 
 
 async def _asked_to_end(wait_s: float) -> bool:
@@ -140,55 +207,3 @@ async def _asked_to_end(wait_s: float) -> bool:
     finally:
         for number in child.ENDING:
             loop.remove_signal_handler(number)
-
-
-async def _register_first(client: RegistryClient, body: dict[str, Any]) -> bool:
-    """Register the service before the program starts; False if the agent is slow, or fails.
-
-    Raises:
-        Forbidden: The token may not register it, so no look-up would ever find the program.
-    """
-    try:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(FIRST_TIMEOUT_S):
-                await client.agent.register_service(body)
-                return True
-    except RaftregError as error:
-        if "'service:write'" in error.message or error.message == UNKNOWN_TOKEN:
-            raise
-    return False
-
-
-async def _stay_registered(
-    client: RegistryClient, body: dict[str, Any], *, registered: bool
-) -> None:
-    """Register the service, and do so again when the agent fails or has lost the registration."""
-    failures = 0
-    while True:
-        try:
-            # The first time without a check: an earlier run may have left another definition.
-            if not registered or await client.agent.service(body["ID"]) is None:
-                await client.agent.register_service(body)
-            registered, failures = True, 0
-            await asyncio.sleep(CONFIRM_EVERY_S)
-        except RaftregError as error:
-            if failures == 0:
-                _log.warning("not_registered", service=body["ID"], reason=error.explained)
-            if transient(error):
-                await client.pause(failures)
-            else:  # refused, which a change of the agent's configuration may end
-                await asyncio.sleep(CONFIRM_EVERY_S)
-            failures += 1
-
-
-async def _deregister(client: RegistryClient, service_id: str) -> None:
-    """Deregister the service.
-
-    If that fails or takes too long, the program's end is not delayed further.
-    """
-    with suppress(TimeoutError):
-        async with asyncio.timeout(DEREGISTER_TIMEOUT_S):
-            try:
-                await client.agent.deregister_service(service_id)
-            except RaftregError as error:
-                _log.warning("not_deregistered", service=service_id, reason=error.message)

@@ -85,5 +85,7 @@ async def _run(settings: EnvoySettings, program: str, arguments: tuple[str, ...]
     def stopping() -> None:
         sd_notify(STOPPING)
 
-    with process.stop_on_signals(lambda: None, on_stop=stopping) as stop:
+    with process.stop_on_signals(
+        lambda: None, on_stop=stopping, is_relayed=bool(settings.owner)
+    ) as stop:
         return await sidecar.run(stop, opened)

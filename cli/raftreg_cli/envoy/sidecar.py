@@ -23,7 +23,7 @@ from raftreg.config import is_loopback, join_host_port
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.agent_token import check_token
 from raftreg.dataplane.reporter import REPORT_EVERY_S, Reporter
-from raftreg.dataplane.sidecar.app import NOTICE_S, QUIET_S
+from raftreg.dataplane.sidecar.app import NOTICE_S, QUIET_S, START_S
 from raftreg.dataplane.sidecar.port_advice import ANOTHER_PORT, OwnService
 from raftreg.dataplane.sidecar.registration import Registration
 from raftreg.dataplane.sidecar.settings import ADMIN_PORT_FIRST, SidecarSettings
@@ -68,6 +68,7 @@ class EnvoySidecar:
         self._program = program
         self._given = given
         self._registered = asyncio.Event()
+        self._listens = asyncio.Event()
         self._proxy_id = ""
         self._died = False
         self._target = target_of(settings)
@@ -98,7 +99,7 @@ class EnvoySidecar:
 
         Args:
             stop: Event that starts draining.
-            opened: Called when Envoy was started.
+            opened: Called when Envoy accepts calls, or `START_S` after its start.
         """
         self._reserved.callback(self._versions.close)
         self._reserved.callback(self._file.close)
@@ -112,12 +113,19 @@ class EnvoySidecar:
             if is_registered:
                 self._check_ports()
                 async with started(self._command(), grace_s=_GRACE_S, forwards=False) as child:
-                    opened()
+                    opening = tasks.create_task(self._note_start(opened))
                     code = await self._supervise(child, tasks, stop)
+                    opening.cancel()
             registering.cancel()
             if not self._died:  # otherwise callers would bypass the sidecar
                 await self._registration.withdraw()
         return code
+
+    async def _note_start(self, opened: Callable[[], None]) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(START_S):
+                await self._listens.wait()
+        opened()
 
     async def _register(self) -> None:
         """Keep the sidecar registered; log a warning if the agent can't be reached at the start."""
@@ -184,7 +192,7 @@ class EnvoySidecar:
         for each in reporting:
             each.cancel()
         self._died = not stopped and self._registration.serving
-        await self._registration.leave(aside=not self._died)
+        await self._registration.leave(aside=not self._died, died=not stopped)
         if not stopped:
             return await waiting
         await self._drain()
@@ -197,6 +205,8 @@ class EnvoySidecar:
         """Tell the registration whether Envoy accepts calls, until cancelled."""
         while True:
             serving = await self._is_listening()
+            if serving:
+                self._listens.set()
             if serving != self._registration.serving:
                 self._registration.serving = serving
                 self._registration.look()

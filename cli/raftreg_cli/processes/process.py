@@ -95,11 +95,13 @@ def stop_on_signals(
     *,
     on_stop: Callable[[], None] | None = None,
     also: tuple[signal.Signals, ...] = (),
+    is_relayed: bool = False,
 ) -> Iterator[Stop]:
     """Give an event that SIGTERM and SIGINT set; they also call `on_stop`. SIGHUP calls `reload`.
 
     The signals in `also` act like SIGTERM. A second such signal ends the process at once, because
-    an orderly stop may hang when the network is down.
+    an orderly stop may hang when the network is down. `is_relayed` ignores one further SIGTERM:
+    systemd may signal a whole unit, and a parent then forwards its own signal.
     """
     from raftreg_agent.process.stopping import remove_signal_handlers  # noqa: PLC0415  # heavy; not for commands
 
@@ -107,6 +109,10 @@ def stop_on_signals(
     stop = Stop()
 
     def end(number: signal.Signals) -> None:
+        nonlocal is_relayed
+        if stop.is_set() and is_relayed and number == signal.SIGTERM:
+            is_relayed = False
+            return
         if stop.is_set():
             os._exit(128 + number)
         stop.number = number

@@ -48,7 +48,7 @@ def proxy(settings: SidecarSettings, print_hosts: bool, command: tuple[str, ...]
     The sidecar registers itself with the agent, unless the service was registered with a sidecar.
     After SIGTERM it finishes open requests, then exits. SIGHUP fetches new certificates.
     A program after `--` is started with the sidecar and stopped with it; raftreg then exits with
-    the program's exit code.
+    the program's exit code. systemd gets READY=1 when callers can use the program.
     """  # noqa: D301  # click reads the \b
     if print_hosts:
         echo_hosts(settings)
@@ -72,7 +72,8 @@ async def _run(settings: SidecarSettings, command: Sequence[str]) -> int:
     sidecar = Sidecar(settings, SystemClock(), SystemRandom())
 
     def opened() -> None:
-        sd_notify(READY)
+        if not command:
+            sd_notify(READY)
         _log.info(
             "sidecar_started", service=settings.service, admin=sidecar.admin, proxy=sidecar.proxy
         )
@@ -86,7 +87,7 @@ async def _run(settings: SidecarSettings, command: Sequence[str]) -> int:
         sd_notify(STOPPING)
         sidecar.stop()
 
-    with process.stop_on_signals(refresh, on_stop=stop):
+    with process.stop_on_signals(refresh, on_stop=stop, is_relayed=bool(settings.owner)):
         if not command:
             await sidecar.run(opened)
             return 0
@@ -103,6 +104,7 @@ async def _run_with_program(
     and kill it if this process is then started again.
     """
     from raftreg_cli.supervise.chaos_orders import OrderFollower  # noqa: PLC0415  # heavy; not for --help
+    from raftreg_cli.supervise.readiness import notify_when_usable  # noqa: PLC0415  # as above
 
     environment = {PROXY_VARIABLE: f"http://{sidecar.proxy}"} if sidecar.proxy else {}
     ready, drained, ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
@@ -120,6 +122,12 @@ async def _run_with_program(
         sidecar.stop()
         ended.set()
 
+    async def notify() -> None:
+        if sidecar.only_calls:
+            sd_notify(READY)
+        else:
+            await notify_when_usable(sidecar.agent.ask, lambda: sidecar.instance, has_sidecar=True)
+
     async def run_program() -> int:
         await ready.wait()
         async with child.started(
@@ -135,7 +143,9 @@ async def _run_with_program(
                 restarts=False,
             )
             following = tasks.create_task(orders.run())
+            notifying = tasks.create_task(notify())
             await drained.wait()
+            notifying.cancel()
             following.cancel()
             await asyncio.wait([following])  # a paused program could not end
             return await program.stop(GRACE_S)

@@ -19,10 +19,10 @@ from raftreg_cli.setup.layout import MARK, PUBLIC, USER, Layout, Role, is_ours
 
 _UNITS: Final = Path("/etc/systemd/system")
 _USERS: Final = Path("/etc/sysusers.d/raftreg.conf")
-_PROGRAM_IN_UNITS: Final = re.compile(r"(?<=^ExecStart=)\S+", re.MULTILINE)
+_PROGRAM_IN_UNITS: Final = re.compile(r"(?<=[= ])/usr/local/bin/raftreg(?= )")
 #: The sandbox of the units hides these directories.
 _HIDDEN: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
-_SIDECARS: Final = "raftreg-proxy@.service"
+_TEMPLATES: Final = ("raftreg-proxy@.service", "raftreg-run@.service", "raftreg-mesh@.service")
 _NOBODY: Final = 65534
 _FIRST_FREE_PORT: Final = 1024
 _LOW_PORTS: Final = """\
@@ -51,12 +51,12 @@ def unit_path(role: Role) -> Path:
 
 
 def files(layout: Layout, role: Role, ports: Iterable[int]) -> dict[Path, str]:
-    """Return the units of a host's process, which has these ports, and of its sidecars."""
+    """Return the units of a host's process, which has these ports, and the templates."""
     found = {
         _UNITS / name: _PROGRAM_IN_UNITS.sub(
             str(_program()), shipped(f"systemd/{name}").read_text("utf-8")
         )
-        for name in (unit_name(role), _SIDECARS)
+        for name in (unit_name(role), *_TEMPLATES)
     }
     found[layout.config / "proxy.toml"] = shipped("config/proxy.toml").read_text("utf-8")
     if any(0 < port < _FIRST_FREE_PORT for port in ports):

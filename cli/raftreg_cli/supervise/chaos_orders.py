@@ -76,7 +76,7 @@ class OrderFollower:
 
         Return at once if the program is `raftreg run` or `raftreg proxy`, which follows the orders.
         """
-        if _is_raftreg(self._command):
+        if is_raftreg(self._command):
             return
         kinds = {FaultKind.PAUSE}
         if self._restarts or await is_restarted():
@@ -209,10 +209,10 @@ def holds_raftreg(pid: int) -> bool:
         lines = [each.cmdline() for each in (root, *root.children(recursive=True))]
     except psutil.Error:
         return True
-    return any(map(_is_raftreg, lines))
+    return any(map(is_raftreg, lines))
 
 
-def _is_raftreg(command: Sequence[str]) -> bool:
+def is_raftreg(command: Sequence[str]) -> bool:
     """Return whether a command line starts a part of raftreg."""
     return any(
         Path(word).name == "raftreg" or word.startswith("raftreg_cli") for word in command[:4]

@@ -7,7 +7,7 @@ import contextlib
 import os
 import signal
 import sys
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from types import TracebackType
 
 from raftreg_cli.supervise import die_with_parent
@@ -34,12 +34,15 @@ class Child:
         process: Its process.
 
     Attributes:
-        ending: The program was asked to end by a signal that was forwarded.
+        ending: A signal has asked the program to end.
+        before_end: Is called instead of forwarding the first such signal, and gets the function
+            that forwards it. None: it is forwarded at once.
     """
 
     def __init__(self, process: asyncio.subprocess.Process) -> None:
         self._process = process
         self.ending = False
+        self.before_end: Callable[[Callable[[], None]], object] | None = None
 
     @property
     def pid(self) -> int:
@@ -124,8 +127,15 @@ class _Forwarding:
             self._loop.remove_signal_handler(number)
 
     def _forward(self, number: signal.Signals) -> None:
+        is_first = number in ENDING and not self._child.ending
+        self._child.ending |= is_first
+        if is_first and self._child.before_end is not None:
+            self._child.before_end(lambda: self._send(number))
+        else:
+            self._send(number)
+
+    def _send(self, number: signal.Signals) -> None:
         """Send a signal to the program, unless the terminal has sent it there already."""
-        self._child.ending |= number in ENDING
         if number in _FROM_TERMINAL and _in_foreground():
             return
         self._child.send(number)

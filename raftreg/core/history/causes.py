@@ -26,6 +26,7 @@ _OF_CHANGES: Final = {
     "config_entries_dir": "a file in config_entries_dir",
     "definition file": "the agent read its definition files",
     "first use": "its first use",
+    "program ended": "its `raftreg run` died",
     "renewal": "its renewal was due",
     "rollout": "a rollout",
     "shutdown": "the agent stopped",

@@ -136,6 +136,17 @@ class Sidecar:
         return self._registration.instance
 
     @property
+    def only_calls(self) -> bool:
+        """True if the service is not registered, or has no port."""
+        inbound = self._engine.config and self._engine.config.inbound
+        return not inbound.local_port if inbound else self._registration.no_service
+
+    @property
+    def agent(self) -> AgentClient:
+        """Client of the agent, open during `run`."""
+        return self._agent
+
+    @property
     def stopping(self) -> bool:
         """True from the start of the shutdown on."""
         return self._stopping.is_set()
@@ -209,7 +220,11 @@ class Sidecar:
         self._telemetry.pools = self._pools
         self._tcp = TcpProxy(self._engine, self._clock, connections, self._identity, self._observer)
         self._ports = Ports(
-            self._handler, connections, self._identity, self._registration.take_reserved
+            self._handler,
+            connections,
+            self._identity,
+            self._registration.take_reserved,
+            (lambda: self._registration.shared) if self._settings.owner else None,
         )
         self._forward_proxy: Listener | None = None
         if self._proxy_socket is not None:
@@ -221,13 +236,17 @@ class Sidecar:
         parts = (
             self._registration.run,
             self._identity.run,
-            self._follower.run,
+            self._follow,
             self._reporter.run,
             self._probe.run,
             self._faults.run,
             self._sweep,
         )
         return [always(part) for part in parts]
+
+    async def _follow(self) -> None:
+        await self._registration.has_looked.wait()  # or a shared port would be logged as in use
+        await self._follower.run()
 
     async def _note_start(self) -> None:
         """Set `_started` when there are a configuration and a certificate: calls need both."""

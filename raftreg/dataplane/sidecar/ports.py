@@ -80,6 +80,8 @@ class Ports:
         tasks: Runs the handshakes; must outlive the ports.
         identity: Certificates for the public port.
         reserved: Returns a socket that already listens on the public port, or None.
+        shared: Returns the upstreams whose ports this sidecar may share with another version of its
+            service. None: it shares no port.
 
     Attributes:
         failed: Ports that can't be opened, with the reason, and its remedy if that is known.
@@ -91,12 +93,14 @@ class Ports:
         tasks: asyncio.TaskGroup,
         identity: ServiceCertificates,
         reserved: Callable[[], socket.socket | None],
+        shared: Callable[[], Mapping[Place, str]] | None = None,
     ) -> None:
         self.failed: dict[Place, str] = {}
         self._handler = handler
         self._tasks = tasks
         self._identity = identity
         self._reserved = reserved
+        self._shared = shared
         self._open: dict[Place, tuple[Use, Listener]] = {}
         self._compared: set[tuple[Place, OwnService]] = set()
 
@@ -151,6 +155,14 @@ class Ports:
                 own.warn_of_clash(use.upstream, place)
         self._compared = {(place, own) for place in needed}
 
+    def _bound(self, place: Place, use: Use) -> socket.socket:
+        if self._shared is None or not use.upstream:
+            return bound(*place)
+        listening = bound(*place, shared=self._shared().get(place) == use.upstream)
+        # Only now: before the bind, it would also join the port of another service's sidecar.
+        listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        return listening
+
     def _try_open(self, place: Place, use: Use, own: OwnService) -> str:
         """Open a port and return "". If that fails, return the problem, and log it if it is new."""
         listening = self._reserved() if use.public else None
@@ -158,7 +170,7 @@ class Ports:
             listening.close()
             listening = None
         try:
-            listening = listening or bound(*place)
+            listening = listening or self._bound(place, use)
         except OSError as error:
             reason, remedy = system_error(error), own.remedy(error, use.upstream, place)
             problem = f"{reason}: {remedy}" if remedy else reason

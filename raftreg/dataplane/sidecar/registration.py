@@ -8,6 +8,8 @@ has crashed or is about to stop gets no calls.
 Callers reach an instance without a sidecar directly, without TLS. But when a sidecar has just
 stopped, its service may be about to stop too. So the registration is kept for a minute, during
 which callers prefer other instances.
+
+A sidecar under `raftreg run` serves the instance of that process, whichever id it has got.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from raftreg.client.failures import transient
+from raftreg.client.liveness.program_check import STOPPING
 from raftreg.client.options import Params, segment
 from raftreg.clock import new_id
 from raftreg.dataplane.agent_client import AgentClient
@@ -72,6 +75,8 @@ class Registration:
         serving: The sidecar accepts calls. Call `look` after a change.
         obstacle: Reason for which it accepts none, for the output of its check; "": unknown.
         refusal: Reason for which it can't register, unless a retry may help; "" without one.
+        shared: Upstreams by address and port that another working sidecar of the service has open.
+        has_looked: Set after the first attempt to find `shared`.
     """
 
     def __init__(
@@ -89,6 +94,9 @@ class Registration:
         self.no_service = False
         self.serving = False
         self.obstacle = self.refusal = ""
+        self.shared: dict[tuple[str, int], str] = {}
+        self.has_looked = asyncio.Event()
+        self._owner = settings.owner
         self._reserved: socket.socket | None = None
         self._agent = agent
         self._settings = settings
@@ -115,6 +123,10 @@ class Registration:
         """Keep the sidecar registered until cancelled, also when the agent has lost its state."""
         while True:
             try:
+                try:
+                    await self._find_shared()
+                finally:
+                    self.has_looked.set()
                 await self._update()
                 self._logged = self.refusal = ""
             except RaftregError as error:
@@ -140,14 +152,16 @@ class Registration:
         taken, self._reserved = self._reserved, None
         return taken
 
-    async def leave(self, *, aside: bool = False) -> None:
+    async def leave(self, *, aside: bool = False, died: bool = False) -> None:
         """Tell callers to stop calling, before the shutdown.
 
         Args:
             aside: The service keeps running without the sidecar. A caller that finds no other
                 instance may call it directly, without TLS.
+            died: Nobody has asked for the end.
         """
         self.serving, self._leaving = False, True
+        self.obstacle = "" if died else STOPPING
         if aside and self.own:  # first, or the instance would get no calls in between
             await self._send_last("registration", self._step_aside)
         await self._send_last("check", self._renew_check)
@@ -179,6 +193,20 @@ class Registration:
                     return
         await self._find_or_register()
 
+    async def _find_shared(self) -> None:
+        """Update `shared`, while a sidecar under `raftreg run` may be waiting for a port."""
+        if not self._owner or self.serving or not self._settings.upstreams:
+            self.shared = {}
+            return
+        checks, services = await self._listed("checks"), await self._listed("services")
+        self.shared = {
+            (each.get("LocalBindAddress"), each.get("LocalBindPort")): each.get("DestinationName")
+            for id_, other in services.items()
+            if checks.get(check_id(id_), {}).get("Status") == "passing"
+            and other.get("Proxy", {}).get("DestinationServiceName") == self._settings.service
+            for each in other["Proxy"].get("Upstreams") or ()
+        }
+
     async def _update_own_service(self) -> None:
         """Keep the service registered, if the sidecar has found no registration of it."""
         if self.own and not self._service_id and not self._leaving:
@@ -191,14 +219,15 @@ class Registration:
         # Not `_service`: another instance of the service may have a sidecar of its own.
         if not self._service_id and await self._named_service() is not None:
             return True
-        return not self.serving and await self._has_moved()
+        return (bool(self._owner) or not self.serving) and await self._has_moved()
 
     async def _has_moved(self) -> bool:
         """Return whether the service has a new id; if it has, remove the old registration."""
         service = await self._service()
         if service is None or sidecar_id(service["ID"]) == self._id:
             return False
-        await self._deregister()
+        if not self._owner or await self._is_current():
+            await self._deregister()
         self.proxy_id = ""
         return True
 
@@ -215,6 +244,8 @@ class Registration:
         if service is not None:
             self._id = sidecar_id(service["ID"])
             self._registered_port = service.get("Port", 0)
+        elif self._owner:  # `self._id` may be the sidecar of another program
+            raise NotFound("`raftreg run` has not registered the instance yet")
         found = await self._instance(self._id)
         if found is not None and found.get("Kind") != CONNECT_PROXY:
             raise ConfigurationError(f"{self._id!r} is registered, but not as a sidecar")
@@ -249,11 +280,13 @@ class Registration:
             ConfigurationError: There are several, and the settings don't say which one.
         """
         settings = self._settings
+        if self._owner:
+            check = (await self._listed("checks")).get(self._owner)
+            return None if check is None else await self._instance(check["ServiceID"])
         found = await self._named_service()
         if found is not None or settings.service_id:
             return found
-        response = await self._agent.ask("GET", "/v1/agent/services")
-        services = response.json(dict[str, dict[str, Any]])
+        services = await self._listed("services")
         others = [
             each
             for each in services.values()
@@ -315,7 +348,7 @@ class Registration:
         )
         # Until the first sidecar of an instance accepts calls, callers go to the service directly.
         first = former is None or config_of(former).get(ASIDE) is True
-        self._aside = first and not self.serving and service is not None
+        self._aside = first and not self.serving and service is not None and not self._owner
         await self._put(
             "service/register", json=marked_aside(self._body) if self._aside else self._body
         )
@@ -333,8 +366,7 @@ class Registration:
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
                 return
-        response = await self._agent.ask("GET", "/v1/agent/checks")
-        check = response.json(dict[str, dict[str, Any]]).get(check_id(self._id))
+        check = (await self._listed("checks")).get(check_id(self._id))
         if check is not None and not check.get("Output", "").startswith(TTL_EXPIRED):
             raise ConfigurationError(
                 f"another sidecar of this instance is at work at port {port}, or about to end"
@@ -406,6 +438,12 @@ class Registration:
         except NotFound:
             return None
         found: dict[str, Any] = response.json(dict[str, Any])
+        return found
+
+    async def _listed(self, what: str) -> dict[str, dict[str, Any]]:
+        """Return the agent's "services" or "checks" by id."""
+        response = await self._agent.ask("GET", f"/v1/agent/{what}")
+        found: dict[str, dict[str, Any]] = response.json(dict[str, dict[str, Any]])
         return found
 
     async def _put(self, path: str, *, json: Any = None, params: Params | None = None) -> None:

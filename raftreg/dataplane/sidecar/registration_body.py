@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from raftreg.client.liveness.program_check import PROGRAM
 from raftreg.client.records import duration_text
 from raftreg.config import is_wildcard
 from raftreg.dataplane.sidecar.service_registration import MARK
 from raftreg.dataplane.sidecar.settings import SidecarSettings
-from raftreg.model import SIDECAR_CHECK_PREFIX
+from raftreg.model import SIDECAR_CHECK_PREFIX, SIDECAR_STOPPED
 from raftreg.schema.catalog.proxies import ASIDE, CONNECT_PROXY, OWN_SIDECAR
 
 CHECK_TTL_S: Final = 10.0
@@ -46,6 +47,8 @@ def registration_body(
             for (local, port), name in settings.upstream_places.items()
         ],
     }
+    if settings.owner:
+        proxy["Config"][PROGRAM] = settings.owner
     checks = [check]
     if service is not None:
         proxy["DestinationServiceID"] = service["ID"]
@@ -87,7 +90,10 @@ def ttl_check(proxy_id: str, *, is_envoy: bool) -> dict[str, Any]:
 
 def last_check(check: dict[str, Any]) -> dict[str, Any]:
     """Return the check with the order to remove the registration after `KEPT_S`."""
-    return check | {"DeregisterCriticalServiceAfter": duration_text(KEPT_S)}
+    return check | {
+        "Name": SIDECAR_STOPPED,
+        "DeregisterCriticalServiceAfter": duration_text(KEPT_S),
+    }
 
 
 def service_id_of(registration: dict[str, Any]) -> str:

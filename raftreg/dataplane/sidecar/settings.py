@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from typing import Annotated, Final
 
 import msgspec
 
 from raftreg.client.access.client_file import read_client_file
 from raftreg.client.access.defaults import LOCAL_AGENT, Target, find_target
+from raftreg.client.liveness.program_check import owner_of
 from raftreg.client.tls import TlsOptions
 from raftreg.config import Flag, LogFormat, LogLevel, OptionalPort, Port, Seconds
 from raftreg.mesh.local_upstreams import LocalUpstream, parse_upstreams
@@ -133,6 +135,11 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
     def instance_id(self) -> str:
         """Id of the service's instance at the agent."""
         return self.service_id or self.service
+
+    @property
+    def owner(self) -> str:
+        """Check of the `raftreg run` that has started this sidecar for its instance, or ""."""
+        return owner_of(os.environ, self.service, self.service_id)
 
     @property
     def called(self) -> tuple[LocalUpstream, ...]:

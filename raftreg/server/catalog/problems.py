@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from raftreg.client.liveness.program_check import STOPPING
 from raftreg.comparisons import ages_s
 from raftreg.config.addresses import is_loopback
 from raftreg.core.catalog.reserved_checks import is_maintenance
@@ -20,6 +21,7 @@ from raftreg.model import (
     KUBERNETES_TIMES,
     SERF_HEALTH,
     SIDECAR_CHECK_PREFIX,
+    SIDECAR_STOPPED,
     Check,
     Status,
 )
@@ -77,14 +79,14 @@ def catalog_problems(state: State, servers: Sequence[Member], wall_s: float) -> 
 
 
 def _of_checks(state: State, servers: Sequence[Member]) -> Found:
-    """Yield silent hosts, and the failing checks of all that is not silent or in maintenance."""
+    """Yield silent hosts, and the failing checks of all that is not silent or out on purpose."""
     silent, checks, sidecars, excused = [], [], [], set()
     statuses = (Status.CRITICAL, Status.WARNING)
     for row in chain.from_iterable(map(state.catalog.checks_by_state, statuses)):
         yield None
         if row.check_id == SERF_HEALTH:
             silent.append(row.node)
-        if row.check_id == SERF_HEALTH or is_maintenance(row.check_id):
+        if row.check_id == SERF_HEALTH or _is_intended(row):
             excused.add((row.node, row.service_id))
         elif _follows_its_instance(state, row):
             continue
@@ -108,6 +110,12 @@ def _of_checks(state: State, servers: Sequence[Member]) -> Found:
     yield from failing_checks(
         each for each in checks if excused.isdisjoint([(each.host, ""), (each.host, each.instance)])
     )
+
+
+def _is_intended(check: Check) -> bool:
+    """Return whether a check fails because of maintenance, or of an orderly stop."""
+    is_stop = check.name == SIDECAR_STOPPED or check.output.endswith(STOPPING)
+    return is_maintenance(check.check_id) or (is_stop and bool(check.service_id))
 
 
 def _all_silent(state: State, silent: set[str], servers: Sequence[Member]) -> Iterator[Problem]:

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import socket
 import sys
 
 import pytest
 
 from raftreg.client.api import RegistryClient
 from tests.cli.conftest import Dev, command_line, free_address
+from tests.support.ports import free_port
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.system
 
@@ -65,8 +68,8 @@ async def test_its_check_decides_over_its_health(dev: Dev) -> None:
     await _until_instances(dev.http, "deaf", 1)
     async with RegistryClient([dev.http]) as client:
         assert await client.health.service("deaf", passing=True) == []
-        (check,) = await client.health.checks("deaf")
-        assert check.type == "tcp"
+        checks = {each.type: each.check_id for each in await client.health.checks("deaf")}
+        assert checks["tcp"] == "service:deaf"
     process.send_signal(signal.SIGTERM)
     assert await process.wait() == 17
 
@@ -93,3 +96,23 @@ async def test_a_program_that_can_not_start(dev: Dev) -> None:
     assert b"command not found" in err
     async with RegistryClient([dev.http]) as client:
         assert await client.health.service("nothing") == []
+
+
+async def test_it_leaves_discovery_before_the_signal_and_is_gone_after_a_kill(dev: Dev) -> None:
+    port = free_port()
+    program = f"import socket; s = socket.create_server(('127.0.0.1', {port})); {_PROGRAM}"
+    options = ("--name", "leaver", "--port", str(port), "--drain", "1h")
+    process = await _start(dev, *options, program=program)
+    async with RegistryClient([dev.http]) as client:
+
+        async def statuses_are(*expected: str) -> bool:
+            checks = await client.health.checks("leaver")
+            return tuple(each.status.value for each in checks) == expected
+
+        await eventually(lambda: statuses_are("passing"))
+        process.terminate()
+        await eventually(lambda: statuses_are("critical"))
+        socket.create_connection(("127.0.0.1", port)).close()
+        process.kill()
+        await process.communicate()
+        await _until_instances(dev.http, "leaver", 0)

@@ -75,7 +75,7 @@ async def agent(behind: str = "") -> AsyncIterator[Agent]:
 
     async def accept(request: web.Request) -> web.Response:
         if not behind:
-            return web.json_response({})
+            return web.json_response(False if "/hold/" in request.path else {})
         url, body = f"{behind}{request.path_qs}", await request.read()
         async with (
             aiohttp.ClientSession() as session,

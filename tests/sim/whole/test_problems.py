@@ -2,6 +2,8 @@
 
 from structlog.testing import capture_logs
 
+from raftreg.client.liveness.program_check import STOPPING
+from raftreg.dataplane.sidecar.registration_body import last_check, ttl_check
 from raftreg_agent.process.ending import RESTART_SIGNAL
 from tests.sim.whole.run import OPERATOR
 
@@ -131,6 +133,21 @@ def test_a_refused_token_is_a_warning_only_after_its_rights_have_changed(make_wo
         world.run(2.5)
     (found,) = listed(world)
     assert found["Fact"].endswith("or was deleted.")
+
+
+def test_an_orderly_stop_of_a_sidecar_or_program_is_no_problem(world):
+    agent, _ = world.agents.values()
+    sidecar = {"Name": "p", "Port": 1, "Kind": "connect-proxy"}
+    sidecar["Proxy"] = {"DestinationServiceName": "web"}
+    sidecar["Check"] = last_check(ttl_check("p", is_envoy=False))
+    world.request(agent, "PUT", "agent/service/register", sidecar)
+    for name, output in (("stops", STOPPING), ("fails", "")):
+        body = {"Name": name, "Check": {"CheckID": name, "TTL": "1h", "Status": "passing"}}
+        world.request(agent, "PUT", "agent/service/register", body)
+        update = {"Status": "critical", "Output": output}
+        world.request(agent, "PUT", f"agent/check/update/{name}", update)
+    world.run(50)
+    assert names(world) == [("check_critical", "service fails")]
 
 
 def test_a_stopped_agent_and_a_silent_sidecar_are_named(world):

@@ -1,0 +1,75 @@
+"""When a program counts as started."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import sys
+from unittest.mock import Mock
+
+import pytest
+
+from raftreg.errors import NoLeader
+from raftreg_cli.supervise import readiness
+from tests.support.ports import free_port
+from tests.support.tools import unable
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
+UP, DOWN = {"web": "passing"}, {"web": "critical"}
+SIDECAR_DOWN = UP | {"web-sidecar-proxy": "critical"}
+
+
+@pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
+async def test_the_wait_ends_when_the_port_opens(kind):
+    if sys.platform != "linux":
+        unable("it needs /proc")
+    port = free_port()
+    async with asyncio.TaskGroup() as tasks:
+        waiting = tasks.create_task(readiness.until_open("", port))
+        await asyncio.sleep(12)
+        assert not waiting.done()
+        with socket.socket(type=kind) as server:
+            server.bind(("127.0.0.1", port))
+            if kind == socket.SOCK_STREAM:
+                server.listen()
+            await asyncio.wait_for(waiting, 2)
+
+
+@pytest.mark.parametrize(
+    ("local", "catalog", "has_sidecar", "expected"),
+    [
+        (UP, UP, False, "soon"),
+        (UP, {}, False, "soon"),  # the token does not see the host
+        (UP, DOWN, False, "late"),
+        (UP, UP, True, "late"),
+        (SIDECAR_DOWN, None, True, "late"),  # no certificate without a leader
+        (SIDECAR_DOWN, SIDECAR_DOWN, False, "late"),
+        (SIDECAR_DOWN, SIDECAR_DOWN, True, "never"),
+        (DOWN, DOWN, False, "never"),
+    ],
+)
+async def test_ready_waits_for_the_program_and_a_while_for_others(
+    monkeypatch, local, catalog, has_sidecar, expected
+):
+    async def ask(_method, path, params=None):
+        statuses = catalog if params else local
+        if statuses is None:
+            raise NoLeader(path)
+        rows = {
+            id_: {"CheckID": id_, "ServiceID": id_, "Status": status, "Type": "ttl", "Node": "n"}
+            for id_, status in statuses.items()
+        }
+        return Mock(json=lambda _: list(rows.values()) if params else rows)
+
+    now, sent = "soon", []
+    monkeypatch.setenv("NOTIFY_SOCKET", "unused")
+    monkeypatch.setattr(readiness, "sd_notify", lambda _: sent.append(now))
+    async with asyncio.TaskGroup() as tasks:
+        task = tasks.create_task(
+            readiness.notify_when_usable(ask, lambda: "web", has_sidecar=has_sidecar)
+        )
+        await asyncio.sleep(5)
+        now = "late"
+        await asyncio.sleep(20)
+        task.cancel()
+    assert (sent or ["never"]) == [expected]
