@@ -41,7 +41,7 @@ FILE_COLUMNS = 200  #: width of the table if the output is not a terminal
     "routes",
     metavar="TEXT",
     multiple=True,
-    help="In the scenario holds, send only the inputs with this text in their name; repeatable.",
+    help="In holds and busy-host, send only the inputs with this text in their name; repeatable.",
 )
 @click.option(
     "--size",

@@ -29,7 +29,7 @@ class RunSettings(msgspec.Struct, frozen=True, kw_only=True):
         consul: Consul, to measure in alternation with raftreg; None leaves it out.
         earlier: An earlier commit of raftreg, likewise. Then there are more and shorter turns,
             because small differences only show if neighbouring turns find the machine alike.
-        routes: `holds` sends only the inputs with one of these texts in their name; (): all.
+        routes: `holds` and `busy-host` send only inputs with such a text in their name; (): all.
         sizes: `holds` measures only at these sizes; (): at all.
     """
 

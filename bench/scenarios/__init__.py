@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bench.measurement import Scenario
 from bench.scenarios import (
+    busy_host,
     commands,
     costs,
     datacenters,
@@ -58,6 +59,7 @@ SCENARIOS: dict[str, Scenario] = {
     "history": history.run,
     "problems": problems.run,
     "holds": holds.run,
+    "busy-host": busy_host.run,
     "fleet": fleet.run,
     "ui": ui.run,
     "kubernetes": registrars.kubernetes,

@@ -1,0 +1,1 @@
+"""Programs of a busy host: one floods the agent, and its neighbour makes lookups."""
