@@ -16,6 +16,7 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass
+from operator import attrgetter
 from time import perf_counter, thread_time
 from typing import Any, ClassVar, Final, TypeVar
 
@@ -41,12 +42,13 @@ class Busy(RaftregError):
     exit_code: ClassVar[int] = 6
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Job:
     steps: Steps[Any]
     result: asyncio.Future[Any]
     limit_s: float
     used_s: float = 0.0
+    turns: int = 0
 
 
 #: Unfinished jobs of each loop that has any.
@@ -150,18 +152,23 @@ def _add(steps: Steps[_T]) -> asyncio.Future[_T]:
     return job.result
 
 
-def _take_turn(loop: asyncio.AbstractEventLoop) -> None:
-    """Run a slice of the job that has waited longest."""
+def _take_turn(loop: asyncio.AbstractEventLoop, is_for_new: bool = False) -> None:
+    """Run a slice: in alternation of the job that has waited longest, and of the newest ones.
+
+    So a job of a few slices does not wait for all long ones before each.
+    """
     jobs = _jobs[loop]
-    job = jobs[0]
+    job = min(jobs, key=attrgetter("turns")) if is_for_new else jobs[0]
+    job.turns += 1
     if not job.result.done():
         _continue(job)
+    jobs.remove(job)
     if job.result.done():
-        jobs.popleft().steps.close()
+        job.steps.close()
     else:
-        jobs.rotate(-1)
+        jobs.append(job)
     if jobs:
-        loop.call_soon(_take_turn, loop)
+        loop.call_soon(_take_turn, loop, not is_for_new)
     else:
         del _jobs[loop]
 

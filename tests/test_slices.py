@@ -43,6 +43,17 @@ async def test_one_slice_of_all_jobs_runs_in_each_turn_of_the_loop(one_step):
     assert [result.result() for result in results] == ["a", "b"]
 
 
+async def test_a_new_job_does_not_wait_for_all_long_ones(one_step):
+    trace = []
+    long = [start(job("long", 20, trace)) for _ in range(20)]
+    for _ in range(100):
+        await asyncio.sleep(0)
+    trace.clear()
+    await finish(job("new", 3, trace))
+    assert trace.count("long") < 5
+    await asyncio.gather(*long)
+
+
 async def test_a_job_ends_with_its_request(one_step):
     trace = []
     start(job("a", 10**9, trace)).cancel()

@@ -64,6 +64,7 @@ from raftreg_agent.cluster.trust import Trust
 from raftreg_agent.datacenters.copy_client import OwnServers
 from raftreg_agent.datacenters.routing import AgentRouter
 from raftreg_agent.expiry.lease import ATTEMPT_SHARE, HEDGES
+from raftreg_agent.fastpath.admission import AgentAdmission
 from raftreg_agent.fastpath.router import agent_router
 from raftreg_agent.host_problems import host_problems, watch_disk, why_not_ready
 from raftreg_agent.local import LocalAgent
@@ -168,6 +169,8 @@ class AgentApp:
             self.local.problems.add_source(self._saved.problems)
         self.metrics = CollectorRegistry()
         self._meter = HttpMeter(clock.monotonic)
+        forwarded = self._request_client.count_requests
+        self._admission = AgentAdmission(clock.monotonic, self._meter, forwarded)
         self._source = ViewSource(self.view, settings.datacenter, clock, rng)
         self._metrics_page = MetricsPage(self.metrics, clock, self.view.hub)
         self._metrics_listener = self._collect_metrics()
@@ -194,6 +197,8 @@ class AgentApp:
         self.local.problems.add_source(HeldTokens(self.local, lambda: self.view.acl).problems)
         self.local.problems.add_source(partial(narrowed_tokens, self.access))
         self.local.watch.limits.sources.append(self._usage)
+        self.local.problems.add_source(self._admission.problems)
+        self.local.watch.looks.append(self._admission.look)
         if self.settings.dns_port >= 0:
             self.local.problems.add_source(self._dns_identity.problems)
         self.local.problems.add_source(self._dns.problems)
@@ -212,7 +217,7 @@ class AgentApp:
         self._lease_client = client(
             attempt_timeout_s=settings.lease_ttl_s * ATTEMPT_SHARE, hedges=HEDGES
         )
-        self._request_client = client()
+        self._request_client = client(connections_max=WATCHES_MAX)
         self._watch_client = client(connections_max=WATCHES_MAX, backoff=WATCH_BACKOFF)
         self._probe_client = client(attempt_timeout_s=ATTEMPT_S / 2, hedges=1)
         self._rows_client = client()
@@ -432,7 +437,9 @@ class AgentApp:
             self._source,
             self.forwarder,
             self._meter,
-            lambda work: tasks.create_task(run_logged("fast path", work)),
+            lambda work: tasks.create_task(
+                run_logged("fast path", self._admission.run_paced(work))
+            ),
             self.access,
         )
         self._http = http_listener(
@@ -441,6 +448,7 @@ class AgentApp:
             router,
             self._meter,
             self._clock.monotonic,
+            self._admission,
         )
         await self._http.setup()
 

@@ -60,6 +60,11 @@ def _registration(n: int) -> bytes:
     return requests.put("x", "/v1/agent/service/register", body)
 
 
+def _xds(_: int) -> bytes:
+    body = orjson.dumps({"node": {"id": "app-sidecar-proxy", "cluster": "app"}})
+    return b"POST" + requests.put("x", "/v3/discovery:clusters", body).removeprefix(b"PUT")
+
+
 def _unknown_name(n: int) -> bytes:
     return query_of(f"tag.unknown-{n}.service.consul", "SRV", n)
 
@@ -78,6 +83,7 @@ FLOODS: Final = {
     "watches of different services": Flood(_get(f"{_SERVICES}?index={INDEX}"), wakes=True),
     "streams of prefixes": Flood(_get("/v1/kv/w/{n}/?recurse", _EVENTS), wakes=True),
     "streams of services": Flood(_get(_SERVICES, _EVENTS), wakes=True),
+    "xDS": Flood(_xds),
     "cached lookups": Flood(_get(f"{_SERVICES}?cached")),
     "default lookups": Flood(_get(_SERVICES)),
     "filtered lists": Flood(_get("/v1/catalog/node/other?stale&filter=Port!={n}")),

@@ -33,7 +33,7 @@ from raftreg.http.fastpath.limits import ConnectionLimits
 from raftreg.remote.forwarding.forwarder import WATCHES_MAX
 
 LOOKUP_MS_MAX = 1000.0
-FLOOD_S = 8.0
+FLOOD_S = 12.0
 CHANGE_EVERY_S = 2.0
 _PAUSE_S = 0.1
 _GIVE_UP_S = 5.0
@@ -91,10 +91,12 @@ class _Host:
             await must_put(
                 servers, agent, "/v1/agent/check/register", {**check, "Status": "passing"}
             )
+        app: dict[str, object] = {"Name": "app", "Port": 1, "Connect": {"SidecarService": {}}}
+        await must_put(servers, agent, "/v1/agent/service/register", app)
         await must_put(servers, agent, "/v1/session/create", {"TTL": "1h", "Checks": []})
         self._session = orjson.loads((await servers.get(agent, "/v1/session/list"))[1])[0]["ID"]
         await servers.until_rows(agent, f"/v1/health/service/s{self._connections - 1}?cached", 1)
-        await servers.until_rows(agent, '/v1/health/state/any?filter=Output contains "TCP"', 1)
+        await servers.until_rows(agent, '/v1/health/state/any?filter=Name==port and Output!=""', 1)
 
     async def measure(self, name: str) -> Row:
         """Send a flood, and return the neighbour's longest request."""
@@ -177,15 +179,16 @@ class _Host:
         await must_put(self._servers, self._server, "/v1/catalog/register", {**node})
 
     async def _change_keys(self) -> None:
-        flags = next(self._changes)
-        await self._for_each(lambda n: {"KV": {"Verb": "set", "Key": f"w/{n}/k", "Flags": flags}})
+        """Delete all watched keys, which wakes their watches at once, and write them again."""
+        deletion = orjson.dumps([{"KV": {"Verb": "delete-tree", "Key": "w/"}}])
+        await self._servers.put(self._server, "/v1/txn", deletion, READY_S_MAX)
+        await self._for_each(lambda n: {"KV": {"Verb": "set", "Key": f"w/{n}/k"}})
 
     async def _for_each(self, operation: Callable[[int], object]) -> None:
-        """Apply an operation for each connection of a flood, in concurrent transactions."""
-        async with asyncio.TaskGroup() as tasks:
-            for first in range(0, self._connections, _OPERATIONS_MAX):
-                body = orjson.dumps([operation(first + n) for n in range(_OPERATIONS_MAX)])
-                tasks.create_task(self._servers.put(self._server, "/v1/txn", body, READY_S_MAX))
+        """Apply an operation of a transaction for each connection of a flood."""
+        for first in range(0, self._connections, _OPERATIONS_MAX):
+            body = orjson.dumps([operation(first + n) for n in range(_OPERATIONS_MAX)])
+            await self._servers.put(self._server, "/v1/txn", body, READY_S_MAX)
 
 
 async def _keep_changing(change: Callable[[], Awaitable[None]], ended: asyncio.Event) -> None:

@@ -85,35 +85,23 @@ async def listen_on_all(
     return port
 
 
-async def listen_tcp(
-    protocol: Callable[[], asyncio.Protocol],
-    host: str,
-    port: int,
-    backlog: int,
-    *,
-    start_serving: bool = True,
-) -> asyncio.Server:
-    """Open a TCP port on one address or name. Raises `OSError` if that is not possible."""
+async def _bind_tcp(host: str, port: int) -> asyncio.Server:
+    """Bind a port, or take the socket that was kept over a restart."""
     loop = asyncio.get_running_loop()
-    endpoint = (socket.SOCK_STREAM, host, port)
-    if kept := KEPT.take(endpoint):
-        return await loop.create_server(
-            protocol, sock=kept, backlog=backlog, start_serving=start_serving
-        )
+    if kept := KEPT.take((socket.SOCK_STREAM, host, port)):
+        return await loop.create_server(asyncio.Protocol, sock=kept, start_serving=False)
     listener = await loop.create_server(
-        protocol, host, port, backlog=backlog, reuse_address=True, start_serving=start_serving
+        asyncio.Protocol, host, port, reuse_address=True, start_serving=False
     )
     if not listener.sockets:  # the loop skips an IP family that the kernel does not have
         listener.close()
         raise OSError(errno.EAFNOSUPPORT, "no socket")
-    if start_serving:
-        KEPT.store(endpoint, listener.sockets[0])
     return listener
 
 
 async def listening_sockets(host: str, port: int, backlog: int) -> list[socket.socket]:
-    """Do the same for a caller that accepts connections itself. The sockets are non-blocking."""
-    bound = await listen_tcp(asyncio.Protocol, host, port, backlog, start_serving=False)
+    """Open a TCP port on one address or name, with non-blocking sockets. Raises `OSError`."""
+    bound = await _bind_tcp(host, port)
     with closing(bound), ExitStack() as on_failure:
         sockets = [on_failure.enter_context(each.dup()) for each in bound.sockets]
         for sock in sockets:

@@ -43,7 +43,7 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True):
         recursor_strategy: Order in which recursors are tried: as listed, or random.
         recursor_timeout_s: Timeout for one recursor.
         recursions_max: Limit for queries that wait for recursors. More get SERVFAIL.
-        tcp_connections_max: Limit for open TCP connections. More are closed at once.
+        tcp_connections_max: Limit for open TCP connections. A further one replaces the oldest.
         tcp_queries_max: Limit for unanswered queries of one connection. Further queries are not
             read until one is answered.
         tcp_idle_s: Time after which an idle TCP connection is closed.

@@ -45,6 +45,7 @@ class HttpLimits(msgspec.Struct, frozen=True, kw_only=True):
         keepalive_s: Time after which an idle connection is closed.
         connections_max: Limit for open connections. More are refused (429) and closed. 0: half the
             number of files that the process may open; on a server all but 2,048, if that is more.
+            An agent closes idle ones first, and keeps a sixteenth free of blocking queries.
         connections_per_client_max: Limit for the open connections of one client address. 0: three
             quarters of `connections_max`.
         fast_path: Answer the most frequent requests in front of the HTTP framework

@@ -2,6 +2,7 @@
 
 Sockets are read and written here, without asyncio's datagram transport: each wake-up handles many
 datagrams, and none of them costs an iteration of the event loop (docs/internals/performance.md).
+What does not fit into a window of time waits in a `Backlog`.
 """
 
 from __future__ import annotations
@@ -12,24 +13,23 @@ import socket
 import sys
 from collections.abc import Iterable
 from functools import lru_cache, partial
-from typing import Any
+from time import perf_counter
 
 from raftreg.config.addresses import is_wildcard, reachable
 from raftreg.config.kept_sockets import KEPT
 from raftreg.dns.answer import Transport
+from raftreg.dns.backlog import Address, Backlog, Control, Datagram
 from raftreg.dns.responder import ClientQuery, Responder
 from raftreg.dns.stream import QUERY_BYTES_MAX
+from raftreg.listening.turns import WINDOW_S
 
-BURST_MAX = 64  #: datagrams handled before other tasks run
+BURST_MAX = 16  #: datagrams that are answered between two looks at the clock
+DRAINED_MAX = 2048  #: datagrams that are moved to the backlog at once
 BUFFER_BYTES = 1 << 20  #: socket buffers, so that a burst of queries is not dropped
 
 #: See ip(7). Python has the constant since version 3.12.
 _IP_PKTINFO = 8 if sys.platform == "linux" else getattr(socket, "IP_PKTINFO", 0)
 _PKTINFO_BYTES = socket.CMSG_SPACE(20)  #: `in6_pktinfo`, which is larger than `in_pktinfo`
-
-Address = tuple[Any, ...]
-#: Level, type and data of a control message; see cmsg(3).
-Control = tuple[int, int, bytes]
 
 
 def listen(
@@ -94,6 +94,9 @@ class UdpListener:
         responder: Answers the queries.
         sock: A bound socket; `close` closes it.
         loop: Watches the socket.
+
+    Attributes:
+        backlog: The queries that wait.
     """
 
     def __init__(
@@ -103,6 +106,8 @@ class UdpListener:
         self._respond = responder.for_transport(Transport.UDP).respond
         self._socket: socket.socket | None = sock
         self._loop, self._is_reached = loop, True
+        self.backlog = Backlog()
+        self._is_behind = False  # `_catch_up` is scheduled
         loop.add_reader(sock.fileno(), self._readable)
 
     def probe(self) -> bool:
@@ -121,17 +126,58 @@ class UdpListener:
             sock.close()
 
     def _readable(self) -> None:
-        """Answer up to `BURST_MAX` datagrams, then let other tasks run."""
-        sock, respond = self._socket, self._respond
+        """Answer datagrams for a window of time, then let other tasks run."""
+        sock = self._socket
+        if sock is None or self._is_behind:
+            return
+        self._is_reached, until_s = True, perf_counter() + WINDOW_S
+        while self._answer_burst(sock):
+            if perf_counter() >= until_s:
+                self._is_behind = True
+                self._loop.call_soon(self._catch_up)
+                return
+
+    def _catch_up(self) -> None:
+        """Answer the backlog for a window of time, and keep the kernel's queue empty."""
+        sock, self._is_behind = self._socket, False
         if sock is None:
             return
-        self._is_reached = True
+        self._is_reached, until_s = True, perf_counter() + WINDOW_S
+        self._drain(sock)
+        while datagram := self.backlog.pop():
+            self._answer(datagram)
+            if perf_counter() >= until_s:
+                self._drain(sock)
+                self._is_behind = True
+                self._loop.call_soon(self._catch_up)
+                return
+
+    def _drain(self, sock: socket.socket) -> None:
+        receive, add = sock.recvmsg, self.backlog.add
+        with contextlib.suppress(OSError):
+            for _ in range(DRAINED_MAX):
+                query, controls, _, address = receive(QUERY_BYTES_MAX, _PKTINFO_BYTES)
+                add(query, address, controls)
+
+    def _answer(self, datagram: Datagram) -> None:
+        query, address = datagram.query, datagram.address
+        reply = partial(self._send_from, _source(*datagram.controls), address)
+        found = self._respond(query)
+        if isinstance(found, bytes):
+            reply(found)
+        elif found is not None:
+            request = ClientQuery(query, Transport.UDP, address[0], reply)
+            self._responder.answer_later(request, found)
+
+    def _answer_burst(self, sock: socket.socket) -> bool:
+        """Answer up to `BURST_MAX` datagrams of the socket; return whether it may have more."""
+        respond = self._respond
         receive, send = sock.recvfrom, sock.sendto
         for _ in range(BURST_MAX):
             try:
                 query, address = receive(QUERY_BYTES_MAX)
             except BlockingIOError:
-                return
+                return False
             except OSError:
                 continue  # an earlier reply could not be delivered: its client is gone
             found = respond(query)
@@ -145,12 +191,19 @@ class UdpListener:
                     query, Transport.UDP, address[0], partial(self._send, address)
                 )
                 self._responder.answer_later(request, found)
+        return True
 
     def _send(self, address: Address, reply: bytes) -> None:
         """Send a reply. It is dropped if the socket is closed or the client is gone."""
         if self._socket is not None:
             with contextlib.suppress(OSError):
                 self._socket.sendto(reply, address)
+
+    def _send_from(self, source: tuple[Control, ...], address: Address, reply: bytes) -> None:
+        """Send a reply from an address of this host; see `_send`."""
+        if self._socket is not None:
+            with contextlib.suppress(OSError):
+                self._socket.sendmsg((reply,), source, 0, address)
 
 
 class WildcardListener(UdpListener):
@@ -160,17 +213,14 @@ class WildcardListener(UdpListener):
     address cost more, so a socket with one address does without them.
     """
 
-    def _readable(self) -> None:
-        sock, respond = self._socket, self._respond
-        if sock is None:
-            return
-        self._is_reached = True
+    def _answer_burst(self, sock: socket.socket) -> bool:
+        respond = self._respond
         receive, send = sock.recvmsg, sock.sendmsg
         for _ in range(BURST_MAX):
             try:
                 query, controls, _, address = receive(QUERY_BYTES_MAX, _PKTINFO_BYTES)
             except BlockingIOError:
-                return
+                return False
             except OSError:
                 continue
             found = respond(query)
@@ -183,12 +233,7 @@ class WildcardListener(UdpListener):
                 reply = partial(self._send_from, _source(*controls), address)
                 request = ClientQuery(query, Transport.UDP, address[0], reply)
                 self._responder.answer_later(request, found)
-
-    def _send_from(self, source: tuple[Control, ...], address: Address, reply: bytes) -> None:
-        """Send a reply from an address of this host; see `_send`."""
-        if self._socket is not None:
-            with contextlib.suppress(OSError):
-                self._socket.sendmsg((reply,), source, 0, address)
+        return True
 
 
 @lru_cache(maxsize=256)

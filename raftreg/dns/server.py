@@ -11,7 +11,7 @@ from prometheus_client import CollectorRegistry
 
 from raftreg.clock import Clock
 from raftreg.config import DnsSettings, join_host_port
-from raftreg.config.binding import listen_on_all, listen_tcp
+from raftreg.config.binding import listen_on_all, listening_sockets
 from raftreg.config.descriptors import descriptor_limit
 from raftreg.core.access.visible import unnoted
 from raftreg.core.catalog.table import Catalog
@@ -21,12 +21,15 @@ from raftreg.dns.missed_names import MissedNames
 from raftreg.dns.responder import Responder
 from raftreg.dns.stream import QUERY_BYTES_MAX, Stream
 from raftreg.errors import ConfigurationError
-from raftreg.listening import stop_accepting
+from raftreg.listening.acceptor import Acceptor
+from raftreg.listening.turns import StepQueue
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
 
 PORT_TRIES = 20
-_BACKLOG = 256
+_BACKLOG = 4096
+#: This many waiting datagrams are a sign of overload.
+_BEHIND_MIN = 512
 
 
 class DnsServer:
@@ -67,11 +70,13 @@ class DnsServer:
         self._responder = Responder(view, settings, backends, clock, rng)
         self._view, self._missed = view, MissedNames(clock.monotonic)
         self._blocked = Failures[None](clock.monotonic)
-        self._streams: set[Stream] = set()
+        self._behind = Failures[None](clock.monotonic)
+        self._streams: dict[Stream, None] = {}  # the oldest first
+        self._steps = StepQueue(clock.monotonic)
         #: Each connection takes a file descriptor, and the log needs some, too.
         self._streams_max = min(settings.tcp_connections_max, descriptor_limit() // 8)
         self._udp: list[datagram.UdpListener] = []
-        self._tcp: list[asyncio.Server] = []
+        self._tcp: list[Acceptor] = []
         if registry is not None:
             registry.register(self._responder.counts)
 
@@ -87,11 +92,20 @@ class DnsServer:
         # One address is enough: a host may have no IPv6 on its loopback.
         are_reached = [each.probe() for each in self._udp] or [True]
         self._blocked.note(None, "" if any(are_reached) else "blocked")
+        is_behind = any(len(each.backlog) >= _BEHIND_MIN for each in self._udp)
+        self._behind.note(None, "behind" if is_behind else "")
 
     def problems(self) -> Iterator[Problem]:
         """Yield the lasting failures of lookups, of the port and of the present recursors."""
         yield from self._missed.problems()
         yield from self._responder.recursors.problems()
+        if self._behind.lasting():
+            yield Problem(
+                "dns_overloaded",
+                "DNS gets more queries than it can answer.",
+                "Find the program that sends them, or let resolvers cache: dns.service_ttl_s.",
+                warning=True,
+            )
         if self._blocked.lasting():
             yield Problem(
                 "dns_port_blocked",
@@ -137,53 +151,57 @@ class DnsServer:
 
     async def _listen_on(self, host: str, port: int) -> int:
         """Listen for TCP and UDP on one address, and return the port. Raises `OSError`."""
-        tcp = await listen_tcp(self._protocol, host, port, _BACKLOG)
+        tcp = await listening_sockets(host, port, _BACKLOG)
         try:
-            self._udp += datagram.listen(self._responder, port, tcp.sockets)
+            self._udp += datagram.listen(self._responder, port, tcp)
         except OSError:
-            tcp.close()
+            for sock in tcp:
+                sock.close()
             raise
-        self._tcp.append(tcp)
+        self._tcp += (
+            Acceptor(it, self._protocol, lambda _: None, descriptor_limit()) for it in tcp
+        )
         return port
 
     async def stop(self) -> None:
         """Close the sockets and cancel the queries in progress."""
-        closed = await self._close()
+        await self._close()
         for stream in list(self._streams):
             stream.abort()
         await self._responder.stop()
-        for tcp in closed:
-            await tcp.wait_closed()
+        await asyncio.sleep(0)  # asyncio closes sockets in the next turn of the loop
 
-    async def _close(self) -> list[asyncio.Server]:
-        """Close the listening sockets, and return the former listeners of TCP."""
+    async def _close(self) -> None:
+        """Close the listening sockets."""
         udp, tcp, self._udp, self._tcp = self._udp, self._tcp, [], []
         for each in udp:
             each.close()
-        await stop_accepting(tcp)
-        return tcp
+        for acceptor in tcp:
+            await acceptor.close()
 
     def _protocol(self) -> asyncio.Protocol:
         """Return the protocol of a new TCP connection."""
         return asyncio.StreamReaderProtocol(asyncio.StreamReader(QUERY_BYTES_MAX), self._connected)
 
     async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Serve a TCP connection. It is closed at once if there are too many."""
+        """Serve a TCP connection. At the limit it replaces the oldest one (RFC 7766, 6.2.3)."""
         if len(self._streams) >= self._streams_max:
-            writer.transport.abort()
-            return
+            oldest = next(iter(self._streams))
+            del self._streams[oldest]
+            oldest.abort()
         stream = Stream(
             reader,
             writer,
             self._responder,
+            self._steps,
             idle_s=self._settings.tcp_idle_s,
             queries_max=self._settings.tcp_queries_max,
         )
-        self._streams.add(stream)
+        self._streams[stream] = None
         try:
             await stream.serve()
         finally:
-            self._streams.discard(stream)
+            self._streams.pop(stream, None)
 
 
 def _free_port() -> int:

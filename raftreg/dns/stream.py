@@ -10,6 +10,7 @@ import structlog
 
 from raftreg.dns.answer import HEADER_BYTES, Transport
 from raftreg.dns.responder import ClientQuery, Pending, Responder
+from raftreg.listening.turns import StepQueue
 
 QUERY_BYTES_MAX = 4_096
 
@@ -22,6 +23,7 @@ class Stream:
     Args:
         reader, writer: The connection.
         responder: Answers the queries.
+        steps: Shares the time between all connections.
         idle_s: Seconds without data in either direction after which the connection is closed.
         queries_max: Queries that may wait for external data; no more are read meanwhile.
             Those for other datacenters don't count.
@@ -32,6 +34,7 @@ class Stream:
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
         responder: Responder,
+        steps: StepQueue,
         *,
         idle_s: float,
         queries_max: int,
@@ -40,6 +43,8 @@ class Stream:
         self._writer = writer
         self._responder = responder
         self._respond = responder.for_transport(Transport.TCP).respond
+        self._steps = steps
+        self._is_new = True
         self._idle_s = idle_s
         self._queries_max = queries_max
         self._address: str = writer.get_extra_info("peername", ("",))[0]
@@ -73,6 +78,9 @@ class Stream:
         query = await self._query()
         if query is None:
             return False
+        if self._steps or not self._steps.has_time():
+            await self._steps.wait(self._is_new)  # first queries take turns with all others
+        self._is_new = False
         found = self._respond(query)
         if isinstance(found, bytes):
             self._send(found)

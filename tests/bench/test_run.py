@@ -13,6 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 from bench.__main__ import main
+from bench.busy_host.floods import FLOODS
 from bench.earlier import Earlier
 from bench.report import Report
 from tests.bench.conftest import program
@@ -176,3 +177,13 @@ def test_every_input_of_holds_gets_its_status(tmp_path: Path, data: Path) -> Non
     assert rows["small size: inputs that broke the cluster"].samples == [0], err
     assert rows["small size: longest hold of a request"].median > 0
     assert "| agent: GET /v1/agent/self | 200 |" in out
+
+
+def test_every_flood_of_a_busy_host_is_valid(tmp_path: Path, data: Path) -> None:
+    file = tmp_path / "figures.json"
+    code, _, err = _bench("--quick", "--only", "busy-host", "--json", str(file), "--dir", str(data))
+    assert code == 0, err
+    *floods, _, failed, erred = msgspec.json.decode(file.read_bytes(), type=Report).rows
+    assert len(floods) == len(FLOODS)
+    assert [row.name for row in floods if re.search(r"40[035]:", row.note)] == []
+    assert (failed.note, erred.note) == ("", "")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import struct
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
@@ -18,11 +19,13 @@ import pytest
 from raftreg.clock import SystemClock
 from raftreg.config import DnsSettings
 from raftreg.core.catalog.table import Catalog
+from raftreg.dns import backlog, datagram
 from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
 from raftreg.errors import ConfigurationError
 from tests.dns.catalogs import sample
 from tests.support.tools import find
+from tests.support.waiting import eventually
 
 WEB = {"127.0.0.21", "127.0.0.22", "127.0.0.23"}
 HOST = "127.0.0.1"
@@ -162,16 +165,49 @@ async def test_junk_on_udp() -> None:
         assert addresses(reply) == WEB
 
 
-async def test_idle_and_surplus_connections_are_closed() -> None:
-    """A connection over the limit is closed at once, an idle one after its time."""
-    async with serving(tcp_connections_max=1, tcp_idle_s=0.3) as server:
-        idle, first = await asyncio.open_connection(HOST, server.port)
-        surplus, second = await asyncio.open_connection(HOST, server.port)
-        with suppress(ConnectionResetError):
-            assert await surplus.read() == b""
+async def test_an_idle_connection_is_closed_after_its_time() -> None:
+    async with serving(tcp_idle_s=0.05) as server:
+        idle, writer = await asyncio.open_connection(HOST, server.port)
         assert await idle.read() == b""
-        first.close()
-        second.close()
+        writer.close()
+
+
+async def test_a_connection_over_the_limit_replaces_the_oldest() -> None:
+    async with serving(tcp_connections_max=1, tcp_idle_s=3600) as server:
+        idle, writer = await asyncio.open_connection(HOST, server.port)
+        reply = await dns.asyncquery.tcp(web_query(), HOST, port=server.port, timeout=5)
+        assert addresses(reply) == WEB
+        with suppress(ConnectionResetError):
+            assert await idle.read() == b""
+        writer.close()
+
+
+async def test_a_query_overtakes_a_flood_of_datagrams(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(datagram, "WINDOW_S", 0)
+    monkeypatch.setattr("raftreg.dns.server._BEHIND_MIN", 1)
+    monkeypatch.setattr("raftreg.problems.thresholds.LASTING_S", 0)
+    async with serving() as server:
+        with socket.socket(type=socket.SOCK_DGRAM) as flood:
+            for _ in range(150):
+                flood.sendto(web_query().to_wire(), (HOST, server.port))
+            reply = await dns.asyncquery.udp(web_query(), HOST, port=server.port, timeout=5)
+            assert addresses(reply) == WEB
+            assert query_count(server) < 100
+            for _ in range(3):
+                server.look()
+            assert [problem.code for problem in server.problems()] == ["dns_overloaded"]
+            await eventually(lambda: query_count(server) == 151)
+
+
+def test_a_full_backlog_keeps_the_query_of_another_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backlog, "WAITING_MAX", 4)
+    monkeypatch.setattr(backlog, "PER_SOCKET_MAX", 1)
+    waiting = backlog.Backlog()
+    for port in (1, 2, 3, 4, 4):
+        waiting.add(b"flood", (HOST, port), [])
+    waiting.add(b"web", (HOST, 5), [])
+    assert [each.address[1] for each in iter(waiting.pop, None)] == [2, 5, 3, 4]
+    assert not waiting._counts
 
 
 async def test_a_failing_view_gives_servfail() -> None:

@@ -30,6 +30,11 @@ class ConnectionPool:
         self._idle: dict[str, dict[Connection, asyncio.TimerHandle]] = {}
 
     @property
+    def in_use(self) -> int:
+        """Number of connections with a request."""
+        return len(self._busy)
+
+    @property
     def is_full(self) -> bool:
         """True if `connections_max` connections are in use."""
         return len(self._busy) >= self._limit

@@ -11,7 +11,7 @@ passes all others unchanged to an aiohttp protocol of its own. It has three stat
 Responses keep the order of requests: the fast path starts no request before aiohttp has answered
 all of its own, and requests behind one in progress wait in a bounded buffer.
 
-On a server each request needs admission first (`raftreg.http.overload.admission`).
+Each request needs admission first (`raftreg.http.overload.admission`).
 """
 
 from __future__ import annotations
@@ -38,7 +38,8 @@ from raftreg.http.fastpath.responses import refusal
 from raftreg.http.fastpath.router import BODY_BYTES_MAX, FastRoute, FastRouter, HeaderCache
 from raftreg.http.link import asks_for_link
 from raftreg.http.overload.admission import REASON, Admission
-from raftreg.http.overload.turns import TurnBudget
+from raftreg.http.overload.kinds import kind_of, split_head
+from raftreg.listening.turns import TurnBudget
 
 #: Bytes that may wait behind a request in progress before reading pauses. The largest request that
 #: must be complete before it is answered has to fit.
@@ -51,9 +52,13 @@ UPLOAD_BYTES_MIN: Final = 4096
 FRAMEWORK_S: Final = 0.0001
 _HEAD_END: Final = b"\r\n\r\n"
 _NO_FIELDS: Final = HeaderFields(0, gzip=False, fast=False, token=SentToken())
-#: The budget of an agent, which admits all requests.
+#: The budget of a listener without admission.
 _UNLIMITED: Final = TurnBudget(lambda: 0.0)
 _UNLIMITED.until_s = math.inf
+#: The budget of a connection that asks for each request.
+_NO_TIME: Final = TurnBudget(lambda: 0.0)
+#: A connection is not closed for another one within this time after its start, or a request's.
+KEPT_S: Final = 1.0
 
 _log = structlog.get_logger(__name__)
 
@@ -90,6 +95,10 @@ class ConnectionOwner(Protocol):
         """Remove a connection that was closed."""
         ...
 
+    def refusal_of_waits(self, connection: Connection) -> bytes:
+        """Return the last response to a blocking query on a spare connection; b"" to allow it."""
+        ...
+
     def upgrade(self, connection: Connection, transport: asyncio.Transport) -> bool:
         """Turn a connection into a link (`raftreg.http.link`); return False if it can't be one."""
         ...
@@ -114,6 +123,7 @@ class Connection(asyncio.Protocol):
         "_handed_over",
         "_headers",
         "_is_admitted",
+        "_is_queued",
         "_is_refused",
         "_known_headers",
         "_known_lines",
@@ -134,6 +144,7 @@ class Connection(asyncio.Protocol):
         "idle_since_s",
         "is_stream",
         "on_gone",
+        "pressing_until_s",
         "progressed",
         "token",
     )
@@ -150,6 +161,8 @@ class Connection(asyncio.Protocol):
         self._body_left_bytes = 0  # of the request that is passed on to aiohttp
         self._budget = owner.admission or _UNLIMITED
         self._is_admitted = False  # the next request has waited for its admission
+        self._is_queued = False  # it still waits
+        self.pressing_until_s = -math.inf
         self._is_refused = False  # the body is dropped, and not passed on
         self._handed_over = False
         self._write_paused = False
@@ -183,7 +196,7 @@ class Connection(asyncio.Protocol):
         sock = transport.get_extra_info("socket")
         if sock is not None:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        self.idle_since_s = self._owner.now()
+        self.idle_since_s = self.began_s = self._owner.now()
         if not self._owner.fast_path:
             self._hand_over()
 
@@ -273,9 +286,15 @@ class Connection(asyncio.Protocol):
 
     # -- called by the admission ---------------------------------------------------------------
 
+    def is_answering(self) -> bool:
+        """See `Waiting.is_answering`."""
+        if self._transport is None:
+            return False
+        return (self.busy and not self._is_queued) or not self._may_answer()
+
     def start_waiting(self) -> None:
         """Start the request that has waited; see `Waiting.start_waiting`."""
-        self.busy = False
+        self.busy = self._is_queued = False
         transport = self._transport
         if transport is None:
             return
@@ -290,9 +309,11 @@ class Connection(asyncio.Protocol):
 
         The connection is closed afterwards only if the end of the request is unknown.
         """
-        if self._transport is None:
-            self.busy = False
+        if not self._buffer or not self._may_answer():
+            self.start_waiting()  # a refusal must not overtake a response of aiohttp
             return ""
+        self._is_queued = False
+        assert self._owner.admission is not None
         assert self._headers is not None
         data = self._buffer
         line_end, size = data.find(b"\r\n"), data.find(_HEAD_END) + len(_HEAD_END)
@@ -303,7 +324,8 @@ class Connection(asyncio.Protocol):
         else:
             self._buffer, self._body_left_bytes = data[size:], fields.length_bytes
             self._is_refused = True
-        self.reply(refusal(REASON, is_last=self._closing, has_body=not data.startswith(b"HEAD ")))
+        role, has_body = self._owner.admission.role, not data.startswith(b"HEAD ")
+        self.reply(refusal(REASON, role, is_last=self._closing, has_body=has_body))
         return "other" if line is None else line.method.decode("ascii")
 
     # -- called by the listener ----------------------------------------------------------------
@@ -316,6 +338,25 @@ class Connection(asyncio.Protocol):
         self._closing = True
         if not self.busy and self._aiohttp is None and self._transport is not None:
             self._transport.close()
+
+    def make_spare(self) -> None:
+        """Let blocking queries ask the owner first: few connections are left."""
+        self._budget = _NO_TIME
+
+    def is_dispensable(self, now_s: float) -> bool:
+        """Return whether the connection is not new, and no request has started on it."""
+        transport = self._transport
+        if transport is None or now_s - self.began_s < KEPT_S or self.is_answering():
+            return False
+        return not transport.is_closing() and not transport.get_write_buffer_size()
+
+    def dismiss(self, answer: bytes) -> None:
+        """Close the connection, after this answer if a request has arrived."""
+        assert self._transport is not None
+        if self._buffer:
+            self._transport.write(answer)
+        self._buffer, self._closing = b"", True
+        self._transport.close()
 
     def abort(self) -> None:
         """Close the connection at once."""
@@ -435,27 +476,32 @@ class Connection(asyncio.Protocol):
         end = data.find(_HEAD_END, 0, HEAD_BYTES_MAX)
         if end >= 0:
             now_s = self.began_s = self._owner.now()
-            is_admitted = now_s < self._budget.until_s or self._admit(data)
+            is_admitted = now_s < self._budget.until_s or self._admit(data[:end])
             return is_admitted and self._start_request(data, end + len(_HEAD_END))
         if len(data) >= HEAD_BYTES_MAX or not may_become_request(data):
             self._hand_over()
         return False
 
     def _is_open(self) -> bool:
-        return self._owner.admission is None or self._owner.admission.is_open()
+        admission = self._owner.admission
+        return admission is self._budget and admission.is_open()
 
-    def _admit(self, data: bytes) -> bool:
-        """Return whether the request at the beginning of `data` may start. Otherwise it waits."""
+    def _admit(self, head: bytes) -> bool:
+        """Return whether a request may start. Otherwise it waits, or was refused."""
+        admission = self._owner.admission
+        assert admission is not None
         if self._is_admitted:
             self._is_admitted = False
             return True
-        # A refusal must not overtake a response of aiohttp, whose handlers wait for time anyway.
-        if self._is_open() or not self._may_answer():
+        if self._budget is _NO_TIME and self._may_answer() and kind_of(*split_head(head)).waits:
+            if answer := self._owner.refusal_of_waits(self):
+                self.dismiss(answer)
+                return False
+            self._budget = admission
+        if admission.is_open():
             return True
-        assert self._owner.admission is not None
-        start = data.find(b" ") + 1
-        self.busy = True
-        self._owner.admission.add(self, data[start : start + 64].decode("latin-1"))
+        self.busy = self._is_queued = True
+        admission.add(self, head, is_known=head.partition(b"\r\n")[0] in self._known_lines)
         return False
 
     def _start_request(self, data: bytes, size: int) -> bool:

@@ -15,7 +15,7 @@ import structlog
 
 from raftreg.errors import RaftregError
 from raftreg.http.fastpath.router import Caller
-from raftreg.http.overload.turns import StepQueue
+from raftreg.listening.turns import StepQueue
 
 #: Starts a coroutine in the task group of the application.
 Spawn = Callable[[Coroutine[Any, Any, None]], object]

@@ -7,8 +7,8 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from raftreg.http.overload.signs import LATE_S, OverloadSigns
-from raftreg.http.overload.turns import TurnBudget
+from raftreg.http.overload.signs import OverloadSigns
+from raftreg.listening.turns import LATE_S, TurnBudget
 
 #: About as many as a server completes while an agent waits. The oldest one is dropped above it.
 WAITING_MAX: Final = 10_000

@@ -17,6 +17,8 @@ _DESCRIPTORS_MIN: Final = 32
 SERVER_RESERVE: Final = 2048
 #: The limit for the streams of all links is this multiple of the limit for connections.
 STREAMS_PER_CONNECTION: Final = 8
+#: One in this many connections of an agent is kept for requests that do not block.
+SPARE_EVERY: Final = 16
 #: Time for the client to read the response. Closing a socket with unread data resets the
 #: connection, and the client would lose the response.
 LINGER_S: Final = 1.0
@@ -53,21 +55,35 @@ class ConnectionLimits:
             "" if the connection was counted: call `release` when it is closed. Otherwise the reason
             for the refusal, for the client.
         """
-        if self._total >= self.total_max:
+        reason = self.refusal(client)
+        if not reason:
+            self.count(client)
+        return reason
+
+    def refusal(self, client: str, *, spare: bool = False) -> str:
+        """Return why a client gets no further connection, or "". `spare` keeps some free."""
+        if self._total >= self.total_max - spare * (self.total_max // SPARE_EVERY):
             return (
                 f"Too many connections: {self._total} are open here. "
                 "Close idle ones, or raise http.connections_max"
             )
         open_now = self._by_client.get(client, 0) if client else 0
-        if open_now >= self.client_max:
+        if open_now >= self.client_max or (spare and self.is_nearly_full(client)):
             return (
                 f"Too many connections: {open_now} are open from {client}. "
                 "Close idle ones, or raise http.connections_per_client_max"
             )
+        return ""
+
+    def is_nearly_full(self, client: str) -> bool:
+        """Return whether only spare connections are left within the limit of one address."""
+        return self._by_client.get(client, 0) >= self.client_max - self.client_max // SPARE_EVERY
+
+    def count(self, client: str) -> None:
+        """Count a new connection, even above the limits."""
         self._total += 1
         if client:
-            self._by_client[client] = open_now + 1
-        return ""
+            self._by_client[client] = self._by_client.get(client, 0) + 1
 
     def usage(self) -> LimitUse:
         """Return the use of the limit that is nearer: that of all clients, or of one address."""

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftreg.http.link import ALIVE_EVERY_S, SWITCHED, Link
-from raftreg.http.overload.signs import LATE_S, OverloadSigns
-from raftreg.http.overload.turns import TurnBudget
+from raftreg.http.overload.signs import OverloadSigns
+from raftreg.listening.turns import LATE_S, TurnBudget
 
 #: The agent of a link that is silent for this long has gone.
 SILENT_S: Final = 3.5 * ALIVE_EVERY_S

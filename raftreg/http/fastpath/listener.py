@@ -25,8 +25,8 @@ from raftreg.config.processes import ProcessSettings
 from raftreg.errors import ConfigurationError
 from raftreg.http.connection_kind import ConnectionKind, connection_kind
 from raftreg.http.edge import Edge, edge_of
-from raftreg.http.fastpath.acceptor import ACCEPTED_PER_TURN_MAX, Acceptor
 from raftreg.http.fastpath.connection import Connection
+from raftreg.http.fastpath.eviction import Eviction
 from raftreg.http.fastpath.handshakes import HandshakeQueue
 from raftreg.http.fastpath.https import HttpsConnection
 from raftreg.http.fastpath.limits import ConnectionLimits, RefusedConnection, last_response
@@ -36,7 +36,8 @@ from raftreg.http.fastpath.unix_socket import open_unix_socket, remove_unix_sock
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.overload.admission import Admission
 from raftreg.http.overload.signs import OverloadSigns
-from raftreg.listening import AppRunner, stop_accepting
+from raftreg.listening import AppRunner
+from raftreg.listening.acceptor import Acceptor
 from raftreg.tls.reloading import certificate_files
 
 REQUEST_LINE_BYTES_MAX: Final = 64 * 1024  #: a key of 8 KiB with every byte escaped, and a query
@@ -118,8 +119,8 @@ class HttpListener:
         edge: Checks requests before they are routed. None accepts all of them.
         addresses: Addresses and ports to listen on. A port of 0 takes any free one.
         tls: Returns the TLS context for a new connection. None: no HTTPS.
-        admission: Decides when the requests of a server start. None on an agent, which starts
-            all at once, and accepts no links.
+        admission: Decides when requests start; None starts all at once. Only a server accepts
+            links, and only an agent closes idle connections for new ones.
 
     Attributes:
         router: Router of the fast path.
@@ -154,8 +155,9 @@ class HttpListener:
         self._addresses = addresses or ProcessSettings()
         self._tls = tls
         self.admission = admission
+        self._role = "" if admission is None else admission.role
         limits = partial(
-            ConnectionLimits, self._settings, descriptor_limit(), server=admission is not None
+            ConnectionLimits, self._settings, descriptor_limit(), server=self._role == "server"
         )
         self.limits, self._stream_limits = limits(), limits(streams=True)
         self._overload = OverloadSigns(now) if admission is None else admission.signs
@@ -168,6 +170,7 @@ class HttpListener:
             for kind in ConnectionKind
         }
         self._connections: set[Connection] = set()
+        self._eviction = Eviction(self._connections, self.limits, now)
         self._handshakes: set[HttpsConnection] = set()
         self._refused: set[RefusedConnection] = set()
         self._refused_total = 0
@@ -175,7 +178,6 @@ class HttpListener:
         self._handshake_logged_s = float("-inf")
         self._is_listening = False
         self._acceptors: list[Acceptor] = []
-        self._unix_listeners: list[asyncio.Server] = []
         self._unix_socket = ""  # path; set after the socket was created
         self._sweeper: asyncio.TimerHandle | None = None
         self._drained: asyncio.Event = asyncio.Event()
@@ -232,7 +234,7 @@ class HttpListener:
                 hosts = [host] if host else at.https_hosts
                 self.https_port = await self._listen_on("https", hosts, at.https_port)
             if self._settings.unix_socket:
-                await self._listen_on_unix_socket(self._settings.unix_socket)
+                self._listen_on_unix_socket(self._settings.unix_socket)
         except ConfigurationError:
             await self.stop()
             raise
@@ -262,12 +264,11 @@ class HttpListener:
     async def _listen_on(self, scheme: str, hosts: Sequence[str], port: int) -> int:
         """Open a port on several addresses and return its number; see `listen_on_all`."""
         protocol = self.protocol if scheme == "http" else self.secured_protocol
-        # A connection above the limits has its descriptor for a few turns before it is refused.
-        per_turn = max(1, min(ACCEPTED_PER_TURN_MAX, descriptor_limit() // 16))
 
         async def listen(host: str, port: int) -> int:
             sockets = await listening_sockets(host, port, LISTEN_BACKLOG)
-            self._acceptors += (Acceptor(s, protocol, self._overload, per_turn) for s in sockets)
+            for sock in sockets:
+                self._accept_on(sock, protocol)
             return int(sockets[0].getsockname()[1])
 
         port = await listen_on_all(scheme.upper(), hosts, port, listen)
@@ -278,14 +279,17 @@ class HttpListener:
                 _log.info("http_listening", address=f"https://{join_host_port(host, port)}")
         return port
 
-    async def _listen_on_unix_socket(self, path: str) -> None:
+    def _listen_on_unix_socket(self, path: str) -> None:
         """Start to listen on the Unix socket as well."""
         sock = open_unix_socket(path, int(self._settings.unix_socket_mode, 8))
         self._unix_socket = path
-        loop = asyncio.get_running_loop()
-        listener = await loop.create_unix_server(self.protocol, sock=sock, backlog=LISTEN_BACKLOG)
-        self._unix_listeners.append(listener)
+        sock.setblocking(False)
+        sock.listen(LISTEN_BACKLOG)
+        self._accept_on(sock, self.protocol)
         _log.info("http_listening", address=f"unix://{path}")
+
+    def _accept_on(self, sock: socket.socket, protocol: Callable[[], asyncio.Protocol]) -> None:
+        self._acceptors.append(Acceptor(sock, protocol, self._overload.report, descriptor_limit()))
 
     async def stop(self) -> None:
         """Finish the requests in progress, and close all connections."""
@@ -315,8 +319,6 @@ class HttpListener:
     async def _stop_listening(self) -> None:
         while self._acceptors:
             await self._acceptors.pop().close()
-        await stop_accepting(self._unix_listeners)
-        self._unix_listeners.clear()
         self._is_listening = False
         if self._unix_socket:
             remove_unix_socket(self._unix_socket)
@@ -350,7 +352,9 @@ class HttpListener:
         """Register a connection, or refuse it above the limits; see `ConnectionOwner.opened`."""
         if not connection.is_stream:
             connection.client = _client_of(transport)
-            if reason := self.limits.admit(connection.client):
+            if self._role == "agent" and self.limits.refusal(connection.client, spare=True):
+                connection.make_spare()
+            if reason := self._admit(connection.client):
                 self._log_refusal(reason)
                 # `not_proposed` makes our clients try another server. Consul uses this status.
                 self.dismiss(transport, last_response(429, reason, "not_proposed"))
@@ -364,9 +368,17 @@ class HttpListener:
         (self._stream_limits if connection.is_stream else self.limits).release(connection.client)
         self._drained.set()
 
+    def refusal_of_waits(self, connection: Connection) -> bytes:
+        """See `ConnectionOwner.refusal_of_waits`."""
+        reason = self.limits.refusal(connection.client, spare=True)
+        if not reason or self._eviction.make_room(connection.client, reason):
+            return b""
+        self._log_refusal(reason)
+        return last_response(429, reason, "not_proposed")
+
     def upgrade(self, connection: Connection, transport: asyncio.Transport) -> bool:
         """Turn a connection into a link, which counts as one; see `ConnectionOwner.upgrade`."""
-        if self.admission is None or connection.is_stream:
+        if self._role != "server" or connection.is_stream:
             return False
         self._connections.discard(connection)
         self.links.add(transport, connection.client, self.now())
@@ -388,7 +400,7 @@ class HttpListener:
     def handshake_began(self, connection: HttpsConnection, transport: asyncio.Transport) -> bool:
         """See `HandshakeOwner.handshake_began`."""
         client = _client_of(transport)
-        reason = self.limits.admit(client)
+        reason = self._admit(client)
         if reason:
             self._log_refusal(reason)
             transport.abort()
@@ -427,6 +439,14 @@ class HttpListener:
         for connection in list(self._connections):
             connection.sweep(now_s, self._keepalive_s)
         self.links.sweep(now_s, self._keepalive_s)
+
+    def _admit(self, client: str) -> str:
+        """Count a new connection, perhaps in place of an idle one; see `ConnectionLimits.admit`."""
+        reason = self.limits.admit(client)
+        if reason and self._role == "agent" and self._eviction.make_room(client, reason):
+            self.limits.count(client)
+            return ""
+        return reason
 
     def _accepts_host(self, host: str, kind: ConnectionKind) -> bool:
         return self._edge is None or self._edge.accepts_host(host, kind)

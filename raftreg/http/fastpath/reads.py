@@ -21,11 +21,11 @@ from raftreg.http.fastpath.gate import ReadGate
 from raftreg.http.fastpath.responses import PreparedResponse, prepared_error
 from raftreg.http.fastpath.router import Caller
 from raftreg.http.middleware import RequestMeter
-from raftreg.http.overload.turns import TurnBudget
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.discovery import blocking_index, source_topics
 from raftreg.http.reads.watch import WatchHub
 from raftreg.http.reply import JSON, head_bytes, header
+from raftreg.listening.turns import TurnBudget
 
 _log = structlog.get_logger(__name__)
 

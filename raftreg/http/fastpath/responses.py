@@ -77,22 +77,23 @@ def prepared_error(error: RaftregError, head: bytes = b"") -> PreparedResponse:
     return PreparedResponse(text_for_client(error).encode(), error.http_status, TEXT, head)
 
 
-def refusal(reason: str, *, is_last: bool, has_body: bool) -> bytes:
-    """Return the response to a request that an overloaded server does not admit.
+def refusal(reason: str, role: str, *, is_last: bool, has_body: bool) -> bytes:
+    """Return the response to a request that an overloaded process does not admit.
 
     Args:
         reason: The sign of overload.
+        role: "server" or "agent".
         is_last: The connection is closed afterwards.
         has_body: False for a HEAD request.
     """
     date = b"Date: %b\r\n" % rfc822_formatted_time().encode("ascii")
-    whole = _refusal(reason, b"Connection: close\r\n" if is_last else b"").at(date)
+    whole = _refusal(reason, role, b"Connection: close\r\n" if is_last else b"").at(date)
     return whole if has_body else whole[: whole.index(b"\r\n\r\n") + 4]
 
 
 @cache
-def _refusal(reason: str, head: bytes) -> PreparedResponse:
-    return prepared_error(Overloaded(reason), head)
+def _refusal(reason: str, role: str, head: bytes) -> PreparedResponse:
+    return prepared_error(Overloaded(reason, role), head)
 
 
 #: Response to an unexpected exception, which the route logs.

@@ -1,24 +1,28 @@
-"""Admission of requests on a server: what does not fit into a turn of the loop waits (ADR 29).
+"""Admission of requests: what does not fit into a turn of the loop waits (ADR 29).
 
 Each connection asks before it starts a request. A request that has waited too long is refused
 unread, so it certainly had no effect. Requests that have started are never refused: they wait for
 their next step in a `StepQueue`, and new ones trickle in meanwhile.
+
+Waiting requests take turns by kind, then by flow, then by path (ADR 51).
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Protocol
+from dataclasses import dataclass
+from typing import Any, ClassVar, Final, Protocol
 
 import structlog
 from aiohttp import web
 
 from raftreg.http.middleware import RequestMeter
+from raftreg.http.overload.kinds import Flow, Kind, kind_of, sender_of, split_head
 from raftreg.http.overload.signs import OverloadSigns
-from raftreg.http.overload.turns import StepQueue, TurnBudget
+from raftreg.listening.fair_queue import FairQueue
+from raftreg.listening.turns import LATE_S, StepQueue, TurnBudget
 from raftreg.schema.catalog.node_sync import FAILURE
 
 #: A request is refused after this wait, so that an agent gets the refusal before it gives up.
@@ -31,10 +35,14 @@ WAITING_MAX: Final = 50_000
 #: A turn counts for no more than this as a wait. A process that was paused is not overloaded.
 TURN_S_MAX: Final = 0.1
 REFUSED_PER_TURN_MAX: Final = 500
+#: Pause after a turn in which no kind had room for a request.
+_FULL_S: Final = 0.001
 LOGGED_EVERY_S: Final = 10.0
 REASON: Final = "it gets more requests than it can answer"
 #: Label of refusals in the metrics of requests.
 ROUTE: Final = "overloaded"
+#: Rank of the requests that come last.
+ORDINARY: Final = 2
 
 #: Starts of the paths that keep hosts alive, and this server in service. They come first, and wait
 #: as long as it takes.
@@ -61,14 +69,28 @@ _URGENT: Final = (
     "/v1/status/",
 )
 _NOT_ORDINARY: Final = (*_VITAL, *_URGENT)
+_ANY: Final = Flow()
 
+Groups = set[Kind | Flow]
 Handler = Callable[[Any], Awaitable[web.StreamResponse]]
 
 _log = structlog.get_logger("raftreg.http.admission")
 
 
 class Waiting(Protocol):
-    """A connection whose next request waits for admission."""
+    """A connection whose next request waits for admission.
+
+    Attributes:
+        client: Its address.
+        pressing_until_s: Set by the admission, for `Flow.is_pressing`.
+    """
+
+    client: str
+    pressing_until_s: float
+
+    def is_answering(self) -> bool:
+        """Return whether a request has started, and has not ended."""
+        ...
 
     def start_waiting(self) -> None:
         """Start the request."""
@@ -79,8 +101,15 @@ class Waiting(Protocol):
         ...
 
 
+@dataclass(slots=True, eq=False)
+class _Request:
+    waiting: Waiting
+    flow: Flow
+    arrived_s: float  #: `Admission._waited_s` at that time
+
+
 class Admission(TurnBudget):
-    """Decides when requests start. `until_s` is the time up to which nobody has to ask.
+    """Decides when a server's requests start. Up to the time `until_s` nobody has to ask.
 
     Args:
         now: Returns monotonic seconds.
@@ -92,14 +121,16 @@ class Admission(TurnBudget):
         steps: Ordinary requests that have started, and wait for time to go on.
     """
 
+    role: ClassVar[str] = "server"
+
     def __init__(self, now: Callable[[], float], signs: OverloadSigns, meter: RequestMeter) -> None:
         super().__init__(now)
         self.steps = StepQueue(now)
         self._urgent_steps = StepQueue(now)
         self.signs = signs
         self._meter = meter
-        #: Vital, urgent and ordinary requests, each with `_waited_s` at its arrival.
-        self._queues: tuple[deque[tuple[Waiting, float]], ...] = (deque(), deque(), deque())
+        #: Vital, urgent and ordinary requests.
+        self._queues = tuple(FairQueue[_Request]() for _ in range(3))
         self._is_queueing = False
         self._waited_s = 0.0  # since the queues were empty
         self._turn_s = 0.0
@@ -110,20 +141,29 @@ class Admission(TurnBudget):
         """Return whether a request may start now."""
         return not self._is_queueing and not self.steps and self.has_time()
 
-    def add(self, waiting: Waiting, target: str) -> None:
-        """Queue a request, which is started or refused in a later turn of the loop."""
-        rank = 2 - target.startswith(_NOT_ORDINARY) - target.startswith(_VITAL)
+    def add(self, waiting: Waiting, head: bytes, *, is_known: bool) -> None:
+        """Queue a request, which is started or refused in a later turn; see `Flow.is_known`."""
         if not self._is_queueing:
             self._is_queueing, self._waited_s, self._turn_s = True, 0.0, self._now()
             asyncio.get_running_loop().call_soon(self._run)
-        self._queues[rank].append((waiting, self._waited_s))
+        method, target, fields = split_head(head)
+        rank = self._rank(target)
+        if not rank:  # a fleet sends thousands in a second, and each host only one
+            self._queues[0].add(_Request(waiting, _ANY, self._waited_s), (_ANY,))
+            return
+        kind, sender = kind_of(method, target, fields), sender_of(waiting.client, fields)
+        flow = Flow(kind, sender, is_known, self._turn_s < waiting.pressing_until_s)
+        path = (kind, flow, target.partition("?")[0])
+        self._queues[rank].add(_Request(waiting, flow, self._waited_s), path)
 
     def paced(self, handler: Handler) -> Handler:
         """Return a handler of the framework whose steps wait for time."""
 
         def handle(request: web.BaseRequest) -> Awaitable[web.StreamResponse]:
-            is_urgent = request.raw_path.startswith(_NOT_ORDINARY)
-            return (self._urgent_steps if is_urgent else self.steps).paced(handler(request))
+            target = request.raw_path
+            steps = self.steps if self._rank(target) == ORDINARY else self._urgent_steps
+            kind = kind_of(request.method, target, request.headers.get("Accept", ""))
+            return steps.paced(handler(request), kind)
 
         return handle
 
@@ -131,7 +171,24 @@ class Admission(TurnBudget):
         """Refuse all requests that wait."""
         for queue in self._queues:
             while queue:
-                queue.popleft()[0].refuse_waiting()
+                queue.remove(queue.oldest).waiting.refuse_waiting()
+
+    def _rank(self, target: str) -> int:
+        """Return the number of a request's queue."""
+        return ORDINARY - target.startswith(_NOT_ORDINARY) - target.startswith(_VITAL)
+
+    def _wait_s(self) -> float:
+        """Return the wait after which a request is refused."""
+        return WAIT_S
+
+    def _full(self) -> Groups:
+        """Return the groups of which no request may start in this turn."""
+        return set()
+
+    def _start_one(self, waiting: Waiting, flow: Flow, steps: StepQueue | None) -> Groups:
+        """Start a request, and return the groups of which no more may start in this turn."""
+        waiting.start_waiting()
+        return {flow.kind} if steps else set()
 
     def _run(self) -> None:
         """Refuse the requests that are overdue, and start others for the time of this turn."""
@@ -139,33 +196,46 @@ class Admission(TurnBudget):
         self._waited_s += min(now_s - self._turn_s, TURN_S_MAX)
         self._turn_s = now_s
         vital, urgent, ordinary = self._queues
+        started = 0
         try:
             for queue in self._queues:
-                self._refuse_overdue(queue, math.inf if queue is vital else WAIT_S)
-            self._start(vital)
-            self._start(urgent, only_one=bool(self._urgent_steps))
-            self._start(ordinary, only_one=bool(self.steps))
+                self._refuse_overdue(queue, math.inf if queue is vital else self._wait_s())
+            started += self._start(vital, None, set())
+            started += self._start(urgent, self._urgent_steps, set())
+            started += self._start(ordinary, self.steps, self._full())
         finally:
             self._is_queueing = any(self._queues)
             if self._is_queueing:
                 self.until_s = -math.inf  # so that no request overtakes the queues
-                asyncio.get_running_loop().call_soon(self._run)
+                loop = asyncio.get_running_loop()
+                if started:
+                    loop.call_soon(self._run)
+                else:
+                    loop.call_later(_FULL_S, self._run)
 
-    def _start(self, queue: deque[tuple[Waiting, float]], *, only_one: bool = False) -> None:
-        """Start requests while there is time, and at least one."""
-        while queue:
-            queue.popleft()[0].start_waiting()
-            if only_one or not self.has_time():
-                return
+    def _start(self, queue: FairQueue[_Request], steps: StepQueue | None, full: Groups) -> int:
+        """Start requests while there is time, and at least one. Return their number."""
+        started = 0
+        while queue and (not started or self.has_time()) and (request := queue.pop(full)):
+            started += 1
+            full |= self._start_one(self._end_wait(request), request.flow, steps)
+        return started
 
-    def _refuse_overdue(self, queue: deque[tuple[Waiting, float]], wait_s: float) -> None:
+    def _end_wait(self, request: _Request) -> Waiting:
+        if (waited_s := self._waited_s - request.arrived_s) >= LATE_S:
+            request.waiting.pressing_until_s = self._turn_s + waited_s
+        return request.waiting
+
+    def _refuse_overdue(self, queue: FairQueue[_Request], wait_s: float) -> None:
         due_s = self._waited_s - wait_s if self._waited_s >= BURST_S else -math.inf
         refused = 0
         while len(queue) > WAITING_MAX or (
-            len(queue) > WAITING_KEPT and queue[0][1] <= due_s and refused < REFUSED_PER_TURN_MAX
+            len(queue) > WAITING_KEPT
+            and queue.oldest.arrived_s <= due_s
+            and refused < REFUSED_PER_TURN_MAX
         ):
             refused += 1
-            if method := queue.popleft()[0].refuse_waiting():
+            if method := self._end_wait(queue.remove(queue.oldest)).refuse_waiting():
                 self._meter.observe(ROUTE, method, 429, 0.0)
         if not refused:
             return

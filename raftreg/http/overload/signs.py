@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import math
+import re
 from collections.abc import Callable
 from typing import Final
 
 from raftreg.errors import NotProposed
+from raftreg.listening.turns import LATE_S
 
 #: A sign counts for this time.
 SIGN_S: Final = 3.0
-#: An event loop that is this late, or a connection that waits this long, is a sign.
-LATE_S: Final = 0.25
 _LOOK_EVERY_S: Final = 0.05
 #: Value of `Retry-After` in a response for `Overloaded`.
 RETRY_AFTER_S: Final = 1
@@ -23,14 +23,21 @@ class Overloaded(NotProposed):
 
     Args:
         reason: The sign of overload.
+        role: "agent" if an agent refuses it.
     """
 
     http_status = 429
 
-    def __init__(self, reason: str) -> None:
+    def __init__(self, reason: str, role: str = "server") -> None:
         super().__init__(
-            f"This server is overloaded: {reason}. The request had no effect: repeat it later"
+            f"This {role} is overloaded: {reason}. The request had no effect: repeat it later"
         )
+
+
+def reason_in(message: str) -> str:
+    """Return the reason in the text of a server's `Overloaded`; "" for any other text."""
+    found = re.match(r"This server is overloaded: (.+)\. The request had no effect", message)
+    return found[1] if found else ""
 
 
 class OverloadSigns:

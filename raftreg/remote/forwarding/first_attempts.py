@@ -57,6 +57,10 @@ class ForwardingClient(RegistryClient):
     def _waiting(self) -> _Waiting:
         return _Waiting()
 
+    def count_requests(self) -> int:
+        """Return the number of requests that wait for a response."""
+        return self._transport.pool.in_use
+
     def begin(self, request: ShortRequest, on_end: Callable[[FirstAttempt], None]) -> FirstAttempt:
         """Send a request to the server that answered last; see `FirstAttempt` for `on_end`."""
         attempt = FirstAttempt(request, on_end, self._transport.pool, self._ids, self._waiting)

@@ -43,6 +43,7 @@ from raftreg.http.datacenters import datacenter_of
 from raftreg.http.error_responses import TooManyWatches
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import undocumented
+from raftreg.http.overload.signs import Overloaded, reason_in
 from raftreg.http.params import Consistency, read_options
 from raftreg.http.reads.delta_streams import BEAT_S, relay, wants_events
 from raftreg.http.reads.source_age import CURRENT_S, Wait
@@ -415,9 +416,12 @@ class Forwarder:
         """
         log.info("request_not_answered", reason=error.message)
         if isinstance(error, Unreachable):
-            return NoLeader()
+            # A server that feeds the view is alive, and has a leader.
+            return (
+                Overloaded("it accepts no more requests") if self._current.address else NoLeader()
+            )
         if error.definite:
-            return error
+            return Overloaded(reason) if (reason := reason_in(error.message)) else error
         if not reads:
             return UnknownOutcome(error.message)
         if self._current.address:

@@ -13,9 +13,9 @@ from structlog.testing import capture_logs
 
 from raftreg.clock import ManualClock
 from raftreg.config.binding import listening_sockets
-from raftreg.http.fastpath.acceptor import Acceptor
 from raftreg.http.overload import signs as overload_signs
 from raftreg.http.overload.signs import OverloadSigns
+from raftreg.listening.acceptor import Acceptor
 from tests.support.waiting import eventually
 
 
@@ -62,7 +62,7 @@ async def accepting():
     (sock,) = await listening_sockets("127.0.0.1", 0, 1024)
     with ExitStack() as clients:
         port = Port(sock, clients)
-        acceptor = Acceptor(port, port.protocol, port.signs)
+        acceptor = Acceptor(port, port.protocol, port.signs.report, 4096)
         try:
             yield port
         finally:

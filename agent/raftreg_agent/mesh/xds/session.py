@@ -121,8 +121,9 @@ class EnvoySession:
         """Record the version that Envoy has. Wake waiting requests if that releases resources."""
         if self._order.observe(request, self._local.now()):
             self._notify()
-        if self._order.refused() != self._refused and self._config_wait is not None:
-            self._config_wait.reschedule(0)  # send a new request, which reports the refusal
+        wait = self._config_wait
+        if self._order.refused() != self._refused and wait is not None and not wait.expired():
+            wait.reschedule(0)  # send a new request, which reports the refusal
 
     async def _wait(self, wait_s: float) -> None:
         """Wait until the resources may have changed, at most `wait_s`."""

@@ -1,4 +1,4 @@
-"""Closes asyncio's listeners without losing a connection."""
+"""What the listeners of HTTP and DNS share: turns for clients, and a stop that loses none."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Accepts TCP connections in bulk.
+"""Accepts connections in bulk.
 
 uvloop accepts one connection in each turn of the loop. On a busy server the kernel's queue then
 soon holds only connections whose clients have given up.
@@ -13,13 +13,13 @@ from typing import Final
 
 import structlog
 
-from raftreg.http.overload.signs import LATE_S, OverloadSigns
+from raftreg.listening.turns import LATE_S
 
 ACCEPTED_PER_TURN_MAX: Final = 128
 #: Pause after an error, such as a lack of descriptors. Clients wait in the kernel's queue.
 RETRY_S: Final = 0.1
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg.http.fastpath.acceptor")
 
 
 class Acceptor:
@@ -28,21 +28,22 @@ class Acceptor:
     Args:
         listening: The socket, non-blocking.
         protocol: Returns the protocol of a new connection.
-        signs: Learns of connections that have waited long.
-        per_turn_max: Connections to accept in one turn of the loop.
+        on_late: Gets a sign of overload when connections have waited long.
+        descriptors: Number of files that the process may have open.
     """
 
     def __init__(
         self,
         listening: socket.socket,
         protocol: Callable[[], asyncio.Protocol],
-        signs: OverloadSigns,
-        per_turn_max: int = ACCEPTED_PER_TURN_MAX,
+        on_late: Callable[[str], None],
+        descriptors: int,
     ) -> None:
         self._listening = listening
         self._protocol = protocol
-        self._signs = signs
-        self._per_turn_max = per_turn_max
+        self._on_late = on_late
+        # A connection above the limits has its descriptor for a few turns before it is refused.
+        self._per_turn_max = max(1, min(ACCEPTED_PER_TURN_MAX, descriptors // 16))
         self._loop = asyncio.get_running_loop()
         self._starting: set[asyncio.Task[None]] = set()
         self._retry: asyncio.TimerHandle | None = None
@@ -79,7 +80,7 @@ class Acceptor:
         if self._behind_since_s is None:
             self._behind_since_s = self._loop.time()
         elif self._loop.time() - self._behind_since_s >= LATE_S:
-            self._signs.report("connections wait to be accepted")
+            self._on_late("connections wait to be accepted")
 
     def _pause(self, error: OSError | None) -> None:
         """Go on in the next turn, or after `RETRY_S` if there was an error."""
