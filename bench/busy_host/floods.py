@@ -81,6 +81,9 @@ FLOODS: Final = {
     "watches of one key": Flood(_get(f"/v1/kv/w/0/k?index={INDEX}"), wakes=True),
     "watches of different keys": Flood(_get(f"/v1/kv/w/{{n}}/k?index={INDEX}"), wakes=True),
     "watches of different services": Flood(_get(f"{_SERVICES}?index={INDEX}"), wakes=True),
+    "watches of a large service": Flood(
+        _get(f"/v1/health/service/large?index={INDEX}"), wakes=True
+    ),
     "streams of prefixes": Flood(_get("/v1/kv/w/{n}/?recurse", _EVENTS), wakes=True),
     "streams of services": Flood(_get(_SERVICES, _EVENTS), wakes=True),
     "xDS": Flood(_xds),

@@ -77,6 +77,7 @@ class _Host:
         """Create the services, keys, checks and the session."""
         servers, agent = self._servers, self._agent
         await fill(servers, "web", 10)
+        await fill(servers, "large", 10 if self._settings.quick else 300)
         await self._change_services()
         await self._for_each(
             lambda n: {"Service": {"Verb": "set", "Node": "other", "Service": {"Service": f"s{n}"}}}
@@ -107,7 +108,7 @@ class _Host:
                 what: tasks.create_task(_repeat(ask, ended)) for what, ask in neighbour.items()
             }
             if FLOODS[name].wakes:
-                change = self._change_services if "services" in name else self._change_keys
+                change = self._change_services if "service" in name else self._change_keys
                 tasks.create_task(_keep_changing(change, ended))
             job = self._job(name)
             outcomes = await run_module("bench.busy_host", job, dict[str, int])
@@ -176,7 +177,12 @@ class _Host:
     async def _change_services(self) -> None:
         """Change the node of all watched services, which wakes their watches at once."""
         node = {"Node": "other", "Address": f"127.0.0.{next(self._changes) % 250 + 1}"}
-        await must_put(self._servers, self._server, "/v1/catalog/register", {**node})
+        await must_put(
+            self._servers,
+            self._server,
+            "/v1/catalog/register",
+            {**node, "Service": {"Service": "large"}},
+        )
 
     async def _change_keys(self) -> None:
         """Delete all watched keys, which wakes their watches at once, and write them again."""

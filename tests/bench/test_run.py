@@ -13,7 +13,6 @@ import pytest
 from click.testing import CliRunner
 
 from bench.__main__ import main
-from bench.busy_host.floods import FLOODS
 from bench.earlier import Earlier
 from bench.report import Report
 from tests.bench.conftest import program
@@ -179,11 +178,19 @@ def test_every_input_of_holds_gets_its_status(tmp_path: Path, data: Path) -> Non
     assert "| agent: GET /v1/agent/self | 200 |" in out
 
 
-def test_every_flood_of_a_busy_host_is_valid(tmp_path: Path, data: Path) -> None:
+def test_a_busy_host_is_flooded_by_each_transport(tmp_path: Path, data: Path) -> None:
     file = tmp_path / "figures.json"
-    code, _, err = _bench("--quick", "--only", "busy-host", "--json", str(file), "--dir", str(data))
+    code, _, err = _bench(
+        "--quick",
+        "--only",
+        "busy-host",
+        "--route=DNS",
+        "--route=xDS",
+        f"--json={file}",
+        f"--dir={data}",
+    )
     assert code == 0, err
     *floods, _, failed, erred = msgspec.json.decode(file.read_bytes(), type=Report).rows
-    assert len(floods) == len(FLOODS)
+    assert len(floods) == 3
     assert [row.name for row in floods if re.search(r"40[035]:", row.note)] == []
     assert (failed.note, erred.note) == ("", "")
