@@ -27,6 +27,7 @@ from raftreg import durable, slices
 from raftreg.client.transport import pool
 from raftreg.config import HTTP_PORT_DEFAULT
 from raftreg.dns import datagram
+from raftreg.dns import server as dns_server
 from raftreg.http.fastpath import listener as http_listener
 from raftreg.raft import replica
 from raftreg.raft.network import listener, transport
@@ -89,6 +90,7 @@ def installed(world: WholeWorld) -> Iterator[None]:
             (durable, "sync_data", sync),
             (listener, "_bind", _bind),
             (http_listener, "listening_sockets", _listening_sockets),
+            (dns_server, "listening_sockets", _listening_sockets),
             (datagram, "listen", udp.listen),
             (aiohappyeyeballs, "start_connection", _start_connection),
             (survivor, "new_id", world.clients.new_id),
