@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 
 import click
@@ -11,6 +13,7 @@ from raftreg.client.options import segment
 from raftreg.errors import RaftregError
 
 _DEADLINE_S = 2.0
+_PAUSES_S = (2, 2, 4, 8, 16, 32, 64)
 
 
 async def warn_of_address(client: RegistryClient, service_id: str) -> bool:
@@ -27,3 +30,11 @@ async def warn_of_address(client: RegistryClient, service_id: str) -> bool:
             click.echo(f"Warning: {text}", err=True)
             return True
     return False
+
+
+async def warn_during_start(client: RegistryClient, service_id: Callable[[], str]) -> None:
+    """Ask a few times, since a program opens its port only after a while. Warn at most once."""
+    for pause_s in _PAUSES_S:
+        await asyncio.sleep(pause_s)
+        if service_id() and await warn_of_address(client, service_id()):
+            return

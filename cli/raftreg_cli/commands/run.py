@@ -14,6 +14,7 @@ from raftreg.client.liveness import program_check
 from raftreg.mesh.chaos.orders import ORDERS_PATH
 from raftreg_agent.process.notify import STOPPING, sd_notify
 from raftreg_cli.call import Call, with_patient_client
+from raftreg_cli.commands.address_warning import warn_during_start
 from raftreg_cli.commands.definition import ServiceOptions, definition, service_options
 from raftreg_cli.durations import DURATION
 from raftreg_cli.processes import logs
@@ -108,7 +109,8 @@ async def run(
     )
     async with asyncio.TaskGroup() as group:
         holding = group.create_task(instance.hold())
-        others = group.create_task(instance.keep()), group.create_task(orders.run())
+        warning = warn_during_start(call.client, lambda: instance.id)
+        others = [group.create_task(each) for each in (instance.keep(), orders.run(), warning)]
         code = await program.run()
         for task in others:
             task.cancel()
