@@ -60,6 +60,15 @@ async def test_registered_while_it_runs(dev: Dev) -> None:
         assert await client.health.service("runner") == []
 
 
+async def test_it_warns_if_the_program_listens_elsewhere(dev: Dev) -> None:
+    with socket.create_server(("127.0.0.77", 0)) as listener:
+        process = await _start(dev, "--name", "aside", "--port", str(listener.getsockname()[1]))
+        async with asyncio.timeout(_WAIT_S_MAX):
+            assert b"listens only on 127.0.0.77" in await process.stderr.readline()
+    process.send_signal(signal.SIGTERM)
+    assert await process.wait() == 17
+
+
 async def test_its_check_decides_over_its_health(dev: Dev) -> None:
     """With --check-tcp and no listener the service is registered, and critical."""
     options = ("--name", "deaf", "--address", dev.address, "--port", "7", "--check-tcp")
