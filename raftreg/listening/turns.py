@@ -108,7 +108,8 @@ class StepQueue(TurnBudget):
         error: BaseException | None = None
         young_until_s = None
         while True:
-            if kind in self._counts or not self.has_time():
+            may_wait = not isinstance(error, GeneratorExit)
+            if may_wait and (kind in self._counts or not self.has_time()):
                 is_young = young_until_s is not None and self._now() < young_until_s
                 error = yield from self._delay(error, kind, is_first=is_young)
             if young_until_s is None:
@@ -122,7 +123,7 @@ class StepQueue(TurnBudget):
                 error = None
             try:
                 yield awaited
-            except (Exception, asyncio.CancelledError) as thrown:  # noqa: BLE001 - raised in the work
+            except BaseException as thrown:  # noqa: BLE001 - raised in the work
                 error = thrown
 
     def _delay(
@@ -135,6 +136,8 @@ class StepQueue(TurnBudget):
                 return error
             except asyncio.CancelledError as cancelled:
                 error, is_first = cancelled, True
+            except GeneratorExit as closed:
+                return closed
 
     def _wake(self) -> None:
         """Wake the first tasks. They run in the next turn, and so does the next call.
