@@ -29,6 +29,7 @@ from raftreg.http.params import ReadOptions, query_from
 from raftreg.http.reads.catalog_queries import CatalogQuery
 from raftreg.http.reads.discovery import CatalogSource
 from raftreg.http.reads.watch import NEEDS_CURRENT
+from raftreg.listening.turns import StepQueue
 from raftreg.remote.forwarding.shared_reads import SharedRead, SharedResponse
 from raftreg_agent.fastpath.shared_watches import ServerReader, SharedWatches
 
@@ -49,6 +50,7 @@ class CoalescedRead:
         secret: The token of these clients; "" for none.
         view_version: Version of the view's content for this read.
         spawn: Runs a coroutine in the agent's task group.
+        steps: Gives time to answer many clients.
 
     Attributes:
         gate: Clients that join it are called back with the next response.
@@ -64,8 +66,9 @@ class CoalescedRead:
         secret: str,
         view_version: ViewVersion,
         spawn: Spawn,
+        steps: StepQueue,
     ) -> None:
-        self.gate = ReadGate(self._send, spawn)
+        self.gate = ReadGate(self._send, spawn, steps=steps, on_answered=self._forget)
         self.response: SharedResponse | None = None
         self.view_version = view_version
         self.version_before: object = None
@@ -77,9 +80,6 @@ class CoalescedRead:
         self.version_before = self.view_version()
         headers = self._servers.shared_headers(self._secret)
         self.response = SharedResponse(await self._servers.read(self._read, headers))
-        # The gate calls all clients back before the event loop runs this callback. A later client
-        # must not get this response, so there is no use in keeping it.
-        asyncio.get_running_loop().call_soon(self._forget)
 
     def _forget(self) -> None:
         self.response = None
@@ -115,6 +115,7 @@ class CoalescedReads:
         self.ready = ready
         self.watches = SharedWatches(context, servers, spawn)
         self._reads: OrderedDict[tuple[str, str], CoalescedRead] = OrderedDict()
+        self._steps = StepQueue(context.now)
         self._polls = 0
         self._timer: asyncio.TimerHandle | None = None
 
@@ -150,7 +151,9 @@ class CoalescedReads:
         found = self._reads.get((route.read.target, secret))
         if found is None:
             version = self._view_version(route.query)
-            found = CoalescedRead(self.servers, route.read, secret, version, self.spawn)
+            found = CoalescedRead(
+                self.servers, route.read, secret, version, self.spawn, self._steps
+            )
             self._reads[route.read.target, secret] = found
             if len(self._reads) > READS_MAX:
                 self._reads.popitem(last=False)

@@ -47,6 +47,7 @@ class ReadGate:
         spawn: Starts a coroutine in the task group of the application.
         every_s: Shortest time between two confirmations, on average over a second.
         steps: Gives time to answer a batch; None answers it at once.
+        on_answered: Called after each batch.
     """
 
     def __init__(
@@ -55,12 +56,14 @@ class ReadGate:
         spawn: Spawn,
         every_s: float = 0.0,
         steps: StepQueue | None = None,
+        on_answered: Callable[[], None] = lambda: None,
     ) -> None:
         self._confirm = confirm
         self._spawn = spawn
         self._every_s = every_s
         self._next_s = -math.inf
         self._steps = steps
+        self._on_answered = on_answered
         self._waiting: list[tuple[Confirmed, Caller]] = []
         self._running = False
 
@@ -82,6 +85,7 @@ class ReadGate:
                 if self._every_s:
                     await self._pace()
                 await self._confirm_batch()
+                self._on_answered()
         finally:
             self._running = False
 
