@@ -7,11 +7,11 @@ from typing import Literal
 
 from aiohttp import web
 
-from raftreg.client.liveness.program_check import HOLD_S
+from raftreg.client.liveness.program_check import HOLD_S, SECRET_HEADER, check_id_of
 from raftreg.core.access.rights import Resource
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.authorizer import token_of
-from raftreg.http.access.permissions import BY_HANDLER, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, authorization_of
 from raftreg.http.operation import Param, operation
 from raftreg.http.request_options import options_of
 from raftreg.model import Status
@@ -154,17 +154,19 @@ class CheckRoutes:
     @operation(
         "Ties the instance of a `raftreg run` to this request",
         tag="agent",
-        needs=BY_HANDLER,
-        about="Responds `true` after the wait, or `false` at once if no `raftreg run` has this "
-        "check. If the connection closes earlier, and no new request follows within a second, the "
-        "agent deregisters the instance.",
+        needs=PUBLIC,
+        about=f"`{SECRET_HEADER}` must hold the secret of the `raftreg run` with this check; "
+        "otherwise the response is `false` at once. It is `true` after the wait. If the connection "
+        "closes earlier, and no new request follows within a second, the agent deregisters the "
+        "instance.",
         query=(Param("wait", "time to wait, at most 20 s", Duration),),
         answer=bool,
     )
     async def hold(self, request: web.Request) -> web.Response:
         """Hold the request of a `raftreg run`."""
         check_id = id_in_path(request, "check ID")
-        require_check_change(authorization_of(request), self._local.state, check_id)
+        if check_id != check_id_of(request.headers.get(SECRET_HEADER, "")):
+            return json_response(request, False)
         wait_s = min(options_of(request).wait_s, HOLD_S)
         return json_response(request, await self._local.requests.programs.hold(check_id, wait_s))
 

@@ -47,7 +47,8 @@ class Instance:
     def __init__(self, client: RegistryClient, body: dict[str, Any]) -> None:
         self._client = client
         self._body = body
-        self._check_id = program_check.ID_PREFIX + new_id()[-12:]
+        self._secret = new_id()
+        self._check_id = program_check.check_id_of(self._secret)
         self.id = ""
         self.owner = program_check.Owner(body["Name"], body["ID"], self._check_id)
         self.output = program_check.STARTING
@@ -143,6 +144,7 @@ class Instance:
             "PUT",
             f"/v1/agent/check/hold/{segment(self._check_id)}",
             params={"wait": f"{wait_s:g}s"},
+            headers={program_check.SECRET_HEADER: self._secret},
             idempotent=False,
             repeat_s=0.0,
             wait_s=_HOLD_LIMIT_S,

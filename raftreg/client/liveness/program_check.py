@@ -5,6 +5,7 @@ Each `raftreg run` has a check id of its own, so the check also says who owns th
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -17,6 +18,8 @@ OWNER_VARIABLE: Final = "RAFTREG_RUN"
 PROGRAM: Final = "program"
 #: End of the agent's error for a registration with the id of another program.
 TAKEN: Final = "belongs to another program"
+#: Header of a hold, with the secret that the id of the check follows from.
+SECRET_HEADER: Final = "X-Raftreg-Owner"
 #: Longest time for which the agent holds a request. It is shorter than the TTL.
 HOLD_S: Final = 20.0
 
@@ -51,6 +54,11 @@ def owner_of(environment: Mapping[str, str], service: str, service_id: str) -> s
 def owner_of_proxy(proxy: Mapping[str, Any]) -> str:
     """Return the same from `Proxy` of a registration."""
     return str((proxy.get("Config") or {}).get(PROGRAM, ""))
+
+
+def check_id_of(secret: str) -> str:
+    """Return the id of an owner's check. Everybody may see it; only the owner knows the secret."""
+    return ID_PREFIX + hashlib.sha256(secret.encode(errors="replace")).hexdigest()[:24]
 
 
 def program_check(check_id: str) -> dict[str, Any]:

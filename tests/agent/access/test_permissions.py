@@ -81,7 +81,6 @@ TRIES: dict[str, list[Try]] = {
         Try("agent/check/pass/ttl", WRITE_NODE),
         Try("agent/check/pass/host", WRITE_NODE),
     ],
-    "PUT /v1/agent/check/hold/{id}": [Try("agent/check/hold/ttl", WRITE_WEB)],
     "PUT /v1/agent/check/update/{id}": [
         Try("agent/check/update/ttl", WRITE_WEB, json={"Status": "passing"})
     ],

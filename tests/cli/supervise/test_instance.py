@@ -10,11 +10,15 @@ import pytest
 from raftreg.client.api import RegistryClient
 from raftreg.client.liveness.program_check import FAILED, PROGRAM, RUNNING
 from raftreg.clock import ManualClock
+from raftreg.config import AccessSettings
+from raftreg.config.acl import AclTokens
 from raftreg.model import Status
 from raftreg_agent.checks.routes import CheckRoutes
 from raftreg_agent.registration import persistence
 from raftreg_cli.supervise.instance import Instance
+from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running, servers, settings_for
+from tests.server.access_rig import MANAGEMENT, token, turn_on
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
@@ -42,10 +46,10 @@ def any_agent(request, monkeypatch):
 
 
 @asynccontextmanager
-async def owner(settings, port=0, **fields):
+async def owner(settings, port=0, secret=None, **fields):
     """Run the owner of a running program. It dies at the end of the block."""
     address = f"127.0.0.1:{settings.http_port}"
-    async with RegistryClient([address]) as client, asyncio.TaskGroup() as tasks:
+    async with RegistryClient([address], token=secret) as client, asyncio.TaskGroup() as tasks:
         instance = Instance(client, {"Name": "web", "ID": "web", "Port": port, **fields})
         instance.report(RUNNING)
         loops = tasks.create_task(instance.keep()), tasks.create_task(instance.hold())
@@ -125,6 +129,27 @@ async def test_a_pause_of_the_agent_keeps_the_instance(settings):
         clock.advance(10)  # the sidecar stays silent
         app.local.scheduler.step()
         assert passing(app) == {"web": 0}
+
+
+async def test_only_the_owner_holds_an_instance_and_it_needs_no_token_for_that():
+    acl = AccessSettings(tokens=AclTokens(agent=MANAGEMENT))
+    async with registry() as found:
+        await turn_on(found)
+        secret = await token(found, 'service "web" { policy = "write" }')
+        settings = agent_of(found, acl=acl, http_port=free_port())
+        async with (
+            running(settings) as app,
+            RegistryClient([app.http_address], token=MANAGEMENT) as admin,
+        ):
+            async with owner(settings, secret=secret) as instance:
+                await eventually(lambda: passing(app))
+                own = await admin.request("GET", "/v1/acl/token/self", params={"token": secret})
+                await admin.request("DELETE", f"/v1/acl/token/{own.json()['AccessorID']}")
+                await asyncio.sleep(70)
+                assert passing(app) == {"web": 0}
+                path = f"/v1/agent/check/hold/{instance.owner.check_id}"
+                assert (await admin.request("PUT", path)).json() is False
+            await eventually(lambda: not app.local.state.services)
 
 
 async def test_a_reboot_does_not_bring_a_dead_program_back(settings, monkeypatch):

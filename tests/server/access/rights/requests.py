@@ -277,7 +277,6 @@ BODIES: dict[str, Callable[[Draw], Any]] = {
             "PUT /v1/mesh/chaos/stop",
             "PUT /v1/mesh/chaos/{id}/stop",
             "PUT /v1/agent/check/deregister/{id}",
-            "PUT /v1/agent/check/hold/{id}",
             "PUT /v1/agent/check/{verb}/{id}",
             "PUT /v1/agent/service/deregister/{id}",
             "PUT /v1/agent/service/maintenance/{id}",
