@@ -55,6 +55,7 @@ from raftreg.errors import (
 T = TypeVar("T")
 _Answer = TypeVar("_Answer", Response, Stream)
 REQUEST_ID_HEADER = "X-Raftreg-Request-Id"
+_REFUSED = 429
 _SUCCESS = range(200, 300)
 _ERROR_BODY_BYTES_MAX = 64 * 1024
 
@@ -477,11 +478,13 @@ class Requester:
         cursor = Cursor()
         idle_rounds = 0
         failing_since: float | None = None
+        # Without room for a blocking query, plain reads take its place: a lock must see its loss.
+        or_refused, is_refused = {it for it in range(600) if it in accept} | {_REFUSED}, False
         while True:
             asked_at = self.clock.monotonic()
             # After a failure the first query does not block: if the registry was replaced by
             # another one, its index may be lower, and the query would wait in vain.
-            blocks = cursor.index > 0 and failing_since is None
+            blocks = cursor.index > 0 and failing_since is None and not is_refused
             blocking: Params = (
                 {"index": cursor.index, "wait": duration_text(wait_s)} if blocks else {}
             )
@@ -491,8 +494,10 @@ class Requester:
                     path,
                     params={**(params or {}), **blocking},
                     wait_s=wait_s if blocks else 0.0,
-                    accept=accept,
+                    accept=or_refused if blocks else accept,
                 )
+                if is_refused := response.status == _REFUSED:
+                    continue
                 value = decode(response)  # first: after an error the cursor must not have moved
                 changed = cursor.observe(response)
             except RaftregError as error:
