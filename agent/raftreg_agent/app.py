@@ -38,7 +38,12 @@ from raftreg.http.ui.routes import page_routes
 from raftreg.problems.thresholds import LimitUse
 from raftreg.remote.forwarding.current_server import CurrentServer
 from raftreg.remote.forwarding.first_attempts import ForwardingClient
-from raftreg.remote.forwarding.forwarder import WATCH_BACKOFF, WATCHES_MAX, Forwarder
+from raftreg.remote.forwarding.forwarder import (
+    WATCH_BACKOFF,
+    WATCH_CONNECTIONS_MAX,
+    WATCHES_MAX,
+    Forwarder,
+)
 from raftreg.remote.forwarding.other_datacenters import DatacenterClient, DatacenterForwarder
 from raftreg.remote.links import Links
 from raftreg.remote.servers import ServerFinder
@@ -218,7 +223,7 @@ class AgentApp:
             attempt_timeout_s=settings.lease_ttl_s * ATTEMPT_SHARE, hedges=HEDGES
         )
         self._request_client = client(connections_max=WATCHES_MAX)
-        self._watch_client = client(connections_max=WATCHES_MAX, backoff=WATCH_BACKOFF)
+        self._watch_client = client(connections_max=WATCH_CONNECTIONS_MAX, backoff=WATCH_BACKOFF)
         self._probe_client = client(attempt_timeout_s=ATTEMPT_S / 2, hedges=1)
         self._rows_client = client()
         self._remote_client = DatacenterClient(settings.http, **common)

@@ -115,7 +115,7 @@ class KeyRoutes:
         assert task is not None
         try:
             with attempt:
-                if not caller.wait(task.cancel):
+                if not caller.wait(task.cancel, writes=route.method != "GET"):
                     task.cancel()
                 response = await self._forwarder.finish(attempt, is_stale=route.is_stale)
         except RaftregError as error:

@@ -95,7 +95,7 @@ class ConnectionOwner(Protocol):
         """Remove a connection that was closed."""
         ...
 
-    def refusal_of_waits(self, connection: Connection) -> bytes:
+    def refusal_of_waits(self, connection: Connection, head: bytes) -> bytes:
         """Return the last response to a blocking query on a spare connection; b"" to allow it."""
         ...
 
@@ -133,6 +133,7 @@ class Connection(asyncio.Protocol):
         "_transport",
         "_unsent_bytes",
         "_write_paused",
+        "_writes",
         "_yielding",
         "began_s",
         "block",
@@ -162,6 +163,7 @@ class Connection(asyncio.Protocol):
         self._budget = owner.admission or _UNLIMITED
         self._is_admitted = False  # the next request has waited for its admission
         self._is_queued = False  # it still waits
+        self._writes = False  # the request of `on_gone` may have an effect
         self.pressing_until_s = -math.inf
         self._is_refused = False  # the body is dropped, and not passed on
         self._handed_over = False
@@ -274,14 +276,14 @@ class Connection(asyncio.Protocol):
         ) and not self._processing:
             self._process()
 
-    def wait(self, on_gone: Callable[[], object]) -> bool:
+    def wait(self, on_gone: Callable[[], object], *, writes: bool = False) -> bool:
         """Register a callback for a client that disconnects; see `Caller.wait`."""
         if self._transport is None:
             return False
         if self._eof:
             self._transport.close()
             return False
-        self.on_gone = on_gone
+        self.on_gone, self._writes = on_gone, writes
         return True
 
     # -- called by the admission ---------------------------------------------------------------
@@ -343,6 +345,10 @@ class Connection(asyncio.Protocol):
         """Let blocking queries ask the owner first: few connections are left."""
         self._budget = _NO_TIME
 
+    def is_watching(self) -> bool:
+        """Return whether a read of the fast path waits. Unlike a write, it can still be refused."""
+        return self.on_gone is not None and not self._writes
+
     def is_dispensable(self, now_s: float) -> bool:
         """Return whether the connection is not new, and no request has started on it."""
         transport = self._transport
@@ -353,7 +359,10 @@ class Connection(asyncio.Protocol):
     def dismiss(self, answer: bytes) -> None:
         """Close the connection, after this answer if a request has arrived."""
         assert self._transport is not None
-        if self._buffer:
+        gone, self.on_gone = self.on_gone, None
+        if gone is not None:
+            gone()
+        if self._buffer or gone is not None:
             self._transport.write(answer)
         self._buffer, self._closing = b"", True
         self._transport.close()
@@ -494,7 +503,7 @@ class Connection(asyncio.Protocol):
             self._is_admitted = False
             return True
         if self._budget is _NO_TIME and self._may_answer() and kind_of(*split_head(head)).waits:
-            if answer := self._owner.refusal_of_waits(self):
+            if answer := self._owner.refusal_of_waits(self, head):
                 self.dismiss(answer)
                 return False
             self._budget = admission

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection
+from functools import cache
 from operator import attrgetter
 from typing import Final
 
 from raftreg.http.fastpath.connection import Connection
 from raftreg.http.fastpath.limits import ConnectionLimits, last_response
+from raftreg.http.overload.kinds import sender_of
 
 #: Shortest time between two searches, each of which reads all connections.
 SEARCH_EVERY_S: Final = 0.25
@@ -16,6 +18,8 @@ SEARCH_EVERY_S: Final = 0.25
 
 class Eviction:
     """Closes the connections that have been idle for the longest time (RFC 9112, section 9.5).
+
+    Without these it ends blocking queries of a program that has over half of an address's limit.
 
     Args:
         connections: The open connections.
@@ -34,14 +38,18 @@ class Eviction:
         self._now = now
         #: By address, the oldest last.
         self._found: dict[str, list[Connection]] = {}
+        #: That program, and its connections beyond the half, each with the start of its query.
+        self._largest: tuple[str, ...] = ()
+        self._surplus: list[tuple[Connection, float]] = []
         self._searched_s = -math.inf
 
-    def make_room(self, client: str, reason: str) -> bool:
+    def make_room(self, client: str, reason: str, head: bytes = b"") -> bool:
         """Close a connection for a new one of a client; return False if all are in use.
 
         Args:
             client: Its own connections go first; those of others only if it is below its own limit.
             reason: For a request that waits on the closed connection.
+            head: The request that needs the room, if it is known.
         """
         now_s = self._now()
         if now_s - self._searched_s >= SEARCH_EVERY_S:
@@ -52,6 +60,18 @@ class Eviction:
                 if (connection := found.pop()).is_dispensable(now_s):
                     connection.dismiss(last_response(429, reason, "not_proposed"))
                     return True
+        return self._end_watch(client, reason, head)
+
+    def _end_watch(self, client: str, reason: str, head: bytes) -> bool:
+        if head and _sender(client, head) == self._largest:
+            return False
+        if self._limits.is_nearly_full(client) and self._largest[:1] != (client,):
+            return False
+        while self._surplus:
+            connection, began_s = self._surplus.pop()
+            if connection.is_watching() and connection.began_s == began_s:
+                connection.dismiss(last_response(429, reason, "not_proposed"))
+                return True
         return False
 
     def _search(self, now_s: float) -> None:
@@ -59,3 +79,16 @@ class Eviction:
         idle = (each for each in self._connections if each.is_dispensable(now_s))
         for each in sorted(idle, key=attrgetter("began_s"), reverse=True):
             self._found.setdefault(each.client, []).append(each)
+        watching: dict[tuple[str, ...], list[tuple[Connection, float]]] = {(): []}
+        sender = cache(_sender)
+        for each in self._connections:
+            if each.is_watching():
+                watching.setdefault(sender(each.client, each.block), []).append(
+                    (each, each.began_s)
+                )
+        self._largest = max(watching, key=lambda it: len(watching[it]))
+        self._surplus = watching[self._largest][self._limits.client_max // 2 :]
+
+
+def _sender(client: str, fields: bytes) -> tuple[str, ...]:
+    return sender_of(client, fields.decode("latin-1").lower())

@@ -368,10 +368,10 @@ class HttpListener:
         (self._stream_limits if connection.is_stream else self.limits).release(connection.client)
         self._drained.set()
 
-    def refusal_of_waits(self, connection: Connection) -> bytes:
+    def refusal_of_waits(self, connection: Connection, head: bytes) -> bytes:
         """See `ConnectionOwner.refusal_of_waits`."""
         reason = self.limits.refusal(connection.client, spare=True)
-        if not reason or self._eviction.make_room(connection.client, reason):
+        if not reason or self._eviction.make_room(connection.client, reason, head):
             return b""
         self._log_refusal(reason)
         return last_response(429, reason, "not_proposed")

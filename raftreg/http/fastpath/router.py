@@ -65,7 +65,7 @@ class Caller(Protocol):
         """
         ...
 
-    def wait(self, on_gone: Callable[[], object]) -> bool:
+    def wait(self, on_gone: Callable[[], object], *, writes: bool = False) -> bool:
         """Register a callback for a client that disconnects while its response takes long.
 
         Returns:

@@ -8,6 +8,7 @@ are, without the headers of the connection.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Mapping
 from contextlib import asynccontextmanager
 from typing import NamedTuple
@@ -77,6 +78,10 @@ OPERATOR_PREFIX = "/v1/operator/raft/"
 OPERATOR_DEADLINE_S = 90.0  #: adding a server takes until it has all data
 SNAPSHOT_SILENCE_S = 60.0
 WATCHES_MAX = 4096
+#: Beyond that limit, this part of it is added for the tokens that have less than `_FEW` of it.
+_RESERVE = 1 / 16
+_FEW = 1 / 64
+WATCH_CONNECTIONS_MAX = int(WATCHES_MAX * (1 + _RESERVE))
 #: After all servers have failed. It starts high, since thousands of queries may retry.
 WATCH_BACKOFF = Backoff(first_s=0.5)
 ANSWER_BYTES_MAX = 256 << 20
@@ -174,6 +179,7 @@ class Forwarder:
         # all descriptors stay free.
         self._watches_max = min(WATCHES_MAX, descriptor_limit() // 4)
         self.watches = 0
+        self._by_token: Counter[str] = Counter()
         self.share_watch: ShareWatch | None = None
         self._waits: dict[Wait, None] = {}
         self._is_stopping = False
@@ -212,7 +218,7 @@ class Forwarder:
             headers = tuple(self._forwarded(request).items())
             response = await self.share_watch(read, headers, options.index, options.wait_s)
             return response.reply(gzip=wants_gzip(request))
-        async with self._watch():
+        async with self._watch(self._forwarded(request), _params(request)):
             if follows:
                 return await self._follow(request, is_stale=is_stale)
             return await self._ask(request, options.wait_s, is_stale=is_stale)
@@ -221,23 +227,31 @@ class Forwarder:
         return request.path.startswith(KV_PREFIX) and "recurse" in request.query
 
     @asynccontextmanager
-    async def _watch(self) -> AsyncIterator[None]:
+    async def _watch(self, headers: Mapping[str, str], params: Params) -> AsyncIterator[None]:
         """Count a request that may wait long.
 
         Raises:
             TooManyWatches: There are too many already.
             NotProposed: The agent is stopping.
         """
-        if self.watches >= self._watches_max:
+        token = str(
+            params.get("token") or headers.get(TOKEN_HEADER) or headers.get("Authorization")
+        )
+        has_few = self._by_token[token] < self._watches_max * _FEW
+        if self.watches >= self._watches_max + has_few * int(self._watches_max * _RESERVE):
             raise TooManyWatches(f"{self.watches} blocking queries wait at this agent already")
         if self._is_stopping:
             raise NotProposed("the agent is stopping")
         self.watches += 1
+        self._by_token[token] += 1
         try:
             async with Wait(self._waits):
                 yield
         finally:
             self.watches -= 1
+            self._by_token[token] -= 1
+            if not self._by_token[token]:
+                del self._by_token[token]
 
     def headers_for(self, token: Token, address: str, *, is_local: bool) -> Headers:
         """Return the headers that tell a server who sends a request.
@@ -290,7 +304,7 @@ class Forwarder:
         """Send it as a blocking query, which counts in `watches`."""
         params: Params = {**dict(read.params), "index": index}
         sent = _Read(read.path, params, dict(headers), wait_s, not read.is_stale).with_wait(wait_s)
-        async with self._watch():
+        async with self._watch(sent.headers, params):
             return ServerResponse.of(await self._read(sent, Progress()))
 
     def shared_headers(self, secret: str) -> Headers:

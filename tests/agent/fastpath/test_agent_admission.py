@@ -191,6 +191,29 @@ async def test_blocking_queries_leave_the_last_connections_to_others():
         await host.wait_s(LOOKUP)
 
 
+@pytest.mark.parametrize("silent", [0, 4])
+@pytest.mark.parametrize("query", ["", "&index=1"])
+async def test_leaked_watches_make_room_for_other_programs(query, silent):
+    def send(line, program):
+        client = Client(app._http.protocol)
+        sent = f"{line} HTTP/1.1\r\nHost: a\r\nUser-Agent: {program}\r\n\r\n"
+        client.protocol.data_received(sent.encode())
+        return client
+
+    http = HttpLimits(connections_max=32)
+    async with registry() as found, running(agent_of(found, http=http)) as app:
+        await app.view.ready.wait()
+        watch = f"GET /v1/kv/k?index={found.machine.state.index}"
+        clients = [send(watch, name) for name in ["good"] + ["leaks"] * 29]
+        await asyncio.sleep(1)
+        clients += [Client(app._http.protocol) for _ in range(silent)]
+        neighbour = send(f"GET /v1/kv/other?wait=10ms{query}", "good")
+        await asyncio.sleep(1)
+        assert (status(neighbour), status(clients[0])) == (404, 0)
+        for client in (*clients, neighbour):
+            client.transport.close()
+
+
 async def test_an_agent_forwards_a_burst_in_turns_with_a_lookup():
     async with registry() as found, running(agent_of(found)) as app:
         await app.view.ready.wait()

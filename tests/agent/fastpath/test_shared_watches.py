@@ -1,7 +1,7 @@
 """Equal watches of keys at an agent share one query, with and without the fast path."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 
 import pytest
 
@@ -149,3 +149,26 @@ async def test_the_query_ends_with_its_last_client(session, fast_path):
         tasks = [await rig.watch("a/k?raw") for _ in range(2)]
         rig.app.forwarder.end_watches()
         assert all(b"stopping" in body for _, body, _ in await asyncio.gather(*tasks))
+
+
+async def test_one_token_can_not_take_the_watches_of_all_others(session, fast_path):
+    async with rigged(session, fast_path) as rig:
+        rig.app.forwarder._watches_max = 64
+        leaked = [await rig.watch(f"leak/{n}?wait=20s") for n in range(65)]
+        assert (await leaked[-1])[0] == 429
+        other = await rig.watch("a/k?raw", rig.reader)
+        await rig.put("a/k")
+        assert (await other)[:2] == (200, b"new")
+
+
+async def test_a_client_whose_watch_is_refused_still_sees_changes(session, fast_path):
+    async with (
+        rigged(session, fast_path) as rig,
+        RegistryClient([rig.app.http_address], token=MANAGEMENT) as client,
+        aclosing(client.kv.watch("a/k", patience_s=0)) as changes,
+        asyncio.timeout(20),
+    ):
+        rig.app.forwarder._watches_max = 0
+        await anext(changes)
+        await rig.put("a/k")
+        assert (await anext(changes)).value.value == b"new"

@@ -17,7 +17,7 @@ from raftreg.config import HttpLimits
 from raftreg.core.changes import Topic
 from raftreg.http.error_responses import TooManyWatches
 from raftreg.http.params import NO_QUERY
-from raftreg.remote.forwarding.forwarder import WATCHES_MAX, Forwarder
+from raftreg.remote.forwarding.forwarder import WATCH_CONNECTIONS_MAX, Forwarder
 from raftreg.remote.forwarding.shared_reads import SharedRead
 from raftreg_agent.process.notify import sd_notify
 from tests.agent.servers_rig import Mood, running, servers, settings_for
@@ -181,10 +181,10 @@ async def test_long_reads_for_many_are_bounded_too() -> None:
     """Requests on behalf of waiting clients count like theirs."""
     client = RegistryClient(["127.0.0.1:1"])
     forwarder = Forwarder(client, client, Mock(address="", reads={}), HttpLimits(), "h1")
-    forwarder.watches = WATCHES_MAX
+    forwarder.watches = WATCH_CONNECTIONS_MAX
     with pytest.raises(TooManyWatches):
         await forwarder.watch(SharedRead.of("/v1/health/service/web", NO_QUERY), (), 9, 60.0)
-    assert forwarder.watches == WATCHES_MAX
+    assert forwarder.watches == WATCH_CONNECTIONS_MAX
 
 
 def test_systemd_is_told(tmp_path: Any) -> None:
