@@ -19,7 +19,7 @@ SEARCH_EVERY_S: Final = 0.25
 class Eviction:
     """Closes the connections that have been idle for the longest time (RFC 9112, section 9.5).
 
-    Without these it ends blocking queries of a program that has over half of an address's limit.
+    Before these it ends blocking queries of a program that has over half of an address's limit.
 
     Args:
         connections: The open connections.
@@ -54,17 +54,20 @@ class Eviction:
         now_s = self._now()
         if now_s - self._searched_s >= SEARCH_EVERY_S:
             self._search(now_s)
+        if self._surplus and head and _sender(client, head) == self._largest:
+            return False
+        return self._end_watch(client, reason) or self._close_idle(client, reason, now_s)
+
+    def _close_idle(self, client: str, reason: str, now_s: float) -> bool:
         others = () if self._limits.is_nearly_full(client) else self._found.values()
         for found in (self._found.get(client, []), *others):
             while found:
                 if (connection := found.pop()).is_dispensable(now_s):
                     connection.dismiss(last_response(429, reason, "not_proposed"))
                     return True
-        return self._end_watch(client, reason, head)
+        return False
 
-    def _end_watch(self, client: str, reason: str, head: bytes) -> bool:
-        if head and _sender(client, head) == self._largest:
-            return False
+    def _end_watch(self, client: str, reason: str) -> bool:
         if self._limits.is_nearly_full(client) and self._largest[:1] != (client,):
             return False
         while self._surplus:

@@ -68,6 +68,8 @@ class Caller(Protocol):
     def wait(self, on_gone: Callable[[], object], *, writes: bool = False) -> bool:
         """Register a callback for a client that disconnects while its response takes long.
 
+        Unless the request `writes`, the listener may also refuse it meanwhile, and call back.
+
         Returns:
             False if the client has disconnected already, or has closed its sending side, which
             can't be told apart. Then the route must not reply.
