@@ -95,11 +95,11 @@ async def test_a_change_between_slices_is_not_seen(
     in_small_parts()
     take_turn, turns = slices._take_turn, []
 
-    def change_and_go_on(loop):
+    def change_and_go_on(loop, *more):
         if not turns:
             empty(api.machine.state)
         turns.append(loop)
-        take_turn(loop)
+        take_turn(loop, *more)
 
     monkeypatch.setattr(slices, "_take_turn", change_and_go_on)
     status, sliced, second = await api.ask("GET", f"/v1/{path}", **caller)

@@ -45,4 +45,5 @@ async def test_no_route_shows_or_changes_data_without_a_token(tmp_path):
                         accepted.add((method, pattern))
         assert ("get", "/v1/catalog/nodes") in accepted
         changes = {pattern for method, pattern in accepted if method != "get"}
-        assert changes <= {"/v1/session/destroy/{id}"}  # of a session that does not exist
+        # Of a session and a program that do not exist.
+        assert changes <= {"/v1/session/destroy/{id}", "/v1/agent/check/hold/{id}"}
