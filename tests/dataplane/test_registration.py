@@ -15,7 +15,9 @@ from raftreg.clock import ManualClock
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.sidecar import registration as registrations
 from raftreg.dataplane.sidecar.registration import Registration
+from raftreg.dataplane.sidecar.service_registration import MARK
 from raftreg.dataplane.sidecar.settings import SidecarSettings
+from raftreg.mesh.proxy_config import read_config
 from raftreg_agent.registration import requests
 from tests.agent.servers_rig import Mood, Server, running, servers, settings_for
 from tests.support.waiting import until
@@ -238,6 +240,34 @@ async def test_a_successor_takes_the_port_once_it_is_free(
             taken.close()
             await first.registration.withdraw()
             assert await registered(client) is not None
+
+
+async def test_during_an_outage_it_returns_to_the_port_that_callers_know(
+    server: Server, client: RegistryClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its id has changed. The port of an instance that is still registered is left alone."""
+    proxy = {"DestinationServiceName": "web", "Config": MARK}
+    body = {"Name": "web-sidecar-proxy", "Kind": "connect-proxy", "Proxy": proxy}
+    await client.agent.register_service(body | {"ID": "another", "Port": 20776})
+    await client.agent.register_service(body | {"ID": "former", "Port": 20777})
+
+    async def is_known() -> bool:
+        response = await client.request("GET", "/v1/health/connect/web", params={"stale": ""})
+        return len(response.json(list[Any])) == 2
+
+    await until("callers know both", is_known, poll_s=0.005)
+    for name in ("SYNC_WAIT_S", "CUT_OFF_WAIT_S"):
+        monkeypatch.setattr(requests, name, 0.01)
+    server.mood = Mood.LEADERLESS
+    await client.agent.deregister_service("former")
+    await client.agent.register_service(WEB)
+    async with sidecar(client) as web:
+        await web.told(ID)
+        asked = {"Service": "web", "ProxyID": ID}
+        response = await client.request("POST", "/v1/agent/mesh/config", json=asked)
+        inbound = read_config.decode(response.body).inbound
+        assert inbound is not None
+        assert (inbound.port, inbound.local_port, inbound.withdrawn) == (20777, 8080, False)
 
 
 async def test_a_second_sidecar_leaves_the_first_one_in_its_place(

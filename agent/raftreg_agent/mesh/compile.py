@@ -72,6 +72,7 @@ class ProxyContext(msgspec.Struct, frozen=True):
         readable: The part of it that the proxy may read, from which its endpoints come; None: all.
         entries: The configuration entries for the mesh.
         node: Catalog entry of this host.
+        own: Instances of this host by id. Without a leader, the catalog lacks the new ones.
         datacenter: Name of this datacenter.
         trust_domain: Trust domain of the mesh's identities; "" while it is unknown.
         shows: Returns whether the proxy may read a service. A hidden upstream counts as one
@@ -90,6 +91,7 @@ class ProxyContext(msgspec.Struct, frozen=True):
     shows: Callable[[str], bool] = lambda _: True
     remote: Callable[[str, str], RemoteRows | None] = lambda *_: None
     visible: Callable[[Catalog], Catalog] = lambda catalog: catalog
+    own: Mapping[str, ServiceInstance] = {}
 
 
 class Compiled(msgspec.Struct, frozen=True):
@@ -426,9 +428,8 @@ class _Compilation:
         context, sidecar = self._context, self._sidecar
         if sidecar is None:
             return None
-        instance = context.catalog.service(
-            sidecar.node, sidecar.proxy.get("DestinationServiceID", "")
-        )
+        id_ = sidecar.proxy.get("DestinationServiceID", "")
+        instance = context.own.get(id_) or context.catalog.service(sidecar.node, id_)
         withdrawn = is_withdrawn(context.catalog, sidecar)
 
         def compiled() -> Part[InboundBody] | None:

@@ -259,6 +259,7 @@ class ProxyConfigService:
             shows=lambda service: access.rights.allows(Resource.SERVICE, service, Level.READ),
             entries=self.registry.entries(),
             node=local.node,
+            own=local.state.service_rows(),
             datacenter=local.settings.datacenter,
             trust_domain=local.certificates.trust_domain(),
         )

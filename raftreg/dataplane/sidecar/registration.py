@@ -28,7 +28,7 @@ from raftreg.clock import new_id
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.agent_token import log_refused_token
 from raftreg.dataplane.log import get_logger
-from raftreg.dataplane.sidecar.public_port import listen_address, reserve_port
+from raftreg.dataplane.sidecar.public_port import abandoned_ports, listen_address, reserve_port
 from raftreg.dataplane.sidecar.registration_body import (
     check_id,
     config_of,
@@ -333,7 +333,9 @@ class Registration:
             )
         address = await listen_address(self._agent, self._settings.bind, service)
         if self._reserved is None and not self._port:
-            self._reserved = reserve_port(address, (former or {}).get("Port") or 0)
+            port = (former or {}).get("Port")
+            ports = [port] if port else await abandoned_ports(self._agent, settings.service)
+            self._reserved = reserve_port(address, ports)
             self._port = self._reserved.getsockname()[1]
         if former is not None:
             self._registered(self._id)  # the agent knows it, as in `_find_or_register`
