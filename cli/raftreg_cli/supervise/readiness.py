@@ -98,13 +98,13 @@ async def _is_usable(ask: Ask, instance: str, *, has_sidecar: bool) -> bool | No
         ]
         if not (instance and own):
             return None
+        if any(each["Status"] == "critical" and each["ServiceID"] in needed for each in own):
+            return False
         path = f"/v1/health/node/{segment(own[0]['Node'])}"
         response = await ask("GET", path, params={"consistent": ""})
         listed = response.json(list[dict[str, Any]]) or own  # a token may not see the host
     except RaftregError:
         return None
-    if any(each["Status"] == "critical" and each["ServiceID"] in needed for each in own):
-        return False
     if has_sidecar and all(each["ServiceID"] == instance for each in own):
         return None
     healthy = {each["CheckID"] for each in listed if each["Status"] != "critical"}

@@ -42,7 +42,9 @@ async def test_the_wait_ends_when_the_port_opens(kind):
         (UP, {}, False, "soon"),  # the token does not see the host
         (UP, DOWN, False, "late"),
         (UP, UP, True, "late"),
-        (SIDECAR_DOWN, None, True, "late"),  # no certificate without a leader
+        (UP, None, False, "late"),
+        (DOWN, None, False, "never"),
+        (SIDECAR_DOWN, None, True, "never"),  # no certificate without a leader
         (SIDECAR_DOWN, SIDECAR_DOWN, False, "late"),
         (SIDECAR_DOWN, SIDECAR_DOWN, True, "never"),
         (DOWN, DOWN, False, "never"),
