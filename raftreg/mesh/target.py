@@ -133,7 +133,8 @@ class TargetState:
         """Replace the instances.
 
         If the checks of an instance pass again, its ejection ends and its breaker allows a trial,
-        as in Envoy (`successful_active_health_check_uneject_host`).
+        as in Envoy (`successful_active_health_check_uneject_host`). A new healthy instance or
+        address counts as such a recovery.
 
         Args:
             instances: All instances of the target.
@@ -141,11 +142,12 @@ class TargetState:
             critical: Keys of the instances with failing checks. They are used in panic only.
         """
         keys = [each.key for each in instances]
-        passing_again = self._critical.difference(critical).intersection(keys)
+        before = self._healthy_endpoints()
         self._instances = instances
         self._critical = frozenset(critical)
+        recovered = {key for key, _, _ in self._healthy_endpoints() - before}
         for each in (*self._of_all, *self._by_deadline.values()):
-            each.update(keys, passing_again, now_s)
+            each.update(keys, recovered, now_s)
         if self._outlier is not None:
             for key in self._outlier.update(keys):
                 self._sink(Returned(self.upstream, self.target.id, key))
@@ -155,9 +157,13 @@ class TargetState:
             self._breaker_open_until_s = {
                 key: until_s for key, until_s in self._breaker_open_until_s.items() if key in known
             }
-        if passing_again:
-            self._readmit_recovered(passing_again, now_s)
+        if recovered:
+            self._readmit_recovered(recovered, now_s)
         self._refill(now_s)
+
+    def _healthy_endpoints(self) -> set[tuple[str, str, int]]:
+        critical = self._critical
+        return {(it.key, it.address, it.port) for it in self._instances if it.key not in critical}
 
     def _readmit_recovered(self, recovered: Collection[str], now_s: float) -> None:
         """Use instances again whose checks pass again."""

@@ -39,7 +39,7 @@ class TargetBreaker:
         self._trial: Permit | None = None
 
     def update(self, keys: Collection[str], recovered: Collection[str], now_s: float) -> None:
-        """Replace the instances. Allow a trial if the checks of some pass again."""
+        """Replace the instances. Allow a trial if some have recovered or are new."""
         if streaks := self.streaks:
             self.streaks = {k: streaks[k] for k in keys if k in streaks and k not in recovered}
         if recovered:

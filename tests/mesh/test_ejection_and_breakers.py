@@ -6,6 +6,7 @@ from collections import Counter
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from raftreg.core.config.entries.mesh_settings import (
     BreakerSettings,
@@ -277,6 +278,19 @@ def test_checks_that_pass_again_let_calls_through(own: BreakerSettings | None) -
         assert _instance(machine) == "a"
         machine.finished(OK, 8.0)
         machine.close(8.0)
+
+
+@pytest.mark.parametrize("key", ["a", "new"])
+def test_a_new_healthy_endpoint_gets_a_trial_at_once(key: str) -> None:
+    breaker = BreakerSettings(open_s=50.0)
+    rig = Rig(ServiceSettings(breaker=breaker, instance_breaker=breaker), keys=("a",))
+    while isinstance((machine := rig.begin()).step, Send):
+        machine.finished(RESET, 1.1)
+        machine.abandon(1.1)
+    rig.mesh.update("api", instances("a", "sick"), 5.0, critical=("sick",))
+    assert refusal(rig.begin(now_s=6.0)).reason is Reason.CIRCUIT_OPEN
+    rig.mesh.update("api", [replace(each, port=20002) for each in instances(key)], 7.0)
+    assert _instance(rig.begin(now_s=8.0)) == key
 
 
 def _instance(machine: CallMachine) -> str:
