@@ -87,8 +87,10 @@ class InstanceAddresses:
         if sidecar := self._sidecar_of(row):
             host = sidecar.proxy.get("LocalServiceAddress") or LOCAL_ADDRESS
         elif not is_assigned(host := row.address or self._state.node.address):
-            return check
-        return replace(check, tcp=join_host_port(host, row.port))
+            host = ""
+        target = join_host_port(host, row.port) if host else check.tcp
+        self._state.note_target(check.check_id, target)
+        return replace(check, tcp=target)
 
     async def examine(self, rows: Collection[ServiceInstance]) -> list[Problem]:
         """Return the problems that instances have at this moment."""

@@ -198,6 +198,10 @@ class SyncLedger:
         self._outputs[check_id] = None
         return True
 
+    def allow_output(self, check_id: str) -> None:
+        """Restart the rate limit of `touch_output` for a check."""
+        self._paid_s.pop(check_id, None)
+
     def _interval_s(self, check_id: str) -> float:
         is_of_sidecar = check_id.startswith(SIDECAR_CHECK_PREFIX)
         return _SIDECAR_OUTPUT_S if is_of_sidecar else self._output_interval_s

@@ -83,9 +83,10 @@ class LocalCheck:
         machine: Its health. Maintenance checks have one that never changes.
         row: The row as last built; None if it must be built again.
         store_at_s: From this time on, a result is passed to the callbacks of `on_result`.
+        target: Address of the last probe, if the check follows its instance.
     """
 
-    __slots__ = ("definition", "machine", "row", "source", "store_at_s")
+    __slots__ = ("definition", "machine", "row", "source", "store_at_s", "target")
 
     def __init__(self, definition: CheckDefinition, source: Source, machine: CheckMachine) -> None:
         self.definition = definition
@@ -93,6 +94,7 @@ class LocalCheck:
         self.machine = machine
         self.row: Check | None = None
         self.store_at_s = math.inf
+        self.target = ""
 
 
 class LocalState:
@@ -301,6 +303,13 @@ class LocalState:
         return True
 
     # -- health ------------------------------------------------------------------------------
+
+    def note_target(self, check_id: str, target: str) -> None:
+        """Record the address of a probe. The output for a new one is not held back."""
+        check = self.checks.get(check_id)
+        if check is not None and check.target != target:
+            check.target = target
+            self._ledger.allow_output(check_id)
 
     def observe(self, check_id: str, result: CheckResult, now_s: float) -> bool:
         """Apply the result of a probe. Return True if the status changed."""

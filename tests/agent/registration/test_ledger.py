@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE
 from raftreg.clock import ManualClock
 from raftreg.core import commands
 from raftreg.core.apply import DECLARATIONS, apply
@@ -15,8 +16,9 @@ from raftreg.core.commands import NodeSync
 from raftreg.core.state import State
 from raftreg.model import SERF_HEALTH, Node, ServiceInstance, Status, worst_status
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
-from raftreg.schema.catalog.service_definition import ServiceDefinition
+from raftreg.schema.catalog.service_definition import ServiceDefinition, service_definition
 from raftreg_agent.checks.machine import CheckResult
+from raftreg_agent.registration.addresses import InstanceAddresses
 from raftreg_agent.registration.ledger import SyncLedger
 from raftreg_agent.registration.state import LocalState, Source
 
@@ -119,6 +121,23 @@ def test_the_first_output_and_a_new_reason_travel_at_once() -> None:
     assert see(world, "503 once more") == []
     assert see(world, "fine", Status.PASSING) == ["fine"]
     assert see(world, "fine, in 3 ms", Status.PASSING) == []
+
+
+def test_the_output_for_a_new_target_is_not_held_back() -> None:
+    world, check = World(), replace(ttl("c", "web"), notes=FOLLOWS_INSTANCE)
+    addresses = InstanceAddresses(world.local, world.clock.monotonic)
+    world.local.put_service(service("web", check), Source.API, 0.0)
+    world.sync()
+    for reason, sent in (("a", ["a"]), ("b", ["b"]), ("c", [])):
+        addresses.aimed(check)
+        assert see(world, reason) == sent
+    proxy = {"DestinationServiceName": "web", "LocalServiceAddress": "127.0.0.9"}
+    body = {"Name": "proxy", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
+    world.local.put_service(service_definition(body, node="n1"), Source.API, 0.0)
+    world.sync()
+    target = addresses.aimed(check).tcp
+    assert target.startswith("127.0.0.9:")
+    assert see(world, target) == [target]
 
 
 def test_outputs_that_always_differ_cost_little() -> None:
