@@ -108,7 +108,8 @@ class StepQueue(TurnBudget):
         error: BaseException | None = None
         young_until_s = None
         while True:
-            may_wait = not isinstance(error, GeneratorExit)
+            # After others, such as `GeneratorExit`, the loop may have no further turn.
+            may_wait = error is None or isinstance(error, Exception | asyncio.CancelledError)
             if may_wait and (kind in self._counts or not self.has_time()):
                 is_young = young_until_s is not None and self._now() < young_until_s
                 error = yield from self._delay(error, kind, is_first=is_young)
@@ -136,7 +137,7 @@ class StepQueue(TurnBudget):
                 return error
             except asyncio.CancelledError as cancelled:
                 error, is_first = cancelled, True
-            except GeneratorExit as closed:
+            except BaseException as closed:  # noqa: BLE001 - raised in the work
                 return closed
 
     def _wake(self) -> None:
