@@ -156,7 +156,7 @@ class CheckRoutes:
         tag="agent",
         needs=PUBLIC,
         about=f"`{SECRET_HEADER}` must hold the secret of the `raftreg run` with this check; "
-        "otherwise the response is `false` at once. It is `true` after the wait. If the connection "
+        "otherwise the response is `false` at once, not `true` after the wait. If the connection "
         "closes earlier, and no new request follows within a second, the agent deregisters the "
         "instance.",
         query=(Param("wait", "time to wait, at most 20 s", Duration),),

@@ -41,7 +41,7 @@ class Owner(msgspec.Struct, frozen=True):
 def owner_of(environment: Mapping[str, str], service: str, service_id: str) -> str:
     """Return the check of the `raftreg run` that has started a sidecar for its own instance.
 
-    It is "" for any other sidecar.
+    The result is "" for any other sidecar.
     """
     try:
         owner = msgspec.json.decode(environment.get(OWNER_VARIABLE, ""), type=Owner)

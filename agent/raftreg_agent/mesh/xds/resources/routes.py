@@ -130,7 +130,7 @@ def _matches(chain: Mapping[str, Any]) -> list[tuple[RouteHTTPMatch, Sequence[st
 class _Rule:
     """A rule of a routing table.
 
-    It becomes a route for upgrades, and one for each retry policy of its methods.
+    Each rule becomes a route for upgrades, and one for each retry policy of its methods.
 
     Args:
         match: Conditions on the request.
