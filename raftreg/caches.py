@@ -1,0 +1,252 @@
+"""Caches that are limited in bytes, and whose entries expire soon after their last use. Pure.
+
+A cache has two generations. An entry that is stored or used joins the young one. A full cache
+evicts from the old one, and `sweep` empties it. Then the young generation becomes the old one. So a
+hit is one lookup in a dict, and needs no clock (docs/adr/0054-caches.md).
+
+There is no lock, which a fork or a signal handler could find held. Threads may share a cache whose
+values depend only on their keys: a race loses an entry, or miscounts it for one generation.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+import weakref
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterator
+from enum import Enum
+from functools import wraps
+from types import FunctionType, MethodType, ModuleType
+from typing import Any, Final, Generic, TypeVar, cast
+
+KIB: Final = 1 << 10
+MIB: Final = 1 << 20
+#: Memory of an entry in the tables of its cache.
+ENTRY_BYTES: Final = 220
+#: Factor of the limits of scaled caches, unless the process calls `scale_by`.
+SCALE_MAX: Final = 32
+_SHARED: Final = (type, ModuleType, FunctionType, MethodType, Enum, bool, type(None))
+_ABSENT: Final[Any] = object()
+
+_K = TypeVar("_K", bound=Hashable)
+_V = TypeVar("_V")
+_F = TypeVar("_F", bound=Callable[..., Any])
+
+_caches: Final[weakref.WeakValueDictionary[int, Cache[Any, Any]]] = weakref.WeakValueDictionary()
+
+
+def weigh(*values: object) -> int:
+    """Return the memory of values and of all that they refer to, except code and enums.
+
+    It takes about 0.5 µs for each object. Estimate the size of large values, of values that refer
+    to the rest of the process, and where misses are frequent.
+    """
+    todo, seen, size_bytes = list(values), set(), 0
+    for each in todo:
+        if id(each) not in seen and not isinstance(each, _SHARED):
+            seen.add(id(each))
+            size_bytes += sys.getsizeof(each) + 8  # the allocator rounds up to 16
+            todo += gc.get_referents(each)
+            if type(each) is dict:
+                todo += each  # keys that are texts are no referents
+    return size_bytes
+
+
+class Cache(Generic[_K, _V]):
+    """A mapping that evicts entries which were not used recently.
+
+    Args:
+        name: Label of its metric. Caches may share it.
+        bytes_max: Limit of its memory.
+        scaled: The limit grows with the registry; see `scale_by`.
+        expires: False for last-known answers, which an outage may need at any time.
+
+    Attributes:
+        size_bytes: Memory of all entries.
+        recent: The young generation. A hot path may read this dict first, and call `get` next.
+    """
+
+    _scale: Callable[[], float] = staticmethod(lambda: SCALE_MAX)
+
+    def __init__(
+        self, name: str, bytes_max: int, *, scaled: bool = False, expires: bool = True
+    ) -> None:
+        self.name = name
+        self.size_bytes = 0
+        self.recent: dict[_K, _V] = {}
+        self._base_bytes = bytes_max
+        self._scaled = scaled
+        self._expires = expires
+        #: Values with their sizes. The last old entry is evicted first.
+        self._young: dict[_K, tuple[_V, int]] = {}
+        self._old: dict[_K, tuple[_V, int]] = {}
+        _caches[id(self)] = self
+
+    @staticmethod
+    def scale_by(factor: Callable[[], float]) -> None:
+        """Multiply the limits of all scaled caches of the process, by at most `SCALE_MAX`."""
+        Cache._scale = staticmethod(lambda: min(factor(), SCALE_MAX))
+
+    @property
+    def bytes_max(self) -> int:
+        """The present limit of `size_bytes`."""
+        return int(self._base_bytes * self._scale()) if self._scaled else self._base_bytes
+
+    def __len__(self) -> int:
+        return len(self._young) + len(self._old)
+
+    def __contains__(self, key: _K) -> bool:
+        return key in self._young or key in self._old
+
+    def items(self) -> list[tuple[_K, _V]]:
+        """Return all entries, in the order of their eviction. That is no use of them."""
+        entries = (*reversed(self._old.items()), *self._young.items())
+        return [(key, entry[0]) for key, entry in entries]
+
+    def get(self, key: _K, default: _V | None = None) -> _V | None:
+        """Return the value of a key, which counts as a use."""
+        entry = self._young.get(key)
+        if entry is None:
+            entry = self._old.pop(key, None)
+            if entry is None:
+                return default
+            self._young[key], self.recent[key] = entry, entry[0]
+        return entry[0]
+
+    def put(self, key: _K, value: _V, size_bytes: int | None = None) -> None:
+        """Store a value in place of the key's former one, unless it is larger than the cache.
+
+        Args:
+            key: The key.
+            value: The value.
+            size_bytes: Memory of both; None to `weigh` them.
+        """
+        if key in self._young or key in self._old:
+            self.pop(key)
+        size_bytes = ENTRY_BYTES + (weigh(key, value) if size_bytes is None else size_bytes)
+        if self.size_bytes + size_bytes > self._base_bytes:
+            others_bytes_max = self.bytes_max - size_bytes
+            if others_bytes_max < 0:
+                return
+            while self.size_bytes > others_bytes_max:
+                if not self._evict():
+                    self._age()
+        self._young[key], self.recent[key] = (value, size_bytes), value
+        self.size_bytes += size_bytes
+
+    def pop(self, key: _K) -> _V | None:
+        """Remove an entry and return its value; None if there is none."""
+        self.recent.pop(key, None)
+        entry = self._young.pop(key, None) or self._old.pop(key, None)
+        if entry is None:
+            return None
+        self.size_bytes -= entry[1]
+        return entry[0]
+
+    def clear(self) -> None:
+        """Remove all entries."""
+        self._young = {}
+        self._age()
+
+    def expire(self) -> Iterator[None]:
+        """Remove the entries that were not used since the last call, with a step for each."""
+        if self._expires:
+            old = self._old
+            while old is self._old and self._evict():
+                yield
+            if old is self._old:  # or else it has aged between two steps
+                self._age()
+
+    def _evict(self) -> bool:
+        """Remove an old entry; return False if there is none."""
+        try:
+            _, (_, size_bytes) = self._old.popitem()
+        except KeyError:
+            return False
+        self.size_bytes -= size_bytes
+        return True
+
+    def _age(self) -> None:
+        """Replace the old generation by the young one."""
+        young, self._young = self._young.copy(), {}  # another thread may still write the original
+        self.recent.clear()
+        self._old = dict(reversed(young.items()))
+        self.size_bytes = sum([entry[1] for entry in young.values()])
+
+
+class Memo(dict[_K, _V]):
+    """Cached results of a function: `results[key]` calls it unless the result is stored.
+
+    A hit runs no Python code, since this dict is `cache.recent`. That is a reference cycle: do not
+    make a memo for each connection.
+
+    Args:
+        cache: An empty cache for the results.
+        compute: The function. Its exceptions reach the caller, and are not cached.
+        size: Returns the memory of a key and its result.
+    """
+
+    __slots__ = ("_compute", "_size", "cache")
+
+    def __init__(
+        self,
+        cache: Cache[_K, _V],
+        compute: Callable[[_K], _V],
+        size: Callable[[_K, _V], int] = weigh,
+    ) -> None:
+        self.cache, self._compute, self._size = cache, compute, size
+        cache.recent = self
+
+    @property
+    def bytes_max(self) -> int:
+        """See `Cache.bytes_max`."""
+        return self.cache.bytes_max
+
+    def __missing__(self, key: _K) -> _V:
+        found: Any = self.cache.get(key, _ABSENT)
+        if found is _ABSENT:
+            found = self._compute(key)
+            self.cache.put(key, found, self._size(key, found))
+        return found  # type: ignore[no-any-return]
+
+
+def memo(
+    name: str, bytes_max: int, size: Callable[[Any, Any], int] = weigh, *, scaled: bool = False
+) -> Callable[[_F], _F]:
+    """Cache the results of a function with positional arguments, in its attribute `cache`.
+
+    `size` gets the tuple of arguments and the result. For the rest see `Cache`.
+    """
+
+    def decorate(function: _F) -> _F:
+        cache = Cache[tuple[Any, ...], Any](name, bytes_max, scaled=scaled)
+        results = Memo(cache, lambda arguments: function(*arguments), size)
+
+        @wraps(function)
+        def cached(*arguments: Any) -> Any:
+            return results[arguments]
+
+        vars(cached)["cache"] = cache
+        return cast(_F, cached)
+
+    return decorate
+
+
+def all_caches() -> list[Cache[Any, Any]]:
+    """Return the caches of this process."""
+    return [cache for each in _caches.valuerefs() if (cache := each()) is not None]
+
+
+def sweep() -> Iterator[None]:
+    """Remove the entries of all caches that were not used since the last sweep, in short steps."""
+    for cache in all_caches():
+        yield from cache.expire()
+
+
+def sizes_bytes() -> Counter[str]:
+    """Return the memory of the caches of this process, by name."""
+    sizes: Counter[str] = Counter()
+    for cache in all_caches():
+        sizes[cache.name] += cache.size_bytes
+    return sizes
