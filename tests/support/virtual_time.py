@@ -22,8 +22,8 @@ _SPEED = 50
 
 
 @pytest.fixture
-async def virtual_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Run the test in virtual time."""
+async def virtual_time(monkeypatch: pytest.MonkeyPatch) -> ManualClock:
+    """Run the test in virtual time. `advance` of the result skips time."""
     loop = asyncio.get_running_loop()
     clock = ManualClock(loop.time())
     real_select, real_run_in_executor = loop._selector.select, loop.run_in_executor
@@ -51,3 +51,4 @@ async def virtual_time(monkeypatch: pytest.MonkeyPatch) -> None:
     loop.time, loop.run_in_executor = clock.monotonic, run_in_executor
     loop._selector.select = select
     monkeypatch.setattr(SystemClock, "monotonic", clock.monotonic)
+    return clock
