@@ -11,10 +11,12 @@ values depend only on their keys: a race loses an entry, or miscounts it for one
 from __future__ import annotations
 
 import gc
+import math
 import sys
 import weakref
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
 from enum import Enum
 from functools import wraps
 from types import FunctionType, MethodType, ModuleType
@@ -24,8 +26,6 @@ KIB: Final = 1 << 10
 MIB: Final = 1 << 20
 #: Memory of an entry in the tables of its cache.
 ENTRY_BYTES: Final = 220
-#: Factor of the limits of scaled caches, unless the process calls `scale_by`.
-SCALE_MAX: Final = 32
 _SHARED: Final = (type, ModuleType, FunctionType, MethodType, Enum, bool, type(None))
 _ABSENT: Final[Any] = object()
 
@@ -53,13 +53,40 @@ def weigh(*values: object) -> int:
     return size_bytes
 
 
+class Scale:
+    """Lets the limits of caches grow with the work of the process.
+
+    They are at their greatest outside of `following`, as at a server.
+    """
+
+    def __init__(self) -> None:
+        self._factor: Callable[[], float] = lambda: math.inf
+
+    @contextmanager
+    def following(self, factor: Callable[[], float]) -> Iterator[None]:
+        """Let the limits be a multiple of their least values during a block."""
+        self._factor = factor
+        try:
+            yield
+        finally:
+            self._factor = lambda: math.inf
+
+    def limit(self, least_bytes: int, greatest_bytes: int) -> Callable[[], int]:
+        """Return a limit for a `Cache`."""
+        return lambda: int(min(least_bytes * max(self._factor(), 1), greatest_bytes))
+
+
+#: For caches of rows and answers, and for those of requests and tokens.
+BY_CATALOG: Final = Scale()
+BY_CLIENTS: Final = Scale()
+
+
 class Cache(Generic[_K, _V]):
     """A mapping that evicts entries which were not used recently.
 
     Args:
         name: Label of its metric. Caches may share it.
-        bytes_max: Limit of its memory.
-        scaled: The limit grows with the registry; see `scale_by`.
+        bytes_max: Limit of its memory, or a function that returns it.
         expires: False for last-known answers, which an outage may need at any time.
 
     Attributes:
@@ -67,31 +94,23 @@ class Cache(Generic[_K, _V]):
         recent: The young generation. A hot path may read this dict first, and call `get` next.
     """
 
-    _scale: Callable[[], float] = staticmethod(lambda: SCALE_MAX)
-
     def __init__(
-        self, name: str, bytes_max: int, *, scaled: bool = False, expires: bool = True
+        self, name: str, bytes_max: int | Callable[[], int], *, expires: bool = True
     ) -> None:
         self.name = name
         self.size_bytes = 0
         self.recent: dict[_K, _V] = {}
-        self._base_bytes = bytes_max
-        self._scaled = scaled
+        self._limit = bytes_max
         self._expires = expires
         #: Values with their sizes. The last old entry is evicted first.
         self._young: dict[_K, tuple[_V, int]] = {}
         self._old: dict[_K, tuple[_V, int]] = {}
         _caches[id(self)] = self
 
-    @staticmethod
-    def scale_by(factor: Callable[[], float]) -> None:
-        """Multiply the limits of all scaled caches of the process, by at most `SCALE_MAX`."""
-        Cache._scale = staticmethod(lambda: min(factor(), SCALE_MAX))
-
     @property
     def bytes_max(self) -> int:
         """The present limit of `size_bytes`."""
-        return int(self._base_bytes * self._scale()) if self._scaled else self._base_bytes
+        return self._limit if isinstance(self._limit, int) else self._limit()
 
     def __len__(self) -> int:
         return len(self._young) + len(self._old)
@@ -125,13 +144,12 @@ class Cache(Generic[_K, _V]):
         if key in self._young or key in self._old:
             self.pop(key)
         size_bytes = ENTRY_BYTES + (weigh(key, value) if size_bytes is None else size_bytes)
-        if self.size_bytes + size_bytes > self._base_bytes:
-            others_bytes_max = self.bytes_max - size_bytes
-            if others_bytes_max < 0:
-                return
-            while self.size_bytes > others_bytes_max:
-                if not self._evict():
-                    self._age()
+        others_bytes_max = self.bytes_max - size_bytes
+        if others_bytes_max < 0:
+            return
+        while self.size_bytes > others_bytes_max:
+            if not self._evict():
+                self._age()
         self._young[key], self.recent[key] = (value, size_bytes), value
         self.size_bytes += size_bytes
 
@@ -211,16 +229,14 @@ class Memo(dict[_K, _V]):
         return found  # type: ignore[no-any-return]
 
 
-def memo(
-    name: str, bytes_max: int, size: Callable[[Any, Any], int] = weigh, *, scaled: bool = False
-) -> Callable[[_F], _F]:
+def memo(name: str, bytes_max: int, size: Callable[[Any, Any], int] = weigh) -> Callable[[_F], _F]:
     """Cache the results of a function with positional arguments, in its attribute `cache`.
 
     `size` gets the tuple of arguments and the result. For the rest see `Cache`.
     """
 
     def decorate(function: _F) -> _F:
-        cache = Cache[tuple[Any, ...], Any](name, bytes_max, scaled=scaled)
+        cache = Cache[tuple[Any, ...], Any](name, bytes_max)
         results = Memo(cache, lambda arguments: function(*arguments), size)
 
         @wraps(function)

@@ -10,9 +10,10 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from functools import lru_cache
 from math import isqrt
 from typing import Final
+
+from raftreg.caches import MIB, memo
 
 _BLOCK_BYTES: Final = 128
 _MASK: Final = (1 << 64) - 1
@@ -54,7 +55,7 @@ def _computed(data: bytes, size_bytes: int) -> bytes:
     return struct.pack("<8Q", *state)[:size_bytes]
 
 
-_cached: Final = lru_cache(16_384)(_computed)
+_cached: Final = memo("digests", 8 * MIB)(_computed)
 
 
 def _mix(v: list[int], words: tuple[int, ...]) -> None:

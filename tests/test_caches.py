@@ -1,3 +1,4 @@
+import asyncio
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
@@ -6,7 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftreg import caches
-from raftreg.caches import ENTRY_BYTES, KIB, SCALE_MAX, Cache, memo
+from raftreg.background import SWEEP_EVERY_S, sweep_caches
+from raftreg.caches import ENTRY_BYTES, KIB, Cache, Scale, memo
+from raftreg.clock import ManualClock
 
 
 def test_an_entry_expires_unless_it_is_used_between_two_sweeps() -> None:
@@ -20,6 +23,21 @@ def test_an_entry_expires_unless_it_is_used_between_two_sweeps() -> None:
         assert cache.get("used") == 1
     assert cache.items() == [("used", 1)]
     assert len(lasting) == 2
+
+
+async def test_several_tasks_sweep_once_in_a_period(virtual_time: ManualClock) -> None:
+    cache, lengths = Cache("test", KIB), []
+    cache.put("idle", 1)
+    async with asyncio.TaskGroup() as tasks:
+        sweepers = [tasks.create_task(sweep_caches()) for _ in range(3)]
+        await asyncio.sleep(0)
+        for _ in range(2):
+            virtual_time.advance(SWEEP_EVERY_S)
+            await asyncio.sleep(5)
+            lengths.append(len(cache))
+        for each in sweepers:
+            each.cancel()
+    assert lengths == [1, 0]
 
 
 def test_a_full_cache_evicts_unused_entries_first() -> None:
@@ -52,13 +70,12 @@ def test_sizes_add_up_and_no_value_is_stale(steps: list[tuple[str, int, int]]) -
         assert cache.size_bytes == sum(ENTRY_BYTES + each for _, each in cache.items()) <= 2 * KIB
 
 
-def test_only_scaled_limits_follow_the_factor(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Cache, "_scale", vars(Cache)["_scale"])
-    fixed, scaled = Cache("test", 100), Cache("test", 100, scaled=True)
-    Cache.scale_by(lambda: 1.5)
-    assert (fixed.bytes_max, scaled.bytes_max) == (100, 150)
-    Cache.scale_by(lambda: 1000)
-    assert scaled.bytes_max == 100 * SCALE_MAX
+def test_a_limit_follows_its_scale() -> None:
+    scale = Scale()
+    cache = Cache("test", scale.limit(100, 800))
+    with scale.following(lambda: 1.5):
+        assert cache.bytes_max == 150
+    assert cache.bytes_max == 800
 
 
 def test_a_memo_keeps_none_but_no_error() -> None:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import ssl
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from raftreg.caches import KIB, memo
 from raftreg.config.text_files import read_plain_pem
 from raftreg.errors import ConfigurationError
 from raftreg.late_imports import NotLoaded, late_import
@@ -55,7 +55,7 @@ def trusted_ends(context: ssl.SSLContext, ca_file: str) -> list[End]:
     return [End(ca_file, max(ends), is_ca=True)] if ends else []
 
 
-@lru_cache(maxsize=256)
+@memo("certificate_ends", 512 * KIB)
 def last_end_s(pem: str) -> float | None:
     """Return when all certificates in a text have expired; None if it has no readable one."""
     return max(map(_end_s, _parsed(pem.encode())), default=None)

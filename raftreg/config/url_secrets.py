@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from functools import lru_cache
 from urllib.parse import unquote_plus
+
+from raftreg.caches import KIB, memo
 
 _NAME = re.compile(r"(?:^|_|-)(?:token|secret|secret_id|password|authorization|encrypt_key)$", re.I)
 #: Further names of secrets in the queries of applications, such as `X-Amz-Signature`.
@@ -42,7 +43,7 @@ def _shown(parameter: str) -> str:
     return f"{name}={HIDDEN}" if mark and _may_be_secret(name) else parameter
 
 
-@lru_cache(maxsize=1024)
+@memo("parameter_names", 64 * KIB)
 def _may_be_secret(name: str) -> bool:
     """Return whether a parameter may be a secret, by its name as sent."""
     plain = unquote_plus(name)

@@ -17,16 +17,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
-from functools import lru_cache
 from math import prod
 from typing import Any, Final
 
+from raftreg.caches import KIB, MIB, memo
 from raftreg.errors import InvalidRequest
 from raftreg.late_imports import late_import
 
 PATTERN_MEMORY_BYTES_MAX: Final = 1 << 20
-#: Compiled patterns that are cached. Each has at most `PATTERN_MEMORY_BYTES_MAX`.
-PATTERNS_KEPT_MAX: Final = 64
+#: Usual memory of a pattern besides its program. RE2 does not tell how much its matches have added.
+_PATTERN_BYTES: Final = 16 * KIB
 #: Instructions of all patterns of a filter or an event, and of those of configuration entries.
 INSTRUCTIONS_MAX: Final = 10_000
 ENTRY_INSTRUCTIONS_MAX: Final = 40_000
@@ -86,13 +86,17 @@ def check_pattern(text: str) -> None:
         budget.spend(max(_instructions(text) - least, 0))
 
 
-@lru_cache(maxsize=PATTERNS_KEPT_MAX)
+@memo("patterns", 32 * KIB)
 def _instructions(text: str) -> int:
     size: int = _compiled(text, _TRIAL_BYTES).programsize
     return size
 
 
-@lru_cache(maxsize=PATTERNS_KEPT_MAX)
+@memo(
+    "patterns",
+    MIB,
+    lambda given, found: _PATTERN_BYTES + 3 * len(given[0]) + 12 * found.programsize,
+)
 def compile_pattern(text: str) -> Any:
     """Compile an expression that is stored, or that `check_pattern` has accepted.
 
@@ -109,7 +113,7 @@ def search(pattern: str, text: str) -> Any:
     return compile_pattern(pattern).search(text)
 
 
-@lru_cache(maxsize=PATTERNS_KEPT_MAX)
+@memo("patterns", 32 * KIB)
 def steps_per_char(text: str) -> int:
     """Return the most work for each character that an expression is matched with.
 

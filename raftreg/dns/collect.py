@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from functools import lru_cache
 from itertools import islice
 from random import Random
 from typing import assert_never
@@ -15,6 +14,7 @@ import dns.rdatatype
 import dns.rrset
 import msgspec
 
+from raftreg.caches import KIB, memo
 from raftreg.config import DnsSettings
 from raftreg.core.access.visible import visible_like
 from raftreg.core.catalog.addresses import canonical
@@ -100,7 +100,7 @@ class Collector:
         self._wall = wall
         self._datacenter = datacenter.lower()
         self._remote = remote
-        self._zone_in = lru_cache(64)(self._make_zone)
+        self._zone_in = memo("dns_names", 128 * KIB)(self._make_zone)
         self._ttls = ServiceTtls(settings.service_ttl, settings.service_ttl_s)
         self._catalog_lookup = CatalogLookup()
         domains = [settings.domain, *([settings.alt_domain] if settings.alt_domain else [])]

@@ -12,9 +12,10 @@ import contextlib
 import socket
 import sys
 from collections.abc import Iterable
-from functools import lru_cache, partial
+from functools import partial
 from time import perf_counter
 
+from raftreg.caches import KIB, memo
 from raftreg.config.addresses import is_wildcard, reachable
 from raftreg.config.kept_sockets import KEPT
 from raftreg.dns.answer import Transport
@@ -236,7 +237,7 @@ class WildcardListener(UdpListener):
         return True
 
 
-@lru_cache(maxsize=256)
+@memo("dns_sources", 32 * KIB)
 def _source(*received: Control) -> tuple[Control, ...]:
     """Return the control messages for a reply from the destination of a query.
 

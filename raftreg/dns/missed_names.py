@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import lru_cache
 from typing import Final
 
 import dns.exception
 import dns.name
 import dns.rcode
 
+from raftreg.caches import KIB, memo
 from raftreg.core.catalog.missed_services import (
     LISTED_MAX,
-    REMEMBERED_MAX,
     SAMPLE_MAX,
     Asked,
     MissedServices,
@@ -110,7 +109,7 @@ class MissedNames:
         return isinstance(lookup, ServiceName) and lookup.name in self._services.present
 
 
-@lru_cache(maxsize=REMEMBERED_MAX)
+@memo("dns_names", 256 * KIB, lambda given, _: 400 + 3 * len(given[0]))
 def _read(wire: bytes, domains: tuple[str, ...]) -> tuple[str, Lookup | None, str]:
     """Return text, lookup and datacenter of a name; no lookup for a kind without a cause."""
     with suppress(dns.exception.DNSException):

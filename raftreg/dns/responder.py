@@ -64,7 +64,7 @@ class Records(msgspec.Struct, frozen=True):
         since: Index of the view when the query arrived.
     """
 
-    ready: asyncio.Future[bool]
+    ready: asyncio.Future[object]
     since: int
 
 

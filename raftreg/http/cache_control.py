@@ -7,10 +7,9 @@ greatest age if no server responds. Other directives are ignored.
 
 from __future__ import annotations
 
-from functools import lru_cache
-
 import msgspec
 
+from raftreg.caches import KIB, memo
 from raftreg.errors import InvalidRequest
 
 _DIGITS_MAX = 10
@@ -39,7 +38,7 @@ class CacheControl(msgspec.Struct, frozen=True):
 NO_CONTROL = CacheControl()
 
 
-@lru_cache(maxsize=256)
+@memo("headers", 16 * KIB)
 def read_cache_control(text: str) -> CacheControl:
     """Parse the header field.
 

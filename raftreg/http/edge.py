@@ -13,6 +13,7 @@ from typing import Any, Final
 import structlog
 from aiohttp import web
 
+from raftreg.caches import KIB, Cache
 from raftreg.config.addresses import join_host_port
 from raftreg.config.processes import ProcessSettings
 from raftreg.http.connection_kind import ConnectionKind, connection_kind
@@ -29,7 +30,6 @@ Handler = Callable[[Any], Awaitable[web.StreamResponse]]
 
 #: Unknown names that are logged. The limit is for clients that invent names.
 _NAMES_LOGGED_MAX: Final = 64
-_HOSTS_KEPT_MAX: Final = 256
 
 _log = structlog.get_logger(__name__)
 
@@ -62,7 +62,8 @@ class Edge:
         self._meter = meter
         self._now = now
         self._logged: set[str] = set()
-        self._known: set[str] = set()  # cached values of `Host` with a known name
+        #: Values of `Host` with a known name.
+        self._known: Cache[str, None] = Cache("headers", 32 * KIB)
 
     def accepts_host(self, host: str, kind: ConnectionKind) -> bool:
         """Return whether requests with this `Host` are answered. Log an unknown name once."""
@@ -128,7 +129,7 @@ class Edge:
         headers = request.headers
         host = headers.get("Host", "")
         text = ""
-        if host not in self._known and not self._knows(host, request.transport):
+        if host not in self._known.recent and not self._knows(host, request.transport):
             text = self._guard.host_refusal(host)
         elif request.method not in SAFE_METHODS:
             origin, site = (headers.get(name, "") for name in ("Origin", "Sec-Fetch-Site"))
@@ -146,8 +147,7 @@ class Edge:
         Known names are cached for `_refusal`.
         """
         if self._guard.knows_host(host):
-            if len(self._known) < _HOSTS_KEPT_MAX:
-                self._known.add(host)
+            self._known.put(host, None)
             return True
         return self.accepts_host(host, connection_kind(transport))
 

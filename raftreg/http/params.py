@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Mapping
-from functools import lru_cache
 from typing import Any
 from urllib.parse import parse_qsl
 
 import msgspec
 
+from raftreg.caches import BY_CLIENTS, KIB, MIB, Cache, Memo
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
 
@@ -104,16 +104,17 @@ class Query(Mapping[str, str]):
 
 NO_QUERY = Query(())
 QUERY_FIELDS_MAX = 256
-QUERY_KEPT_CHARS = 32  #: long enough for queries without an index, such as `stale`
+QUERY_KEPT_CHARS = 32
 
 
 def query_from(text: str) -> Query:
-    """Parse a query string. Short ones are cached, since they repeat.
+    """Parse a query string. Short ones without an index are cached, since they repeat.
 
     Raises:
         InvalidRequest: It has too many fields.
     """
-    return _query_kept(text) if len(text) <= QUERY_KEPT_CHARS else _query(text)
+    repeats = len(text) <= QUERY_KEPT_CHARS and "index=" not in text
+    return _queries[text] if repeats else _query(text)
 
 
 def _query(text: str) -> Query:
@@ -125,7 +126,11 @@ def _query(text: str) -> Query:
     return Query(pairs)
 
 
-_query_kept = lru_cache(maxsize=1024)(_query)
+_queries = Memo(
+    Cache("queries", BY_CLIENTS.limit(64 * KIB, MIB)),
+    _query,
+    lambda _, query: 600 + 170 * len(query),
+)
 
 
 def read_options(query: Query) -> ReadOptions:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from functools import lru_cache
+from functools import cache
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -319,7 +319,7 @@ def read_settings(struct: type[S], block: Block, where: str, **made: Any) -> S:
         raise MeshConfigError(f"{where}: a required field is missing ({error})") from error
 
 
-@lru_cache(maxsize=64)
+@cache
 def _fields(struct: type[msgspec.Struct]) -> tuple[tuple[str, str, Any], ...]:
     """Return name, JSON name and type of each field."""
     return tuple(

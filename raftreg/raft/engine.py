@@ -28,7 +28,6 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable
-from functools import lru_cache
 from typing import Any, Protocol
 
 import msgspec
@@ -37,6 +36,7 @@ from pysyncobj.journal import Journal
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
+from raftreg.caches import KIB, Cache, Memo
 from raftreg.raft.api import Role
 from raftreg.raft.cluster.membership import Configuration
 from raftreg.raft.entries import CONFIGURATION, KINDS, decode_configuration_entry
@@ -92,7 +92,7 @@ class Peer(Node):
 
 
 #: Returns one object for each id, which dictionaries then find without `__eq__`.
-_peer = lru_cache(maxsize=256)(Peer)
+_peer = Memo(Cache("peers", 128 * KIB), Peer).__getitem__
 
 
 class EnginePort(Transport):

@@ -25,7 +25,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from difflib import get_close_matches
-from functools import lru_cache
+from functools import cache
 from types import MappingProxyType
 from typing import (
     Annotated,
@@ -127,7 +127,7 @@ def unwrapped(hint: Any) -> Any:
 # -- readers by type -------------------------------------------------------------------------------
 
 
-@lru_cache(maxsize=512)
+@cache
 def _reader(shape: Any, exact: bool = False) -> Reader:
     """Return the function that converts values to a type. msgspec checks the result."""
     if get_origin(shape) is Annotated:
@@ -271,7 +271,7 @@ class _Object:
         return value in ([], {}) or (_is_scalar(value) and not value and not _takes_zero(shape))
 
 
-@lru_cache(maxsize=512)
+@cache
 def _takes_zero(shape: Any) -> bool:
     """Return whether 0 is a value of a type. For other types it means that nothing is set."""
     if _marked(shape, DURATION):

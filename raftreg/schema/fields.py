@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Mapping
 from difflib import get_close_matches
-from functools import lru_cache
 from ipaddress import ip_address
 from typing import Annotated, Any, NoReturn, get_type_hints
 from uuid import UUID
 
 from msgspec import Meta as Limit
 
+from raftreg.caches import KIB, Cache, Memo
 from raftreg.core.limits.row_limits import over_limit
 from raftreg.core.limits.rules import WRITTEN_ROWS_MAX
 from raftreg.durations import parse_duration
@@ -59,7 +60,7 @@ Base64 = Annotated[
 ]
 Count = Annotated[int, Limit(ge=0, le=1000)]
 
-_FOLD_CHARS_MAX = 64  #: longer names are unknown ones, and are not cached
+_NAME_CHARS_MAX = 64  #: longer names are unknown ones
 #: Common invalid forms of a duration: `10`, `10 s`, `10 seconds`.
 _SECONDS = re.compile(r"\s*([0-9]{1,9})\s*(?:s|secs?|seconds?)?\s*\Z", re.IGNORECASE)
 _META_KEY = re.compile(r"[a-zA-Z0-9_-]+\Z")
@@ -67,12 +68,15 @@ _META_KEY = re.compile(r"[a-zA-Z0-9_-]+\Z")
 
 def fold(name: str) -> str:
     """Return the form in which field names are compared: `servicename` for `Service_Name`."""
-    return _folded(name) if len(name) <= _FOLD_CHARS_MAX else name.replace("_", "").lower()
+    return _folded[name]
 
 
-@lru_cache(maxsize=1024)  # all bodies have the same few names
-def _folded(name: str) -> str:
-    return name.replace("_", "").lower()
+#: All bodies have the same few names.
+_folded: Memo[str, str] = Memo(
+    Cache("field_names", 192 * KIB),
+    lambda name: name.replace("_", "").lower(),
+    lambda name, _: 2 * sys.getsizeof(name),
+)
 
 
 def names(text: str, body: type | None = None) -> dict[str, str]:
@@ -111,7 +115,7 @@ class Fields:
         self._values: dict[str, Any] = dict(zip(map(fold, value), value.values(), strict=True))
 
     def __contains__(self, name: str) -> bool:
-        return self._values.get(_folded(name)) is not None
+        return self._values.get(_folded[name]) is not None
 
     def refuse_unknown(self, known: Mapping[str, str]) -> None:
         """Raise an error if the object has an unknown field.
@@ -127,7 +131,7 @@ class Fields:
             return
         for name in self._given:
             if (folded := fold(name)) not in known:
-                similar = get_close_matches(folded[:_FOLD_CHARS_MAX], known, n=1)
+                similar = get_close_matches(folded[:_NAME_CHARS_MAX], known, n=1)
                 hint = f'; did you mean "{known[similar[0]]}"?' if similar else ""
                 raise InvalidRequest(f'Request decode failed: json: unknown field "{name}"{hint}')
 
@@ -138,7 +142,7 @@ class Fields:
         """
         zero = None
         for name in names:
-            value = self._values.get(_folded(name))
+            value = self._values.get(_folded[name])
             if value:
                 return value
             if zero is None:
@@ -147,7 +151,7 @@ class Fields:
 
     def text(self, *names: str, default: str = "") -> str:
         """Return a string."""
-        value = self._values.get(_folded(names[0])) if len(names) == 1 else self.get(*names)
+        value = self._values.get(_folded[names[0]]) if len(names) == 1 else self.get(*names)
         if isinstance(value, str):
             return value
         if value:

@@ -15,11 +15,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import lru_cache
 from typing import Any, Final, TypeVar
 
 import msgspec
 
+from raftreg.caches import KIB, memo
 from raftreg.core.patterns import (
     STEPS_MAX,
     check_pattern,
@@ -343,7 +343,7 @@ def _parse(text: str) -> _Expression:
     return _parse_kept(text) if len(text) <= _KEPT_CHARS_MAX else _Parser(text).parse()
 
 
-@lru_cache(maxsize=256)
+@memo("filters", 128 * KIB)
 def _parse_kept(text: str) -> _Expression:
     return _Parser(text).parse()
 

@@ -7,7 +7,7 @@ import ssl
 import threading
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, wait
-from functools import lru_cache
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -215,7 +215,7 @@ class CertificateCollector(Collector):
             )
 
 
-@lru_cache(maxsize=64)
+@cache
 def _shared(
     settings: TlsSettings, server_names: tuple[str, ...], data_dir: Path | None
 ) -> CertificateFiles:

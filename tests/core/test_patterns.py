@@ -17,8 +17,8 @@ UUID = "[a-f0-9]{8}-[a-f0-9]{4}-[a-f0-9]{4}-[a-f0-9]{4}-[a-f0-9]{12}"
 def compiled(monkeypatch):
     """The memory that each compilation was allowed."""
     calls, compile_it = [], patterns._compiled
-    patterns._instructions.cache_clear()
-    patterns.compile_pattern.cache_clear()
+    patterns._instructions.cache.clear()
+    patterns.compile_pattern.cache.clear()
     monkeypatch.setattr(patterns, "_compiled", lambda *a: calls.append(a[1]) or compile_it(*a))
     return calls
 

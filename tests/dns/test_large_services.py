@@ -76,6 +76,13 @@ async def test_queries_share_the_work_and_see_each_change_before_them(made):
     assert len(made) == 300 + 299
 
 
+async def test_waiting_queries_get_records_that_do_not_fit_the_cache(made, monkeypatch):
+    monkeypatch.setattr("raftreg.dns.fastpath.packets.TEMPLATES_BYTES_MAX", 5000)
+    async with asking(service(300)) as ask:
+        assert [count(await reply) for reply in (ask(), ask())] == [300, 300]
+    assert len(made) == 300
+
+
 async def test_the_former_records_are_sent_when_too_many_queries_wait(made):
     built = service(300)
     async with asking(built, recursions_max=1) as ask:

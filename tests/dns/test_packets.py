@@ -20,10 +20,7 @@ from raftreg.config import DnsSettings
 from raftreg.dns.answer import Answerer, Transport
 from raftreg.dns.fastpath import packets
 from raftreg.dns.fastpath.packets import (
-    BODIES_BYTES_MAX,
-    FORMS_MAX,
     RINGS_MAX,
-    TEMPLATES_MAX,
     PacketCache,
 )
 from raftreg.dns.fastpath.wire import Assembler
@@ -391,22 +388,21 @@ def test_long_answers_over_tcp_are_kept(monkeypatch: pytest.MonkeyPatch) -> None
     assert len(answers) > 1
 
 
-def test_tables_are_bounded() -> None:
+def test_tables_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """However questions vary, nothing grows without end, and answers stay right."""
+    monkeypatch.setattr("raftreg.dns.fastpath.packets.TEMPLATES_BYTES_MAX", 50_000)
     paths, built = BothPaths(), Builder()
     built.node("n1", "127.0.0.1")
-    for number in range(TEMPLATES_MAX + 50):
+    for number in range(100):
         built.service("n1", f"s{number}", id=str(number))
-    for number in range(TEMPLATES_MAX + 50):
+    for number in range(100):
         query = dns.message.make_query(f"s{number}.service.consul.", "A")
         assert paths.ask(built, query.to_wire()) is not None
-    assert len(paths.fast) <= TEMPLATES_MAX
+    assert 5 < len(paths.fast) < 50
     template = dns.message.make_query("s1.service.consul.", "A", use_edns=0, payload=1)
     for payload in range(512, 512 + 3 * RINGS_MAX):
         template.use_edns(0, payload=payload)
         assert paths.ask(built, template.to_wire()) is not None
-    assert FORMS_MAX * 512 < 1 << 23
-    assert BODIES_BYTES_MAX <= 64 << 20
 
 
 def test_random_letter_case_does_not_grow_without_end() -> None:

@@ -6,21 +6,19 @@ They implement the protocols of `raftreg.dns.backends`.
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Callable, Iterable
-from functools import lru_cache
 from urllib.parse import quote
 
 import msgspec
 import structlog
 
+from raftreg.caches import BY_CATALOG, KIB, MIB, Cache, weigh
 from raftreg.client import records
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import TOKEN_HEADER
 from raftreg.client.options import Consistency, Read, segment
 from raftreg.core.changes import ACL
 from raftreg.core.datacenters.directory import Directory
-from raftreg.core.datacenters.records import DATACENTERS_MAX
 from raftreg.dns.backends import Backends, QueryAnswer, QueryRow
 from raftreg.durations import parse_duration
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError
@@ -29,7 +27,9 @@ from raftreg.http.request_origin import FORWARDED_HEADER
 from raftreg.remote.view.catalog_view import CATALOG, CatalogView
 
 DEADLINE_S = 2.0
-KEPT_MAX = 1024
+#: Last answers with rows, and those without. So unknown names evict no instances.
+KEPT_BYTES_MAX = BY_CATALOG.limit(8 * MIB, 64 * MIB)
+EMPTY_BYTES_MAX = 128 * KIB
 TTL_MAX_S = (1 << 31) - 1
 INDEX_PATH = "/v1/internal/view-index"
 #: Longest wait for one wake-up of the view's hub: a missed one delays `confirm` by no more.
@@ -63,7 +63,10 @@ class PreparedQueryClient:
         self._node = node
         self._token = token
         #: By the identity that got the answer, and the name.
-        self._kept: OrderedDict[tuple[str, str], QueryAnswer | None] = OrderedDict()
+        self._kept, self._empty = (
+            Cache[tuple[str, str], QueryAnswer | None]("last_queries", limit, expires=False)
+            for limit in (KEPT_BYTES_MAX, EMPTY_BYTES_MAX)
+        )
 
     async def __call__(self, name: str, source_address: str) -> QueryAnswer | None:
         """Execute the query with this name or id.
@@ -80,11 +83,10 @@ class PreparedQueryClient:
         except (InvalidRequest, Forbidden):
             answer = None  # InvalidRequest: the id of a template, which only names can match
         except RaftregError as error:
-            if key not in self._kept:
+            if key not in self._kept and key not in self._empty:
                 raise
             log.info("dns_lookup_from_cache", name=name, reason=error.message)
-            self._kept.move_to_end(key)
-            return self._kept[key]
+            return self._kept.get(key) or self._empty.get(key)
         self._keep(key, answer)
         return answer
 
@@ -106,10 +108,12 @@ class PreparedQueryClient:
         return {TOKEN_HEADER: token} if token else {}
 
     def _keep(self, key: tuple[str, str], answer: QueryAnswer | None) -> None:
-        self._kept[key] = answer
-        self._kept.move_to_end(key)
-        if len(self._kept) > KEPT_MAX:
-            self._kept.popitem(last=False)
+        if answer is not None and answer.rows:
+            self._empty.pop(key)
+            self._kept.put(key, answer, weigh(key) + len(answer.rows) * weigh(answer.rows[0]))
+        else:
+            self._kept.pop(key)
+            self._empty.put(key, answer)
 
 
 def answer_of(found: records.QueryResult) -> QueryAnswer:
@@ -147,16 +151,21 @@ def backends_elsewhere(
     steer: Callable[[RegistryClient], None] = lambda _: None,
 ) -> Callable[[str], Backends]:
     """Return `Backends.elsewhere`; see `PreparedQueryClient`. `steer` chooses the own server."""
-
-    @lru_cache(DATACENTERS_MAX)
-    def of_join(datacenter: str, _join: str) -> Backends:
-        parts = (client, node, token, datacenter)
-        return Backends(queries=PreparedQueryClient(*parts), ingress=IngressGatewayClient(*parts))
+    by_join: dict[tuple[str, str], Backends] = {}
 
     def of(datacenter: str) -> Backends:
         steer(client)
-        peer = directory().peers.get(datacenter)
-        return Backends() if peer is None else of_join(datacenter, peer.id)
+        joins = {name: peer.id for name, peer in directory().peers.items()}
+        for ended in by_join.keys() - joins.items():
+            del by_join[ended]
+        if datacenter not in joins:
+            return Backends()
+        if (join := (datacenter, joins[datacenter])) not in by_join:
+            parts = (client, node, token, datacenter)
+            by_join[join] = Backends(
+                queries=PreparedQueryClient(*parts), ingress=IngressGatewayClient(*parts)
+            )
+        return by_join[join]
 
     return of
 

@@ -16,10 +16,10 @@ token, and tokens with equal rights today may differ tomorrow.
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
+from raftreg.caches import BY_CLIENTS, KIB, MIB, Cache
 from raftreg.errors import RaftregError
 from raftreg.http.access.permissions import Authorization
 from raftreg.http.fastpath.gate import ReadGate, Spawn
@@ -33,7 +33,9 @@ from raftreg.listening.turns import StepQueue
 from raftreg.remote.forwarding.shared_reads import SharedRead, SharedResponse
 from raftreg_agent.fastpath.shared_watches import ServerReader, SharedWatches
 
-READS_MAX: Final = 4096
+READS_BYTES_MAX: Final = BY_CLIENTS.limit(256 * KIB, 8 * MIB)
+#: Memory of a read, besides the copies of its target and token.
+_READ_BYTES: Final = 2000
 POLL_S: Final = 2.0
 _LOOK_S: Final = 0.5
 
@@ -49,32 +51,29 @@ class CoalescedRead:
         read: The read.
         secret: The token of these clients; "" for none.
         view_version: Version of the view's content for this read.
-        spawn: Runs a coroutine in the agent's task group.
-        steps: Gives time to answer many clients.
 
     Attributes:
-        gate: Clients that join it are called back with the next response.
-        response: That response while the clients are called back, else None.
+        response: The last response while the clients are called back, else None.
         version_before: The view's version when the last request was sent. If the view still has it,
             the response is current.
     """
 
     def __init__(
-        self,
-        servers: ServerReader,
-        read: SharedRead,
-        secret: str,
-        view_version: ViewVersion,
-        spawn: Spawn,
-        steps: StepQueue,
+        self, servers: ServerReader, read: SharedRead, secret: str, view_version: ViewVersion
     ) -> None:
-        self.gate = ReadGate(self._send, spawn, steps=steps, on_answered=self._forget)
         self.response: SharedResponse | None = None
         self.view_version = view_version
         self.version_before: object = None
         self._servers = servers
         self._read = read
         self._secret = secret
+
+    def new_gate(self, spawn: Spawn, steps: StepQueue) -> ReadGate:
+        """Return a gate whose clients are called back with the next response.
+
+        The read does not refer to it, so an eviction frees both at once.
+        """
+        return ReadGate(self._send, spawn, steps=steps, on_answered=self._forget)
 
     async def _send(self) -> None:
         self.version_before = self.view_version()
@@ -114,7 +113,9 @@ class CoalescedReads:
         self.spawn = spawn
         self.ready = ready
         self.watches = SharedWatches(context, servers, spawn)
-        self._reads: OrderedDict[tuple[str, str], CoalescedRead] = OrderedDict()
+        self._reads: Cache[tuple[str, str], tuple[CoalescedRead, ReadGate]] = Cache(
+            "shared_reads", READS_BYTES_MAX
+        )
         self._steps = StepQueue(context.now)
         self._polls = 0
         self._timer: asyncio.TimerHandle | None = None
@@ -142,21 +143,19 @@ class CoalescedReads:
         read = SharedRead.of(path, query_from(query_string))
         return CoalescedReadRoute(self, label, options, query, read)
 
-    def read(self, route: CoalescedReadRoute, secret: str) -> CoalescedRead:
-        """Return the read for a route and a token.
+    def read(self, route: CoalescedReadRoute, secret: str) -> tuple[CoalescedRead, ReadGate]:
+        """Return the read for a route and a token, with its gate.
 
-        Request lines that differ only in `index` and `wait` share one. At `READS_MAX` the oldest
-        one is dropped; clients that wait for it still get its response.
+        Request lines that differ only in `index` and `wait` share one. Clients that wait for an
+        evicted one still get its response.
         """
         found = self._reads.get((route.read.target, secret))
         if found is None:
             version = self._view_version(route.query)
-            found = CoalescedRead(
-                self.servers, route.read, secret, version, self.spawn, self._steps
-            )
-            self._reads[route.read.target, secret] = found
-            if len(self._reads) > READS_MAX:
-                self._reads.popitem(last=False)
+            read = CoalescedRead(self.servers, route.read, secret, version)
+            found = read, read.new_gate(self.spawn, self._steps)
+            size_bytes = _READ_BYTES + 3 * len(route.read.target) + len(secret)
+            self._reads.put((route.read.target, secret), found, size_bytes)
         return found
 
     def _view_version(self, query: CatalogQuery) -> ViewVersion:
@@ -202,8 +201,8 @@ class CoalescedReadRoute:
             return False
         if self.options.index:
             wait_s = self.options.wait_s * (1 + context.jitter() / 16)
-        read = self.shared.read(self, caller.token.forwarded)
-        read.gate.join(_PendingRead(self, read, access, context.now() + wait_s), caller)
+        read, gate = self.shared.read(self, caller.token.forwarded)
+        gate.join(_PendingRead(self, read, gate, access, context.now() + wait_s), caller)
         return True
 
 
@@ -215,6 +214,7 @@ class _PendingRead:
 
     __slots__ = (
         "_caller",
+        "_gate",
         "_is_over",
         "_is_woken",
         "_read",
@@ -227,10 +227,16 @@ class _PendingRead:
     )
 
     def __init__(
-        self, route: CoalescedReadRoute, read: CoalescedRead, access: Authorization, until_s: float
+        self,
+        route: CoalescedReadRoute,
+        read: CoalescedRead,
+        gate: ReadGate,
+        access: Authorization,
+        until_s: float,
     ) -> None:
         self._route = route
         self._read = read
+        self._gate = gate
         self._rights = access.rights
         self._until_s = until_s
         self._version_before: object = None
@@ -315,7 +321,7 @@ class _PendingRead:
             send_error(self._route.shared.context, self._route.label, caller, reason, timed=False)
 
     def _read_again(self) -> None:
-        self._read.gate.join(self, self._leave())
+        self._gate.join(self, self._leave())
 
     def _gone(self) -> None:
         """Stop waiting: the client has closed the connection."""

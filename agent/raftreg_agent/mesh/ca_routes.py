@@ -5,13 +5,13 @@ See https://developer.hashicorp.com/consul/api-docs/agent/connect.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any, TypedDict
 
 import msgspec
 from aiohttp import web
 
+from raftreg.caches import BY_CATALOG, MIB, Cache
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import TOKEN_HEADER
 from raftreg.core.changes import fold
@@ -33,7 +33,8 @@ from raftreg_agent.mesh.certificates import DEADLINE_S, MeshCertificates
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
 
 MATCH_PATH = "/v1/connect/intentions/match"
-TARGETS_MAX = 1024  #: services whose intentions are kept for times without a server
+#: Intentions that are kept for times without a server.
+KNOWN_BYTES_MAX = BY_CATALOG.limit(MIB, 32 * MIB)
 
 
 class AuthorizeBody(TypedDict, total=False):
@@ -74,7 +75,9 @@ class ConnectRoutes:
         self._certificates = certificates
         self._client = client
         self._entries = entries
-        self._known: OrderedDict[str, list[MatchedIntention]] = OrderedDict()
+        self._known: Cache[str, list[MatchedIntention]] = Cache(
+            "last_intentions", KNOWN_BYTES_MAX, expires=False
+        )
 
     def table(self) -> HandlerTable:
         """Return the handlers."""
@@ -186,14 +189,11 @@ class ConnectRoutes:
         except Forbidden:
             raise
         except RaftregError:
-            if target not in self._known:
+            if (known := self._known.get(target)) is None:
                 raise
-            return self._known[target]
+            return known
         found: list[MatchedIntention] = response.json(dict[str, list[MatchedIntention]])[target]
-        self._known[target] = found
-        self._known.move_to_end(target)
-        if len(self._known) > TARGETS_MAX:
-            self._known.popitem(last=False)
+        self._known.put(target, found)
         return found
 
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from random import Random
@@ -18,6 +17,7 @@ from random import Random
 import msgspec
 import structlog
 
+from raftreg.caches import MIB, Cache
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import BadAnswer
 from raftreg.client.http import TOKEN_HEADER
@@ -39,7 +39,7 @@ from raftreg_agent.mesh.leaf_keys import new_key, validity_s
 
 ROOTS_PATH = "/v1/connect/ca/roots"
 SIGN_PATH = "/v1/internal/connect/sign"
-LEAVES_MAX = 1024  #: leaves in memory; the least recently used one is dropped
+LEAVES_BYTES_MAX = 4 * MIB  #: over 1,000 leaves
 WAITERS_MAX = 10_000
 FOLLOW_S = 60.0
 RETRY_S = 1.0
@@ -111,7 +111,7 @@ class MeshCertificates:
         self._roots: Roots | None = None
         #: Monotonic time since which no server answers; None while the roots are followed.
         self._silent_since_s: float | None = None
-        self._leaves: OrderedDict[str, Leaf] = OrderedDict()
+        self._leaves: Cache[str, Leaf] = Cache("last_certificates", LEAVES_BYTES_MAX, expires=False)
         #: Services whose last renewal failed.
         self._not_renewed: set[str] = set()
         #: For each service a lock, which lets one leaf be signed at a time, and the number of its
@@ -225,7 +225,6 @@ class MeshCertificates:
             leaf = self._leaves.get(service)
             now_s = self._clock.wall()
             if leaf is not None and not self._is_due(leaf, now_s):
-                self._leaves.move_to_end(service)
                 return leaf
             try:
                 return await self._sign(service, roots, leaf, token)
@@ -306,12 +305,9 @@ class MeshCertificates:
             signed_s=self._clock.monotonic(),
             retry_s=retry_s if self._clock.wall() < starts_s else 0.0,
         )
-        self._leaves[service] = leaf
-        self._leaves.move_to_end(service)
-        self._not_renewed.discard(service)
+        self._leaves.put(service, leaf)
+        self._not_renewed = {each for each in self._not_renewed - {service} if each in self._leaves}
         self._failures.note(service, "")
-        while len(self._leaves) > LEAVES_MAX:
-            self._not_renewed.discard(self._leaves.popitem(last=False)[0])
         return leaf
 
     async def _fetch_roots(self, index: int) -> Roots:

@@ -7,11 +7,13 @@ upstream are invalid, only that upstream is missing.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
 import msgspec
 
+from raftreg.caches import BY_CATALOG, KIB, MIB, Cache
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic, fold
 from raftreg.core.config.chain_graph import ChainError, ChainTarget
@@ -57,7 +59,7 @@ from raftreg.model import Node, ServiceInstance
 from raftreg.slices import Steps
 from raftreg_agent.datacenters.remote_names import RemoteRows
 from raftreg_agent.mesh.inbound import inbound_of
-from raftreg_agent.mesh.parts import Part, PartCache, digest_of, encode, part_of
+from raftreg_agent.mesh.parts import Made, Part, UsedParts, digest_of, encode, part_of
 from raftreg_agent.mesh.remote_endpoints import remote_endpoints
 
 TOPICS_CONFIG: Final[tuple[Topic, ...]] = tuple(("config", kind) for kind in OF_THE_MESH)
@@ -103,12 +105,14 @@ class Compiled(msgspec.Struct, frozen=True):
         errors: Reasons why parts are missing, by the name of an upstream, `settings of SERVICE` or
             `registered settings of SERVICE`.
         pieces: Fields of the configuration that are encoded as JSON already.
+        parts: Keeps its parts for the next compilation.
     """
 
     config: ProxyConfig
     topics: tuple[Topic, ...]
     errors: Mapping[str, str]
     pieces: Mapping[str, Any]
+    parts: UsedParts
 
     def json(self) -> bytes:
         """Encode the configuration as JSON."""
@@ -119,7 +123,11 @@ class Compiler:
     """Compiles the configurations of all proxies on a host."""
 
     def __init__(self) -> None:
-        self._parts = PartCache()
+        self._shared: WeakValueDictionary[Hashable, Made] = WeakValueDictionary()
+        #: Keeps the parts of each proxy's last configuration between its requests.
+        self._last: Cache[int, UsedParts] = Cache(
+            "proxy_parts", BY_CATALOG.limit(768 * KIB, 64 * MIB)
+        )
         self._source: tuple[Catalog, ConfigTable] | None = None
 
     def compile(
@@ -141,8 +149,13 @@ class Compiler:
         before = self._source
         if before is None or before[0] is not context.catalog or before[1] is not context.entries:
             # The parts are valid for indexes of one copy of the registry. This is another one.
-            self._parts, self._source = PartCache(), (context.catalog, context.entries)
-        return _Compilation(self._parts, context, request, sidecar).run()
+            self._shared, self._source = WeakValueDictionary(), (context.catalog, context.entries)
+            self._last.clear()
+        parts = UsedParts(self._shared)
+        compiled = yield from _Compilation(parts, context, request, sidecar).run()
+        proxy = hash((request.service, request.proxy_id or request.instance))  # of any length
+        self._last.put(proxy, parts, parts.size_bytes())
+        return compiled
 
 
 class _Compilation:
@@ -150,7 +163,7 @@ class _Compilation:
 
     def __init__(
         self,
-        parts: PartCache,
+        parts: UsedParts,
         context: ProxyContext,
         request: ConfigRequest,
         sidecar: ServiceInstance | None,
@@ -234,6 +247,7 @@ class _Compilation:
             (*TOPICS_CONFIG, *topics),
             self._errors,
             pieces,
+            self._parts,
         )
 
     # -- upstreams -----------------------------------------------------------------------------

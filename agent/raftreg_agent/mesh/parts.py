@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import hashlib
-from collections import OrderedDict
 from collections.abc import Callable, Hashable
+from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeVar
+from weakref import WeakValueDictionary
 
 import msgspec
 
+from raftreg.mesh.reach.endpoints import Endpoints
+
 T = TypeVar("T")
-PARTS_MAX: Final = 10_000
+#: Memory of a value with its key, without the endpoints in it.
+_VALUE_BYTES: Final = 1500
 
 #: The same content gives the same bytes at every agent.
 encode: Final = msgspec.json.Encoder(order="deterministic").encode
@@ -41,15 +45,29 @@ def digest_of(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()[:24]
 
 
-class PartCache:
-    """Least-recently-used cache of compiled values."""
+@dataclass(slots=True, weakref_slot=True)
+class Made:
+    """A compiled value, with the source from which it was made."""
 
-    def __init__(self) -> None:
-        self._made: OrderedDict[Hashable, tuple[object, Any]] = OrderedDict()
+    source: object
+    value: Any
+
+
+class UsedParts:
+    """The compiled values of one configuration. A value ends with the last one that uses it.
+
+    Args:
+        shared: The values of all configurations.
+    """
+
+    def __init__(self, shared: WeakValueDictionary[Hashable, Made]) -> None:
+        self._shared = shared
+        self._used: dict[int, Made] = {}
 
     def has(self, key: Hashable, source: object) -> bool:
         """Return whether `get` has a cached value."""
-        return key in self._made and self._made[key][0] == source
+        made = self._find(key)
+        return made is not None and made.source == source
 
     def get(self, key: Hashable, source: object, make: Callable[[], T]) -> T:
         """Return the cached value for `key`, or make it.
@@ -60,11 +78,25 @@ class PartCache:
                 equal.
             make: Makes the value.
         """
-        kept = self._made.get(key)
-        if kept is None or kept[0] != source:
-            kept = self._made[key] = (source, make())
-            if len(self._made) > PARTS_MAX:
-                self._made.popitem(last=False)
-        self._made.move_to_end(key)
-        found: T = kept[1]
+        made = self._find(key)
+        if made is None:
+            made = self._shared[key] = Made(source, make())
+            self._used[id(made)] = made
+        elif made.source != source:
+            made.source, made.value = source, make()
+        found: T = made.value
         return found
+
+    def _find(self, key: Hashable) -> Made | None:
+        if (made := self._shared.get(key)) is not None:
+            self._used[id(made)] = made
+        return made
+
+    def size_bytes(self) -> int:
+        """Estimate the memory of the values, as if no other configuration shared them."""
+        values = [made.value for made in self._used.values()]
+        return (
+            _VALUE_BYTES * len(values)
+            + sum(3 * len(each.json) for each in values if isinstance(each, Part))
+            + sum(each.size_bytes for each in values if isinstance(each, Endpoints))
+        )

@@ -6,12 +6,15 @@ import asyncio
 import signal
 from collections.abc import Awaitable, Callable
 from random import Random, SystemRandom
+from typing import cast
 
 import structlog
 
 from raftreg.background import keep_running
+from raftreg.caches import BY_CATALOG, BY_CLIENTS
 from raftreg.clock import Clock, SystemClock
 from raftreg.config import AgentSettings
+from raftreg.core.view.packed_catalog import PackedCatalog
 from raftreg.durable import for_this_process
 from raftreg.errors import ConfigurationError
 from raftreg.slices import job_time_factor
@@ -24,6 +27,8 @@ from raftreg_agent.process.stopping import begin_stop, remove_signal_handlers
 
 _Loop = Callable[[LocalAgent], Awaitable[None]]
 _ENDING_SIGNALS = (signal.SIGTERM, signal.SIGINT, RESTART_SIGNAL)
+#: Above this number of instances, the limits of caches grow in proportion.
+_INSTANCES = 100
 
 log = structlog.get_logger("raftreg_agent.main")
 
@@ -60,7 +65,13 @@ async def run_agent(
         app = AgentApp(settings, clock or SystemClock(), rng or SystemRandom())
         if reloader is not None:
             app.follow(reloader)
-        await _run_agent(app, ready, beside)
+        with (
+            BY_CATALOG.following(
+                lambda: cast(PackedCatalog, app.view.catalog).instance_count / _INSTANCES
+            ),
+            BY_CLIENTS.following(lambda: len(app.local.state.services) / _INSTANCES),
+        ):
+            await _run_agent(app, ready, beside)
 
 
 async def _run_agent(

@@ -8,10 +8,10 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from functools import lru_cache
 
 import msgspec
 
+from raftreg.caches import KIB, memo
 from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.durations import format_duration
 from raftreg.errors import NotFound, Rejected
@@ -497,7 +497,7 @@ def _clipped(note: str) -> str:
     return f"{kept} ... (captured {NOTE_BYTES_MAX} of {len(data)} bytes)"
 
 
-@lru_cache(maxsize=256)  # most checks share a few combinations
+@memo("check_times", 32 * KIB)  # most checks share a few combinations
 def _times(interval_s: float, timeout_s: float) -> dict[str, str]:
     """Return the times of a definition for the catalog; empty without an interval."""
     if not interval_s:

@@ -33,6 +33,7 @@ def run(main: Coroutine[Any, Any, _T], *, stays: bool = False, stop_s: float | N
         main: The coroutine.
         stays: The process is long-running. The garbage collector then runs less often, and ignores
             the objects that exist now (modules, classes, functions), as after `imports.begin`.
+            Unused entries of caches expire.
         stop_s: Time limit for the stop, from SIGTERM, SIGINT or the end of the coroutine; the
             process then exits with code 1. None: there is no limit.
     """
@@ -40,6 +41,10 @@ def run(main: Coroutine[Any, Any, _T], *, stays: bool = False, stop_s: float | N
         gc.freeze()  # also saves the collections at the exit
         gc.set_threshold(*_GC_THRESHOLDS)
     runner = asyncio.Runner(loop_factory=_loop_factory())
+    if stays:
+        from raftreg.background import sweep_caches  # noqa: PLC0415  # heavy; not for commands
+
+        runner.get_loop().create_task(sweep_caches())  # the runner cancels it
     if stop_s is None:
         with runner:
             return runner.run(main)

@@ -9,6 +9,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from raftreg.caches import BY_CLIENTS, KIB, MIB, Cache
 from raftreg.core.access.builtin import expanded, is_valid_in
 from raftreg.core.access.records import (
     ANONYMOUS_ID,
@@ -28,6 +29,9 @@ from raftreg.core.changes import Topic
 from raftreg.errors import InvalidRequest
 
 ACCEPTED_MAX: Final = 1000
+#: Memory of a principal with rights of its own, and of a parsed rule.
+_PRINCIPAL_BYTES: Final = 6000
+_RULE_BYTES: Final = 200
 _ANONYMOUS_HASH: Final = hash_secret(ANONYMOUS_SECRET)
 _Rows = tuple[AclSettings | AclToken | AclRole | AclPolicy | None, ...]
 
@@ -84,7 +88,7 @@ class _Known(msgspec.Struct):
 class Principals:
     """Finds the principal of a secret.
 
-    A principal is kept as long as the rows stay that it was made from, and so are the rules of a
+    A principal is valid as long as the rows stay that it was made from, and so are the rules of a
     policy. So a change of other rows costs little.
 
     Args:
@@ -105,9 +109,9 @@ class Principals:
         self._is_own = is_own
         self._find_table = table
         self._datacenter = datacenter
-        self._known: dict[str, _Known] = {}
+        self._known: Cache[str, _Known] = Cache("tokens", BY_CLIENTS.limit(512 * KIB, 256 * MIB))
         #: Text and rules of policies by id.
-        self._rules: dict[str, tuple[str, frozenset[Rule]]] = {}
+        self._rules: Cache[str, tuple[str, frozenset[Rule]]] = Cache("policies", 32 * MIB)
         self._rights: WeakValueDictionary[tuple[frozenset[Rule], Level], Rights] = (
             WeakValueDictionary()
         )
@@ -147,21 +151,13 @@ class Principals:
             return known.principal
         rows = _rows_of(table, token)
         if known is None or not _are_same(known.rows, rows):
-            self._forget_deleted(table)
             known = _Known(self._made(table, token, rows), rows, table.generation)
-            self._known[token.accessor] = known
+            self._known.put(token.accessor, known, _PRINCIPAL_BYTES)
             self.accepted[token.secret_hash] = token.accessor
             if len(self.accepted) > ACCEPTED_MAX:
                 del self.accepted[next(iter(self.accepted))]
         known.generation = table.generation
         return known.principal
-
-    def _forget_deleted(self, table: AclTable) -> None:
-        """Limit what is kept about deleted tokens and policies."""
-        if len(self._known) > 2 * len(table.tokens):
-            self._known.clear()
-        if len(self._rules) > 2 * len(table.policies):
-            self._rules.clear()
 
     def _made(self, table: AclTable, token: AclToken, rows: _Rows) -> Principal:
         return Principal(
@@ -209,14 +205,15 @@ class Principals:
         """Return the rules of a policy; none if it is only for other datacenters."""
         if not is_valid_in(policy.datacenters, *self._names()):
             return frozenset()
-        text, rules = self._rules.get(policy.id, (None, NOTHING_RULES))
+        text, rules = self._rules.get(policy.id) or (None, NOTHING_RULES)
         if text == policy.rules:
             return rules
         try:
             rules = frozenset(parse_rules(policy.rules).rules)
         except InvalidRequest:
             rules = NOTHING_RULES  # fail closed: the text may have denied something
-        self._rules[policy.id] = (policy.rules, rules)
+        size_bytes = len(policy.rules) + _RULE_BYTES * (1 + len(rules))
+        self._rules.put(policy.id, (policy.rules, rules), size_bytes)
         return rules
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import base64
 import zlib
 from collections.abc import Sequence
-from functools import lru_cache
 from typing import Final
 
 import msgspec
 
+from raftreg.caches import MIB, memo
 from raftreg.core.access.rights import Level, Resource, Rights, Rule
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import InvalidRequest, TooLarge
@@ -27,9 +27,13 @@ _Packed = tuple[Level, list[tuple[Resource, str, bool, Level]]]
 _decode = MsgpackDecoder[_Packed](_Packed).decode
 
 
-@lru_cache(maxsize=256)
 def packed(rights: Rights, *, only_lookups: bool) -> str:
     """Return the rights of a caller as the value of a header. Raises `TooLarge`."""
+    return _packed(rights, only_lookups)
+
+
+@memo("remote_rights", 8 * MIB)
+def _packed(rights: Rights, only_lookups: bool) -> str:
     rules = rights.common_rules(_LOOKUPS if only_lookups else rights)
     rows = [(rule.resource.value, rule.name, rule.is_prefix, rule.level) for rule in rules]
     plain = msgspec.msgpack.encode((Level.DENY if only_lookups else rights.default, sorted(rows)))
@@ -42,14 +46,14 @@ def packed(rights: Rights, *, only_lookups: bool) -> str:
     return base64.b64encode(data).decode()
 
 
-@lru_cache(maxsize=32)
+@memo("remote_rights", 8 * MIB)
 def granted(policies: tuple[frozenset[Rule], ...]) -> Rights:
     """Return the most that a datacenter with these policies may do. It never includes `acl`."""
     rules = (rule for each in policies for rule in each if rule.resource is not Resource.ACL)
     return Rights((*_LOOKUP_RULES, *rules), Level.DENY)
 
 
-@lru_cache(maxsize=64)
+@memo("remote_rights", 8 * MIB)
 def within(most: Rights, header: str) -> Rights:
     """Return what both a result of `granted` and one of `packed` allow. Raises `InvalidRequest`."""
     try:

@@ -51,6 +51,7 @@ class PackedCatalog(Catalog):
 
     Attributes:
         packed_instances, packed_checks: The rows.
+        instance_count: Number of instances.
     """
 
     #: These indexes have a list with the node of each instance, in place of the rows.
@@ -61,6 +62,7 @@ class PackedCatalog(Catalog):
     def __init__(self, index_floor: int = 0) -> None:
         super().__init__(index_floor)
         del self._services, self._checks, self._by_status
+        self.instance_count = 0
         self.packed_instances = PackedTable(ServiceInstance, _INSTANCE_COLUMNS, attrgetter("name"))
         self.packed_checks = PackedTable(
             Check, _CHECK_COLUMNS, lambda row: (row.service_name, row.type, not row.output)
@@ -255,6 +257,7 @@ class PackedCatalog(Catalog):
     def _index_instance(self, node: str, row: ServiceInstance, by: int) -> bool:
         """Add (1) or remove (-1) an instance in the indexes; the result is as in `_set_service`."""
         names = len(self._instances)
+        self.instance_count += by
         _count(self._instances, row.name, node, by)
         self._note_spelling(row.name)
         if served := mesh_service(row):

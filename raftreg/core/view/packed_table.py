@@ -9,7 +9,6 @@ hashes.
 from __future__ import annotations
 
 import zlib
-from collections import OrderedDict
 from collections.abc import Callable, Generator, Hashable, Iterable, Iterator
 from copy import copy
 from typing import Final, Generic, Self, TypeVar
@@ -17,6 +16,7 @@ from typing import Final, Generic, Self, TypeVar
 import msgspec
 from msgspec.structs import force_setattr, replace
 
+from raftreg.caches import BY_CATALOG, KIB, MIB, Cache
 from raftreg.model import Check, ServiceInstance
 
 _R = TypeVar("_R", bound=ServiceInstance | Check)
@@ -24,7 +24,7 @@ _R = TypeVar("_R", bound=ServiceInstance | Check)
 #: The column with the key that is unique on a node.
 ID: Final = 0
 #: Estimated memory of the cache of one table.
-CACHE_BYTES_MAX: Final = 24 << 20
+CACHE_BYTES_MAX: Final = BY_CATALOG.limit(256 * KIB, 24 * MIB)
 #: Dictionaries are never removed. Further families share the last one, and compress less well.
 DICTIONARIES_MAX: Final = 16_384
 _DICTIONARY_BYTES_MAX: Final = 1024
@@ -33,7 +33,7 @@ PAGE_ROWS: Final = 16
 _WINDOW_BITS: Final = 12
 #: Memory of an unpacked row besides its content, and of an entry of the cache.
 _ROW_BYTES: Final = 600
-_ENTRY_BYTES: Final = 450
+_ENTRY_BYTES: Final = 250
 
 _encode = msgspec.msgpack.Encoder().encode
 _split = msgspec.msgpack.Decoder(list[bytes]).decode
@@ -110,14 +110,13 @@ class PackedTable(Generic[_R]):
 
     def clear_cache(self) -> None:
         """Drop all unpacked rows."""
-        #: Results of `find` with their sizes, the oldest first.
-        self._cache: OrderedDict[tuple[str, int, str], tuple[tuple[_R, ...], int]] = OrderedDict()
-        self._cache_bytes = 0
+        #: Results of `find`.
+        self._cache: Cache[tuple[str, int, str], tuple[_R, ...]] = Cache("rows", CACHE_BYTES_MAX)
 
     def find(self, node: str, column: int, key: str, *, cache: bool) -> tuple[_R, ...]:
         """Return the rows of a node that have a key, by id. `cache` keeps them unpacked."""
         if (known := self._cache.get((node, column, key))) is not None:
-            return known[0]
+            return known
         if self.original is not None and (owner := self._cache_owner(node)) is not self:
             return owner.find(node, column, key, cache=cache)
         return self._collect((node, column, key), self._search(node, column, key), cache=cache)
@@ -126,7 +125,7 @@ class PackedTable(Generic[_R]):
         """Do as `find` in a copy, with a step for each row that has to be unpacked."""
         query = node, column, key
         if (known := self._cache_owner(node)._cache.get(query)) is not None:  # noqa: SLF001
-            return known[0]
+            return known
         matches = []
         for match in self._search(node, column, key):
             matches.append(match)
@@ -141,16 +140,13 @@ class PackedTable(Generic[_R]):
         self, query: tuple[str, int, str], matches: Iterable[tuple[int, _R, int]], *, cache: bool
     ) -> tuple[_R, ...]:
         """Return the result of `find` from that of `_search`."""
-        rows, size_bytes = [], _ENTRY_BYTES
+        rows, size_bytes = [], _ENTRY_BYTES + len(query[2])
         for _, row, row_bytes in matches:
             rows.append(row)
             size_bytes += _ROW_BYTES + row_bytes
         found = tuple(sorted(rows, key=self._columns[ID]) if len(rows) > 1 else rows)
-        if cache and size_bytes <= CACHE_BYTES_MAX and query not in self._cache:
-            self._cache[query] = found, size_bytes
-            self._cache_bytes += size_bytes
-            while self._cache_bytes > CACHE_BYTES_MAX:
-                self._cache_bytes -= self._cache.popitem(last=False)[1][1]
+        if cache and query not in self._cache:
+            self._cache.put(query, found, size_bytes)
         return found
 
     def matching(self, node: str, column: int, key: str) -> Iterator[_R]:
@@ -190,7 +186,7 @@ class PackedTable(Generic[_R]):
         """Drop the cached results that a row belongs to."""
         if row is not None and self._cache:
             for column, key in enumerate(self._columns):
-                self._cache_bytes -= self._cache.pop((node, column, key(row)), ((), 0))[1]
+                self._cache.pop((node, column, key(row)))
 
     def restore(self, node: str, page: bytes) -> list[_R]:
         """Append a saved page to the full pages of a node, and return its rows.

@@ -23,6 +23,7 @@ from typing import Any, Final, Self, TypedDict, Unpack, cast
 from aiohttp import ClientWebSocketResponse
 from yarl import URL
 
+from raftreg.background import sweep_caches
 from raftreg.client.access.defaults import find_target
 from raftreg.clock import Clock, SystemClock
 from raftreg.dataplane.client import context
@@ -177,7 +178,8 @@ class MeshClient:
             self._source.begin()
         await self._tasks.__aenter__()
         self._running = [
-            self._tasks.create_task(work) for work in (self._follow_source(), self._sweep())
+            self._tasks.create_task(work)
+            for work in (self._follow_source(), self._sweep(), sweep_caches())
         ]
         return self
 

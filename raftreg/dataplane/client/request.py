@@ -7,13 +7,13 @@ import math
 import os
 import ssl
 from collections.abc import AsyncIterator, Callable, Mapping
-from functools import lru_cache
 from typing import Final
 
 import aiohttp
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
+from raftreg.caches import KIB, memo
 from raftreg.config import join_host_port
 from raftreg.dataplane.client.body import Upload
 from raftreg.dataplane.client.connection_pools import (
@@ -51,7 +51,7 @@ def upstream_of(url: URL) -> str:
     return _upstream(url.scheme, url.raw_host or "", url.explicit_port)
 
 
-@lru_cache(maxsize=1024)
+@memo("upstream_names", 512 * KIB)
 def _upstream(scheme: str, host: str, port: int | None) -> str:
     """See `upstream_of`. The result is cached, as programs call few different services."""
     name = host.removesuffix(".")

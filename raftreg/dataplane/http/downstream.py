@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, Protocol, cast
 
+from raftreg.caches import Memo
 from raftreg.dataplane.http.body import BodyDecoder, decoder
 from raftreg.dataplane.http.deadline_timer import DeadlineTimer
 from raftreg.dataplane.http.errors import (
@@ -22,7 +23,6 @@ from raftreg.dataplane.http.errors import (
 from raftreg.dataplane.http.limits import Limits
 from raftreg.dataplane.http.listener_policy import ListenerPolicy
 from raftreg.dataplane.http.local_responses import bad_request
-from raftreg.dataplane.http.parse_cache import ParseCache
 from raftreg.dataplane.http.pools import Pools
 from raftreg.dataplane.http.request import RequestLine
 from raftreg.dataplane.http.request_fields import RequestFields, with_host, without_upgrade
@@ -102,8 +102,8 @@ class ProxyContext(Protocol):
     pools: Pools
     long_connections: LongConnections
     tunnels: int
-    request_lines: ParseCache[RequestLine]
-    request_fields: ParseCache[RequestFields]
+    request_lines: Memo[bytes, RequestLine]
+    request_fields: Memo[bytes, RequestFields]
     dates: DateLine
 
     def opened(self, connection: DownstreamConnection) -> bool:

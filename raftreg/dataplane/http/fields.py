@@ -8,21 +8,19 @@ are cached.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
-from typing import Final
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final, TypeVar
 
 import msgspec
 
+from raftreg.caches import KIB, MIB, Cache, Memo
 from raftreg.dataplane.http.errors import HeadTooLarge, ProtocolError
 from raftreg.dataplane.http.names import is_control
-from raftreg.dataplane.http.parse_cache import ParseCache
 
 #: Codec of names and values. It restores every byte, valid UTF-8 or not.
 CODEC: Final = ("utf-8", "surrogateescape")
 
-_CACHED_LINES_MAX: Final = 8192
-_CACHED_LINE_BYTES_MAX: Final = 256
-_CACHED_NAMES_MAX: Final = 1024
+_T = TypeVar("_T")
 _NONE: Final[Mapping[str, str]] = {}
 
 #: Possessive quantifiers prevent backtracking: the time is linear in the length.
@@ -86,8 +84,17 @@ def _read_name(name: bytes) -> tuple[str, bool]:
     return lower, is_control(lower)
 
 
-_names: Final = ParseCache(_read_name, _CACHED_NAMES_MAX, _CACHED_LINE_BYTES_MAX)
-_fields: Final = ParseCache(read_field, _CACHED_LINES_MAX, _CACHED_LINE_BYTES_MAX)
+def head_memo(parse: Callable[[bytes], _T]) -> Memo[bytes, _T]:
+    """Cache the results of a parser of several header lines."""
+    return Memo(
+        Cache("headers", 2 * MIB),
+        parse,
+        lambda data, _: 400 + 4 * len(data) + 150 * data.count(b"\n"),
+    )
+
+
+_names: Final = Memo(Cache("headers", 256 * KIB), _read_name, lambda name, _: 150 + 2 * len(name))
+_fields: Final = Memo(Cache("headers", 2 * MIB), read_field, lambda line, _: 200 + 3 * len(line))
 
 
 def joined(fields: Iterable[Field], others: Mapping[str, str] = _NONE) -> dict[str, str]:

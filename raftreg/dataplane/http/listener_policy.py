@@ -10,9 +10,9 @@ import asyncio
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from functools import lru_cache
 from typing import Final
 
+from raftreg.caches import KIB, memo
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.http.fields import CODEC
@@ -218,7 +218,7 @@ class ExposedPathPolicy(InboundPolicy):
         return self._name
 
 
-@lru_cache(1024)
+@memo("header_lines", 512 * KIB, lambda _, lines: 180 + 2 * len(lines))
 def _caller_lines(source: str, address: str) -> bytes:
     """Encode the identity headers; cached, as most requests of a caller have the same ones."""
     return _line(SOURCE_HEADER, source) + _line(FORWARDED_FOR, address)

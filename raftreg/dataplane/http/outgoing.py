@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
-from functools import lru_cache
 from typing import Final
 from urllib.parse import quote
 
+from raftreg.caches import KIB, memo
 from raftreg.core.config.entries.mesh_settings import TimeoutSettings
 from raftreg.dataplane.http.fields import Field, read_fields
 from raftreg.dataplane.http.local_responses import header_line
@@ -86,7 +86,7 @@ def deadline_lines(fields: RequestFields, left_s: float, reserved_s: float) -> b
     return _deadline_lines(int(max(left_s - reserved_s, 0.0) * 1000), _is_grpc(fields.headers))
 
 
-@lru_cache(4096)
+@memo("header_lines", 512 * KIB, lambda _, lines: 130 + len(lines))
 def _deadline_lines(left_ms: int, grpc: bool) -> bytes:
     """Encode deadline headers; cached, as most requests have the same time left."""
     call = Call(headers={GRPC_TIMEOUT: ""} if grpc else {})

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterator
 
+from raftreg.caches import Memo
 from raftreg.config import join_host_port
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.connections import cause_of, connect
 from raftreg.dataplane.http.limits import Limits
-from raftreg.dataplane.http.parse_cache import ParseCache
 from raftreg.dataplane.http.response_head import ResponseHead
 from raftreg.dataplane.http.upstream_connection import Pool, UpstreamConnection
 from raftreg.dataplane.log import get_logger
@@ -39,7 +39,7 @@ class Pools:
     def __init__(
         self,
         limits: Limits,
-        parse_head: ParseCache[ResponseHead],
+        parse_head: Memo[bytes, ResponseHead],
         tasks: asyncio.TaskGroup,
         identity: ServiceCertificates | None,
     ) -> None:

@@ -9,10 +9,12 @@ from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary
 
+from raftreg.caches import MIB, Cache, Memo
 from raftreg.client.transport.dead_peers import is_dead
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.http.downstream import DownstreamConnection
+from raftreg.dataplane.http.fields import head_memo
 from raftreg.dataplane.http.limits import Limits
 from raftreg.dataplane.http.listener_policy import (
     ExposedPathPolicy,
@@ -21,7 +23,6 @@ from raftreg.dataplane.http.listener_policy import (
     ListenerPolicy,
     UpstreamPolicy,
 )
-from raftreg.dataplane.http.parse_cache import ParseCache
 from raftreg.dataplane.http.pools import Pools
 from raftreg.dataplane.http.request import RequestLine, read_line
 from raftreg.dataplane.http.request_fields import RequestFields, read_request_fields
@@ -33,10 +34,6 @@ from raftreg.http.date_line import DateLine
 from raftreg.mesh.proxy_config import local_instances
 from raftreg.mesh.upstream import Upstream
 
-_CACHED_LINES_MAX: Final = 8192
-_CACHED_LINE_BYTES_MAX: Final = 512
-_CACHED_HEADS_MAX: Final = 1024
-_CACHED_HEAD_BYTES_MAX: Final = 2048
 #: An invalid request counts for this time: too short for a single one to become a problem.
 _REJECTED_S: Final = 8.0
 
@@ -71,17 +68,11 @@ class HttpProxy:
         self.unix_s = engine.unix_s
         self._rejected_s: WeakKeyDictionary[ListenerPolicy, float] = WeakKeyDictionary()
         fields_max = self.limits.fields_max
-        self.request_lines = ParseCache(read_line, _CACHED_LINES_MAX, _CACHED_LINE_BYTES_MAX)
-        self.request_fields = ParseCache(
-            partial(read_request_fields, fields_max=fields_max),
-            _CACHED_HEADS_MAX,
-            _CACHED_HEAD_BYTES_MAX,
+        self.request_lines = Memo(
+            Cache("routes", 2 * MIB), read_line, lambda line, _: 300 + 4 * len(line)
         )
-        response_heads = ParseCache(
-            partial(read_response_head, fields_max=fields_max),
-            _CACHED_HEADS_MAX,
-            _CACHED_HEAD_BYTES_MAX,
-        )
+        self.request_fields = head_memo(partial(read_request_fields, fields_max=fields_max))
+        response_heads = head_memo(partial(read_response_head, fields_max=fields_max))
         self.long_connections = engine.long_connections
         self.tunnels = 0
         self.dates = DateLine()

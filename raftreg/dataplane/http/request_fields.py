@@ -21,6 +21,7 @@ from raftreg.dataplane.http.errors import Loop, ProtocolError
 from raftreg.dataplane.http.fields import (
     Field,
     encoded,
+    head_memo,
     joined,
     read_field,
     read_fields,
@@ -38,14 +39,11 @@ from raftreg.dataplane.http.names import (
     TRACESTATE,
     is_disguised,
 )
-from raftreg.dataplane.http.parse_cache import ParseCache
 from raftreg.dataplane.http.request import is_authority
 from raftreg.dataplane.telemetry.trace_context import parse
 
 #: A call from one service to another passes two proxies.
 HOPS_MAX: Final = 32
-_CACHED_MAX: Final = 4096
-_CACHED_BYTES_MAX: Final = 1024
 #: Upgrades to another version of HTTP are not allowed: requests there would pass unchecked.
 _NO_UPGRADE: Final = ("h2", "http", "tls")
 
@@ -169,7 +167,7 @@ def _read_control(lines: bytes) -> RequestControl:
     )
 
 
-_controls: Final = ParseCache(_read_control, _CACHED_MAX, _CACHED_BYTES_MAX)
+_controls: Final = head_memo(_read_control)
 
 
 def _expects_continue(headers: Mapping[str, str], length: int) -> bool:

@@ -17,6 +17,7 @@ from raftreg.dataplane.http.errors import ProtocolError
 from raftreg.dataplane.http.fields import (
     Field,
     encoded,
+    head_memo,
     joined,
     read_field,
     read_fields,
@@ -24,12 +25,9 @@ from raftreg.dataplane.http.fields import (
     tokens,
 )
 from raftreg.dataplane.http.names import HOP_BY_HOP
-from raftreg.dataplane.http.parse_cache import ParseCache
 
 #: `Via` of this proxy (RFC 9110, section 7.6.3). Requests carry `names.HOPS_HEADER` instead.
 _VIA: Final = Field("via", "1.1 raftreg", b"via: 1.1 raftreg\r\n", control=False)
-_CACHED_MAX: Final = 4096
-_CACHED_BYTES_MAX: Final = 1024
 
 _LINE: Final = re.compile(rb"HTTP/1\.([01]) ([1-9][0-9]{2})(?: ([\t -~\x80-\xff]*))?")
 _KEEP_ALIVE: Final = re.compile(r"\btimeout=([0-9]{1,6})\b")
@@ -157,7 +155,7 @@ def _read_control(head: bytes) -> ResponseControl:
     )
 
 
-_controls: Final = ParseCache(_read_control, _CACHED_MAX, _CACHED_BYTES_MAX)
+_controls: Final = head_memo(_read_control)
 
 
 def _with_one_length(fields: list[Field]) -> list[Field]:

@@ -6,11 +6,11 @@ import asyncio
 import select
 from typing import Final, Protocol, cast
 
+from raftreg.caches import Memo
 from raftreg.dataplane.connections import cause_of
 from raftreg.dataplane.http.body import UNTIL_CLOSE, BodyDecoder, decoder
 from raftreg.dataplane.http.errors import HeadTooLarge, ProtocolError
 from raftreg.dataplane.http.limits import Limits
-from raftreg.dataplane.http.parse_cache import ParseCache
 from raftreg.dataplane.http.response_head import ResponseHead
 from raftreg.dataplane.http.unread import had_ended, unread_bytes
 from raftreg.dataplane.log import get_logger
@@ -133,7 +133,7 @@ class UpstreamConnection(asyncio.Protocol):
     )
 
     def __init__(
-        self, parse_head: ParseCache[ResponseHead], head_bytes_max: int, pool: Pool
+        self, parse_head: Memo[bytes, ResponseHead], head_bytes_max: int, pool: Pool
     ) -> None:
         self._parse_head = parse_head
         self._head_bytes_max = head_bytes_max

@@ -13,14 +13,16 @@ second, packets of its ring are reused: with so many answers the load is still e
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Callable
 from random import Random
+from weakref import WeakValueDictionary
 
 import dns.name
 import dns.rcode
 import dns.rdatatype
+import msgspec
 
+from raftreg.caches import BY_CATALOG, KIB, MIB, Cache
 from raftreg.config import DnsSettings
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic
@@ -38,14 +40,15 @@ from raftreg.dns.fastpath.wire import (
 )
 from raftreg.slices import Steps, at_once, start
 
-FORMS_MAX = 8_192
-TEMPLATES_MAX = 2_048
+FORMS_BYTES_MAX = BY_CATALOG.limit(64 * KIB, 4 * MIB)
+TEMPLATES_BYTES_MAX = BY_CATALOG.limit(256 * KIB, 48 * MIB)
+#: Memory of each object, besides its names, records and packets.
+_FORM_BYTES, _TEMPLATE_BYTES, _RING_BYTES, _BODY_BYTES = 300, 1000, 700, 150
 RINGS_MAX = 16  #: per template
 QUERY_BYTES_MAX = 512
 LABEL_BYTES_MAX, NAME_BYTES_MAX = 63, 255  #: RFC 1035, 2.3.4
 #: Longer answers are built for each query. Over TCP all fit, since a long one takes milliseconds.
 BODY_BYTES_MAX = {Transport.UDP: 4_096, Transport.TCP: 65_535}
-BODIES_BYTES_MAX = 32 << 20
 #: Work per second up to which a ring builds a packet for each answer. A packet counts as 1, plus 1
 #: for every `FRESH_BYTES` of its size; one unit takes a microsecond or two.
 FRESH_MAX = 1_024
@@ -77,10 +80,11 @@ class NotReady(Exception):
     """The records for a question are being made, in slices.
 
     Attributes:
-        ready: Becomes True when `PacketCache.get` has them; False if they can't be cached.
+        ready: Ends when `PacketCache.get` has them; with None if they can't be cached. Its result
+            keeps them for the waiting queries, even if the cache evicts them.
     """
 
-    def __init__(self, ready: asyncio.Future[bool]) -> None:
+    def __init__(self, ready: asyncio.Future[object]) -> None:
         super().__init__()
         self.ready = ready
 
@@ -92,6 +96,7 @@ class _Ring:
         assembler: Builds packets.
         second, work_done: The current second, and the work spent on packets in it.
         bodies: The packets, at most 2 ** RING_BITS.
+        bodies_bytes: Their memory.
         reuses_left: Number of answers to take from `bodies` before the next packet is built.
         next_slot: Position in `bodies` to replace next.
         order, at: Shuffled records, and the position at which the next packet begins.
@@ -101,6 +106,7 @@ class _Ring:
         "assembler",
         "at",
         "bodies",
+        "bodies_bytes",
         "next_slot",
         "order",
         "reuses_left",
@@ -116,6 +122,7 @@ class _Ring:
     def clear(self) -> None:
         """Drop the packets."""
         self.bodies: list[Body] = []
+        self.bodies_bytes = 0
         self.reuses_left = 0
         self.next_slot = 0
         self.order: list[AnswerRecord] = []
@@ -126,6 +133,8 @@ class _Template:
     """The records for a question.
 
     Attributes:
+        key: The question in lower case.
+        records_bytes: Memory of `answer_records`.
         rings: Packets by (size limit, limit of answers, whether the client uses EDNS0).
         answer_records: The answers; empty if the name has no records of this type.
         shuffles: The order of the answers is random.
@@ -139,23 +148,28 @@ class _Template:
     """
 
     __slots__ = (
+        "__weakref__",
         "answer_records",
         "changed",
         "checked",
         "directory",
         "exists",
+        "key",
         "making",
         "name",
         "rdtype",
+        "records_bytes",
         "rings",
         "shuffles",
         "topics",
         "usage",
     )
 
-    def __init__(self, name: dns.name.Name, rdtype: dns.rdatatype.RdataType) -> None:
-        self.name = name
-        self.rdtype = rdtype
+    def __init__(self, key: bytes) -> None:
+        self.key = key
+        self.name = dns.name.from_wire(key, 0)[0]
+        self.rdtype = dns.rdatatype.RdataType(int.from_bytes(key[-4:-2], "big"))
+        self.records_bytes = 0
         self.rings: dict[tuple[int, int, bool], _Ring] = {}
         self.topics: tuple[Topic, ...] | None = None
         self.answer_records: list[AnswerRecord] = []
@@ -165,28 +179,24 @@ class _Template:
         self.checked = -1
         self.directory: Directory | None = None
         self.usage: Usage | None = None
-        self.making: asyncio.Future[bool] | None = None
+        self.making: asyncio.Future[object] | None = None
 
 
-class _QueryForm:
+class _QueryForm(msgspec.Struct, frozen=True):
     """A question in the bytes of a query, with its letter case, flags and EDNS0 options.
 
     Attributes:
+        template, ring: Their keys, so that a form keeps no evicted records.
         head: Flags and question count in the header of the answer.
         truncated_head: The same, for an answer that leaves out records.
         question: Bytes of the question, which the answer repeats.
     """
 
-    __slots__ = ("head", "question", "ring", "template", "truncated_head")
-
-    def __init__(
-        self, template: _Template, ring: _Ring, head: bytes, truncated_head: bytes, question: bytes
-    ) -> None:
-        self.template = template
-        self.ring = ring
-        self.head = head
-        self.truncated_head = truncated_head
-        self.question = question
+    template: bytes
+    ring: tuple[int, int, bool]
+    head: bytes
+    truncated_head: bytes
+    question: bytes
 
 
 class PacketCache:
@@ -221,10 +231,11 @@ class PacketCache:
         #: `Answerer` handles a limit on the number of answers, and answers without compression.
         self._disabled = bool(settings.a_record_limit) or settings.disable_compression
         self._view: Catalog | None = None
-        self._forms: dict[bytes, _QueryForm] = {}
-        self._templates: OrderedDict[bytes, _Template] = OrderedDict()
+        self._forms: Cache[bytes, _QueryForm] = Cache("dns_queries", FORMS_BYTES_MAX)
+        self._templates: Cache[bytes, _Template] = Cache("dns_answers", TEMPLATES_BYTES_MAX)
+        #: Templates that were made in slices; see `NotReady.ready`.
+        self._awaited: WeakValueDictionary[bytes, _Template] = WeakValueDictionary()
         self._soas: dict[dns.name.Name, tuple[int, bytes]] = {}
-        self._bodies_bytes = 0
 
     def __len__(self) -> int:
         return len(self._templates)
@@ -241,12 +252,17 @@ class PacketCache:
         Raises:
             NotReady: The query has to wait for the records of a large service.
         """
-        form = self._forms.get(query[2:])
-        if form is None or view is not self._view or not self._refresh(form.template, view, since):
-            form = self._learn_form(query, view, since)
-            if form is None:
+        if (
+            (form := self._forms.recent.get(query[2:])) is None
+            or (template := self._templates.recent.get(form.template)) is None
+            or (ring := template.rings.get(form.ring)) is None
+            or view is not self._view
+            or not self._refresh(template, view, since)
+        ):
+            if (learned := self._learn_form(query, view, since)) is None:
                 return None
-        template, ring = form.template, form.ring
+            form, template = learned
+            ring = template.rings[form.ring]
         ring.reuses_left -= 1
         if ring.reuses_left < 0 or not template.answer_records:
             body = self._next(template, ring)
@@ -257,7 +273,9 @@ class PacketCache:
 
     # -- new query forms -----------------------------------------------------------------------
 
-    def _learn_form(self, query: bytes, view: Catalog, since: int | None) -> _QueryForm | None:
+    def _learn_form(
+        self, query: bytes, view: Catalog, since: int | None
+    ) -> tuple[_QueryForm, _Template] | None:
         """Parse and cache a new query form; None if the cache can't answer it.
 
         A form for a name that does not exist is not cached.
@@ -274,10 +292,8 @@ class PacketCache:
             return None
         form = self._make_form(query, end, template, client_bytes_max)
         if template.exists:
-            if len(self._forms) >= FORMS_MAX:
-                self._forms.clear()
-            self._forms[query[2:]] = form
-        return form
+            self._forms.put(query[2:], form, _FORM_BYTES + 2 * len(query))
+        return form, template
 
     def _template(self, question: bytes, view: Catalog, since: int | None) -> _Template | None:
         """Return the template of a question.
@@ -286,28 +302,21 @@ class PacketCache:
         it took slices to find that out.
         """
         key = question.lower()
-        found = self._templates.get(key)
-        if found is None:
-            name = dns.name.from_wire(key, 0)[0]
-            found = _Template(name, dns.rdatatype.RdataType(int.from_bytes(key[-4:-2], "big")))
-        try:
-            exists = self._refresh(found, view, since)
-        except NotReady:
-            self._keep(key, found)
-            raise
-        if found.topics is None or not (exists or found.making):
-            self._templates.pop(key, None)
+        found = self._templates.get(key) or self._awaited.get(key) or _Template(key)
+        exists = self._refresh(found, view, since)
+        if found.topics is None or not (exists or key in self._awaited):
+            self._templates.pop(key)
             return None if found.topics is None else found
-        self._keep(key, found)
+        if key not in self._templates:
+            self._keep(found)
         return found
 
-    def _keep(self, key: bytes, template: _Template) -> None:
-        """Store a template, and drop the one that was not asked for longest above the limit."""
-        self._templates[key] = template
-        self._templates.move_to_end(key)
-        if len(self._templates) > TEMPLATES_MAX:
-            self._templates.popitem(last=False)
-            self._forms.clear()
+    def _keep(self, template: _Template) -> None:
+        """Store a template with its present size."""
+        size_bytes = _TEMPLATE_BYTES + 4 * len(template.key) + template.records_bytes
+        for ring in template.rings.values():
+            size_bytes += _RING_BYTES + ring.bodies_bytes + 8 * len(ring.order)
+        self._templates.put(template.key, template, size_bytes)
 
     def _make_form(
         self, query: bytes, end: int, template: _Template, client_bytes_max: int | None
@@ -315,14 +324,14 @@ class PacketCache:
         """Build a query form, with the ring for its limits."""
         bytes_max, answers_max = limits(self._settings, self._transport, client_bytes_max)
         key = (bytes_max, answers_max, client_bytes_max is not None)
-        ring = template.rings.get(key)
-        if ring is None:
+        if key not in template.rings:
             if len(template.rings) >= RINGS_MAX:
                 template.rings.clear()
-                self._forms.clear()
             opt = b"" if client_bytes_max is None else _OPT
             assembler = Assembler(wire_name(template.name), opt, bytes_max, answers_max)
-            ring = template.rings[key] = _Ring(assembler)
+            template.rings[key] = _Ring(assembler)
+            if template.key in self._templates:
+                self._keep(template)
         flags = _QR_AA | query[2] & _RD
         truncated_flags = flags
         if self._settings.enable_truncate and self._transport is Transport.UDP:
@@ -330,8 +339,8 @@ class PacketCache:
         rcode = dns.rcode.NOERROR if template.exists else dns.rcode.NXDOMAIN
         last = bytes((rcode | (_RA if self._settings.recursors else 0), 0, 1))
         return _QueryForm(
-            template,
-            ring,
+            template.key,
+            key,
             bytes((flags,)) + last,
             bytes((truncated_flags,)) + last,
             query[HEADER_BYTES:end],
@@ -341,7 +350,7 @@ class PacketCache:
         """Drop all cached answers."""
         self._forms.clear()
         self._templates.clear()
-        self._bodies_bytes = 0
+        self._awaited.clear()
 
     # -- records -------------------------------------------------------------------------------
 
@@ -364,9 +373,9 @@ class PacketCache:
             draft = self._answerer.draft(template.name, template.rdtype, view)
             steps = _fill(template, draft, view.index, view.last_change(draft.topics or ()))
             made = at_once(steps) if draft.rest is None else start(steps)
-            if isinstance(made, bool):
+            if not isinstance(made, asyncio.Future):
                 return template.exists
-            template.making = made
+            template.making, self._awaited[template.key] = made, template
         raise NotReady(template.making)
 
     # -- packets -------------------------------------------------------------------------------
@@ -384,10 +393,7 @@ class PacketCache:
         return body
 
     def _store(self, template: _Template, ring: _Ring, body: Body) -> None:
-        """Put a packet into its ring, and set how many answers may reuse the ring.
-
-        When all packets together exceed `BODIES_BYTES_MAX`, the whole cache is cleared.
-        """
+        """Put a packet into its ring, and set how many answers may reuse the ring."""
         size = 1 << RING_BITS
         reuses = self._reuse_count(ring, len(body.rest))
         if not template.shuffles or len(template.answer_records) == 1:
@@ -400,9 +406,8 @@ class PacketCache:
             ring.next_slot = (ring.next_slot + 1) % size
             ring.reuses_left = reuses
             return
-        self._bodies_bytes += len(body.rest)
-        if self._bodies_bytes > BODIES_BYTES_MAX:
-            self._clear()
+        ring.bodies_bytes += _BODY_BYTES + len(body.rest)
+        self._keep(template)
 
     def _reuse_count(self, ring: _Ring, size_bytes: int) -> int:
         """Return the number of answers to take from a ring before its next packet is built.
@@ -446,9 +451,14 @@ class PacketCache:
         return record
 
 
-def _fill(template: _Template, draft: Draft, index: int, changed: int) -> Steps[bool]:
+def _fill(template: _Template, draft: Draft, index: int, changed: int) -> Steps[object]:
     """Give a template the records of a draft from the view at an index; see `NotReady.ready`."""
     found = yield from answer_records(draft, template.name)
+    size_bytes = 0
+    for record in found or ():
+        size_bytes += record.size_bytes
+        yield
+    template.records_bytes, template.making = size_bytes, None
     template.topics = None if found is None else draft.topics
     template.exists = draft.exists and template.topics is not None
     template.answer_records, template.shuffles = found or [], draft.shuffles
@@ -456,7 +466,7 @@ def _fill(template: _Template, draft: Draft, index: int, changed: int) -> Steps[
     template.directory, template.usage = draft.directory, draft.usage
     for ring in template.rings.values():
         ring.clear()
-    return template.topics is not None
+    return None if template.topics is None else template
 
 
 def _question_end(query: bytes) -> int | None:

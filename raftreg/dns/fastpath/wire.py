@@ -64,6 +64,14 @@ class AnswerRecord(msgspec.Struct, frozen=True):
     target: WireName | None
     extras: tuple[ExtraRecord, ...]
 
+    @property
+    def size_bytes(self) -> int:
+        """Estimated memory. Target and additional records mostly have the same name."""
+        name_bytes = 700 if self.target or self.extras else 0
+        return (
+            130 + len(self.record) + name_bytes + sum([110 + len(one.rest) for one in self.extras])
+        )
+
 
 class Body(msgspec.Struct, frozen=True):
     """The part of a packet that does not depend on the query.
@@ -106,9 +114,13 @@ def answer_records(draft: Draft, name: dns.name.Name) -> Steps[list[AnswerRecord
     for answer, extras in zip(draft.answers, draft.extras, strict=True):
         if answer.name != name:
             return None
+        names = {one.name.labels: one.name for one in extras}
+        owners = {labels: wire_name(owner) for labels, owner in names.items()}
         target = wire_name(answer[0].target) if answer.rdtype == dns.rdatatype.SRV else None
+        if target is not None:
+            target = owners.get(answer[0].target.labels, target)  # equal names share their memory
         more = (
-            ExtraRecord(wire_name(one.name), _rest(one), one.rdtype == dns.rdatatype.TXT)
+            ExtraRecord(owners[one.name.labels], _rest(one), one.rdtype == dns.rdatatype.TXT)
             for one in extras
         )
         found.append(AnswerRecord(_QUESTION_POINTER + _rest(answer), target, tuple(more)))

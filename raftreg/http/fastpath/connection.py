@@ -152,7 +152,7 @@ class Connection(asyncio.Protocol):
 
     def __init__(self, owner: ConnectionOwner) -> None:
         self._owner = owner
-        self._known_lines = owner.router.lines
+        self._known_lines = owner.router.lines.recent
         self._headers: HeaderCache | None = None
         self._known_headers: dict[bytes, HeaderFields] = {}
         self._transport: asyncio.Transport | None = None
@@ -193,7 +193,7 @@ class Connection(asyncio.Protocol):
         headers = self._owner.opened(self, cast(asyncio.Transport, transport))
         if headers is None:
             return
-        self._headers, self._known_headers = headers, headers.known
+        self._headers, self._known_headers = headers, headers.known.recent
         self._transport = cast(asyncio.Transport, transport)  # uvloop's class is no subclass
         sock = transport.get_extra_info("socket")
         if sock is not None:
@@ -510,7 +510,7 @@ class Connection(asyncio.Protocol):
         if admission.is_open():
             return True
         self.busy = self._is_queued = True
-        admission.add(self, head, is_known=head.partition(b"\r\n")[0] in self._known_lines)
+        admission.add(self, head, is_known=head.partition(b"\r\n")[0] in self._owner.router.lines)
         return False
 
     def _start_request(self, data: bytes, size: int) -> bool:

@@ -7,24 +7,28 @@ parsed again.
 
 from __future__ import annotations
 
-from collections import OrderedDict
+import re
+import sys
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 import msgspec
 
+from raftreg.caches import BY_CLIENTS, KIB, MIB, Cache
 from raftreg.errors import RaftregError
 from raftreg.http.fastpath.access import SentToken
 from raftreg.http.fastpath.head import REQUEST_ID, HeaderFields, read_fields, read_line
 from raftreg.http.paths import clean_path
 from raftreg.http.request_log import register_fast_path, requests_are_logged
 
-LINES_KEPT_MAX: Final = 32_768
-#: Memory of a table of header blocks: about 25,000 of them, since each token makes another one.
-BLOCKS_KEPT_BYTES_MAX: Final = 16 * 1024 * 1024
-#: Memory of a parsed block, besides its bytes.
-_FIELDS_BYTES: Final = 500
-#: Longer lines and blocks are not cached, which bounds the memory of the tables.
+#: A server keeps about 25,000 lines, and as many blocks, since each token makes another one.
+LINES_BYTES_MAX: Final = BY_CLIENTS.limit(512 * KIB, 64 * MIB)
+BLOCKS_BYTES_MAX: Final = BY_CLIENTS.limit(256 * KIB, 32 * MIB)
+#: Memory of a route and of a parsed block, besides the copies of their text.
+_ROUTE_BYTES: Final = 1600
+_FIELDS_BYTES: Final = 600
+_INDEX: Final = re.compile(rb"(?<=[?&]index=)[0-9]+")
+#: Longer lines and blocks are not cached, so that they do not evict many others.
 LINE_KEPT_BYTES_MAX: Final = 512
 BLOCK_KEPT_BYTES_MAX: Final = 2048
 #: Requests with a longer body are left to aiohttp, which reads it piece by piece.
@@ -123,9 +127,8 @@ class HeaderCache:
     def __init__(self, accepts_host: Callable[[str], bool], *, is_local: bool = False) -> None:
         self._is_local = is_local
         #: Parsed blocks. Connections read this table directly.
-        self.known: OrderedDict[bytes, HeaderFields] = OrderedDict()
+        self.known: Cache[bytes, HeaderFields] = Cache("headers", BLOCKS_BYTES_MAX)
         self._accepts_host = accepts_host
-        self._bytes = 0
 
     def read(self, block: bytes, *, has_route: bool = True) -> HeaderFields | None:
         """Parse a block of header fields. Return None if aiohttp has to read the request.
@@ -146,16 +149,8 @@ class HeaderCache:
                 return None
             fields.token.is_local = self._is_local
             if len(block) <= BLOCK_KEPT_BYTES_MAX and (has_route or not fields.has_request_id):
-                self._keep(block, fields)
+                self.known.put(block, fields, _FIELDS_BYTES + 2 * len(block))
         return fields
-
-    def _keep(self, block: bytes, fields: HeaderFields) -> None:
-        """Add a block, and drop the oldest ones if the table is full."""
-        self.known[block] = fields
-        self._bytes += len(block) + _FIELDS_BYTES
-        while self._bytes > BLOCKS_KEPT_BYTES_MAX:
-            old, _ = self.known.popitem(last=False)
-            self._bytes -= len(old) + _FIELDS_BYTES
 
 
 class FastRouter:
@@ -173,7 +168,9 @@ class FastRouter:
         self._endpoints = tuple(endpoints)
         self._is_paused = is_paused
         #: Routes by request line. Connections read this table directly.
-        self.lines: OrderedDict[bytes, FastRoute] = OrderedDict()
+        self.lines: Cache[bytes, FastRoute] = Cache("routes", LINES_BYTES_MAX)
+        #: The last line of each watch, by the line without its index.
+        self._watches: Cache[bytes, bytes] = Cache("routes", lambda: LINES_BYTES_MAX() // 8)
         register_fast_path(self)
 
     def route(self, line: bytes) -> FastRoute | None:
@@ -189,10 +186,16 @@ class FastRouter:
         if route is None and not requests_are_logged() and not self._is_paused():
             route = self._find(line)
             if route is not None and len(line) <= LINE_KEPT_BYTES_MAX:
-                self.lines[line] = route
-                if len(self.lines) > LINES_KEPT_MAX:
-                    self.lines.popitem(last=False)
+                self._keep(line, route)
         return route
+
+    def _keep(self, line: bytes, route: FastRoute) -> None:
+        """Cache a route. The clients of a watch share it, until the next index replaces it."""
+        if b"index=" in line:
+            watch = _INDEX.sub(b"", line)
+            self.lines.pop(self._watches.get(watch) or line)
+            self._watches.put(watch, line, 2 * sys.getsizeof(line))
+        self.lines.put(line, route, _ROUTE_BYTES + 6 * len(line))
 
     def forget_routes(self) -> None:
         """Drop the cached routes: requests are logged from now on, or no longer."""

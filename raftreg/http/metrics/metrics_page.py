@@ -27,7 +27,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 from prometheus_client.samples import Sample
 
-from raftreg import stderr
+from raftreg import caches, stderr
 from raftreg.clock import Clock
 from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest, RaftregError
@@ -127,6 +127,12 @@ class RuntimeCollector(Collector):
             "Runs of the garbage collector",
             sum(generation["collections"] for generation in gc.get_stats()),
         )
+        cached = GaugeMetricFamily(
+            "raftreg_cache_bytes", "Estimated memory of caches", labels=("cache",)
+        )
+        for name, size_bytes in sorted(caches.sizes_bytes().items()):
+            cached.add_metric((name,), size_bytes)
+        yield cached
 
 
 class MetricsPage:

@@ -15,7 +15,6 @@ https://html.spec.whatwg.org/multipage/server-sent-events.html
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -25,6 +24,7 @@ from typing import Final
 import structlog
 from aiohttp import web
 
+from raftreg.caches import BY_CATALOG, KIB, MIB, Cache
 from raftreg.core.changes import Topic
 from raftreg.errors import RaftregError
 from raftreg.http.access.authorizer import WaitingCaller
@@ -48,7 +48,7 @@ PAUSE_S_MAX: Final = 5.0
 #: Time after which the stream of a client that reads nothing is closed.
 STALL_S: Final = 30.0
 RETRY_MS: Final = 1_000
-IDLE_FEEDS_MAX: Final = 64
+IDLE_BYTES_MAX: Final = BY_CATALOG.limit(256 * KIB, 64 * MIB)
 IDLE_ROWS_MAX: Final = 2_000
 
 _log = structlog.get_logger("raftreg.http.delta_streams")
@@ -196,8 +196,8 @@ class DeltaStreams:
         self._source = source
         self._streams_max = streams_max
         self._shared: dict[Hashable, _SharedFeed] = {}
-        #: Feeds without a stream, the longest idle first. A client that reconnects soon needs them.
-        self._idle: OrderedDict[Hashable, DeltaFeed] = OrderedDict()
+        #: Feeds without a stream. A client that reconnects soon needs them.
+        self._idle: Cache[Hashable, DeltaFeed] = Cache("idle_streams", IDLE_BYTES_MAX)
         self.count = 0
 
     async def stream(
@@ -273,7 +273,7 @@ class DeltaStreams:
             raise TooManyWatches(f"{self.count} streams are open already; retry later")
         shared = self._shared.get(query.key)
         if shared is None:
-            feed = self._idle.pop(query.key, None)
+            feed = self._idle.pop(query.key)
             if feed is None:
                 feed = DeltaFeed(query, self._source.epoch)
             shared = _SharedFeed(feed, hub)
@@ -290,14 +290,9 @@ class DeltaStreams:
                 self._keep_idle(query.key, shared.feed)
 
     def _keep_idle(self, key: Hashable, feed: DeltaFeed) -> None:
-        """Keep a feed without streams, if it is small.
-
-        The one that is idle for longest makes room.
-        """
+        """Keep a feed without streams, if it is small."""
         if len(feed) <= IDLE_ROWS_MAX:
-            self._idle[key] = feed
-            if len(self._idle) > IDLE_FEEDS_MAX:
-                self._idle.popitem(last=False)
+            self._idle.put(key, feed, feed.size_bytes + len(str(key)))
 
 
 def _position(request: web.Request) -> Position | None:

@@ -172,6 +172,11 @@ class DeltaFeed:
         return len(self._rows)
 
     @property
+    def size_bytes(self) -> int:
+        """Estimated memory of query, rows and deltas."""
+        return 4000 + 2000 * len(self._rows) + 100 * len(self._looks) + self._kept_bytes
+
+    @property
     def position(self) -> Position:
         """Position of a client that has received everything."""
         return Position(self._index, self._epoch)

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from functools import lru_cache
 from typing import Final, Protocol
 
 import msgspec
 from aiohttp import web
 
+from raftreg.caches import KIB, memo
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic
 from raftreg.errors import InvalidRequest
@@ -148,7 +148,7 @@ def answer_lines(source: ReadHead, options: ReadOptions) -> bytes:
     return source_lines(source) + (b"X-Cache: MISS\r\n" if missed else b"")
 
 
-@lru_cache(maxsize=256)
+@memo("header_lines", 32 * KIB, lambda _, lines: 200 + len(lines))
 def source_lines(head: ReadHead) -> bytes:
     """Return the header lines about the source. They are cached, since few of them differ."""
     lines = b"X-Consul-KnownLeader: %b\r\nX-Consul-LastContact: %d\r\n" % (

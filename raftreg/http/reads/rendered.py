@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator, Sized
 from dataclasses import dataclass
 from functools import partial
@@ -11,13 +10,15 @@ from io import BytesIO
 from itertools import chain
 from typing import Any, Final
 
+from raftreg.caches import BY_CATALOG, MIB, Cache
 from raftreg.errors import TooLarge
 from raftreg.http.access.denials import Missing
 from raftreg.http.reply import GZIP_BYTES_MIN, GZIP_HEAD, packed
 from raftreg.slices import Busy, Steps, start
 
-RENDERED_ENTRIES_MAX: Final = 4096
-RENDERED_BYTES_MAX: Final = 64 * 1024 * 1024
+RENDERED_BYTES_MAX: Final = BY_CATALOG.limit(MIB, 64 * MIB)
+#: Memory of a response with its query and version, besides their bytes.
+_RESPONSE_BYTES: Final = 600
 #: Size of one body, and half of that of all bodies that are being made.
 BODY_BYTES_MAX: Final = 128 * 1024 * 1024
 
@@ -40,30 +41,21 @@ class Body:
 
 
 class RenderedCache:
-    """Bounded LRU cache of rendered responses. Each query has one entry, for its latest version.
+    """Cache of rendered responses. Each query has one entry, for its latest version.
 
     A version contains the index of the query's result. That is enough, since the index rises
     whenever the result changes, which a property test of the core checks.
 
     Args:
-        entries_max: Largest number of entries.
-        bytes_max: Largest size of all entries with their queries. One of more than half of it is
-            not cached.
+        bytes_max: See `Cache`. An entry of more than half of it is not cached.
 
     Attributes:
         clearings: Number of calls of `clear`. An index identifies a state only between two of them.
     """
 
-    def __init__(
-        self,
-        entries_max: int = RENDERED_ENTRIES_MAX,
-        bytes_max: int = RENDERED_BYTES_MAX,
-    ) -> None:
-        self._entries_max = entries_max
-        self._bytes_max = bytes_max
-        self._bytes = 0
-        #: Version, response and size.
-        self._entries: OrderedDict[Hashable, tuple[Hashable, Any, int]] = OrderedDict()
+    def __init__(self, bytes_max: int | Callable[[], int] = RENDERED_BYTES_MAX) -> None:
+        #: Version and response.
+        self._entries: Cache[Hashable, tuple[Hashable, Any]] = Cache("responses", bytes_max)
         self._unfinished: dict[Hashable, asyncio.Future[Body]] = {}
         self._unfinished_bytes = 0
         self.clearings = 0
@@ -145,26 +137,19 @@ class RenderedCache:
 
     def find(self, query: Hashable, version: Hashable) -> Any:
         """Return the cached response to a query; None if the cache lacks this version."""
-        entry = self._entries.get(query)
-        if entry is None or entry[0] != version:
-            return None
-        self._entries.move_to_end(query)
-        return entry[1]
+        entry = self._entries.recent.get(query) or self._entries.get(query)
+        return None if entry is None or entry[0] != version else entry[1]
 
     def keep(self, query: Hashable, version: Hashable, response: Sized) -> None:
         """Cache a response in place of the query's other version, unless it is too large."""
-        if (old := self._entries.pop(query, None)) is not None:
-            self._bytes -= old[2]
-        size = len(response) + len(str(query))
-        if size <= self._bytes_max // 2:
-            self._entries[query] = (version, response, size)
-            self._bytes += size
-        while len(self._entries) > self._entries_max or self._bytes > self._bytes_max:
-            self._bytes -= self._entries.popitem(last=False)[1][2]
+        size_bytes = _RESPONSE_BYTES + len(response) + len(str(query))
+        if size_bytes <= self._entries.bytes_max // 2:
+            self._entries.put(query, (version, response), size_bytes)
+        else:
+            self._entries.pop(query)
 
     def clear(self) -> None:
         """Remove all entries. Call this when the state was replaced."""
         self.clearings += 1
         self._entries.clear()
         self._unfinished.clear()
-        self._bytes = 0

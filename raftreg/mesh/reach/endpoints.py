@@ -114,6 +114,11 @@ class Endpoints:
         self._admits = stored_filter(expression, HEALTH_ENTRY) if expression else None
         self._known: dict[tuple[str, str], tuple[Rows, Endpoint | None]] = {}
 
+    @property
+    def size_bytes(self) -> int:
+        """Estimated memory of the rows of the last `read`."""
+        return 1500 * len(self._known)
+
     def read(self, catalog: Catalog) -> Generator[None, None, tuple[Endpoint, ...]]:
         """Return the endpoints at the time of the first step, sorted by node and id."""
         pinned, called = catalog.pinned(self._wanted.service), []

@@ -10,11 +10,12 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable
-from functools import cached_property, lru_cache
+from functools import cached_property
 from typing import Final, Self
 
 import msgspec
 
+from raftreg.caches import KIB, memo
 from raftreg.client import REQUEST_ID_HEADER, RegistryClient
 from raftreg.client.transport.connection import Connection
 from raftreg.client.transport.pool import ConnectionPool
@@ -221,7 +222,7 @@ class _Waiting(dict[FirstAttempt, int]):
                 attempt.hand_over()
 
 
-@lru_cache(maxsize=1024)
+@memo("header_lines", 128 * KIB, lambda _, lines: 500 + 2 * len(lines))
 def _header_lines(server: str, headers: Headers) -> str:
     """Return the lines that the client would send, in Latin-1; "" if they are invalid."""
     request = Request(method="GET", path="/", headers=dict(headers), idempotent=True)

@@ -8,7 +8,7 @@ The names of fields may be in any letter case (see `raftreg.schema.coerce`); the
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import lru_cache
+from functools import cache
 from typing import Any, Final
 
 import msgspec
@@ -103,7 +103,7 @@ def entry_filter(kind: str, expression: str) -> Predicate:
     return compile_filter(expression, _filter_fields(kind))
 
 
-@lru_cache(maxsize=32)
+@cache
 def _filter_fields(kind: str) -> Struct:
     return fields_of(KINDS[kind])
 

@@ -14,6 +14,7 @@ import structlog
 from msgspec.structs import replace
 
 from raftreg import slices
+from raftreg.caches import Cache
 from raftreg.core.catalog.frozen import frozen
 from raftreg.core.changes import Topic
 from raftreg.core.datacenters.catalog import RemoteCatalog
@@ -43,15 +44,13 @@ class _Cached(NamedTuple):
     version: Hashable
     rows: PackedRows
     made_s: float
-    size_bytes: int
 
 
 class PackedNames:
     """Cache of packed rows by join and name."""
 
     def __init__(self) -> None:
-        self._cache: dict[tuple[str, Key], _Cached] = {}
-        self._size_bytes = 0
+        self._cache: Cache[tuple[str, Key], _Cached] = Cache("remote_rows", CACHE_BYTES_MAX)
         self._packing: set[tuple[str, Key]] = set()
 
     def get(self, copy: CatalogCopy, join: str, key: Key) -> PackedRows | None:
@@ -64,9 +63,8 @@ class PackedNames:
                 self._packing.add(name)
                 made.add_done_callback(lambda _: self._packing.discard(name))
                 made.add_done_callback(lambda _: copy.hub.publish(topics_of(key)))
-        if (cached := self._cache.pop(name, None)) is None:
+        if (cached := self._cache.get(name)) is None:
             return None
-        self._cache[name] = cached
         if cached.version == version:
             return replace(cached.rows, index=copy.catalog.index)
         is_recent = asyncio.get_running_loop().time() - cached.made_s < _RECENT_S
@@ -76,13 +74,10 @@ class PackedNames:
         self, copy: CatalogCopy, name: tuple[str, Key], version: Hashable
     ) -> slices.Steps[None]:
         rows = yield from _pack(copy.catalog, name[1])
-        old, size_bytes = self._cache.pop(name, None), _NAME_BYTES + sum(map(len, rows.pages))
+        old, size_bytes = self._cache.get(name), _NAME_BYTES + sum(map(len, rows.pages))
         if rows.size_bytes >= ROWS_BYTES_MAX > (old.rows.size_bytes if old else 0):
             _log.warning("remote_service_truncated", remote=copy.name, service=name[1][1])
-        self._cache[name] = _Cached(version, rows, asyncio.get_running_loop().time(), size_bytes)
-        self._size_bytes += size_bytes - (old.size_bytes if old else 0)
-        while self._size_bytes > CACHE_BYTES_MAX:
-            self._size_bytes -= self._cache.pop(next(iter(self._cache))).size_bytes
+        self._cache.put(name, _Cached(version, rows, asyncio.get_running_loop().time()), size_bytes)
 
 
 def topics_of(key: Key) -> tuple[Topic, ...]:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import lru_cache
 from typing import Final
 from urllib.parse import unquote
 
 from aiohttp import web
 
+from raftreg.caches import KIB, memo
 from raftreg.clock import Clock
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import AclToken
@@ -39,7 +39,7 @@ def actor_of(request: web.Request) -> Actor:
     )
 
 
-@lru_cache(maxsize=64)
+@memo("actors", 128 * KIB, lambda given, _: 1000 + sum(map(len, given[1:])))
 def caller_actor(
     principal: Principal | None,
     address: str,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from functools import lru_cache
 from typing import Any, ClassVar, Final, NamedTuple
 
+from raftreg.caches import MIB, memo
 from raftreg.core.access.builtin import MANAGEMENT_NAME, READ_ONLY_NAME, TEMPLATES
 from raftreg.core.access.records import (
     AclPolicy,
@@ -121,7 +121,7 @@ def bind(rule: BindingRule, identity: Identity, table: AclTable, datacenter: str
     return Binding(right, f"{kind} {name}".rstrip())
 
 
-@lru_cache(maxsize=1024)
+@memo("filters", 4 * MIB, lambda given, _: 1000 + 40 * len(given[0]))
 def _selector(text: str) -> Predicate:
     return stored_filter(text, _ANY_CLAIMS, strict=True)
 

@@ -73,12 +73,16 @@ async def test_the_last_answer_outlives_the_servers(monkeypatch: pytest.MonkeyPa
 
 async def test_what_is_remembered_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """The name that was not asked for longest is forgotten first."""
-    monkeypatch.setattr(dns_backends, "KEPT_MAX", 2)
+    limits = [1 << 20]
+    monkeypatch.setattr(dns_backends, "KEPT_BYTES_MAX", lambda: min(limits))
     async with scripted(says(FOUND)) as server, client_of(server.address) as client:
         execute = PreparedQueryClient(client, "n1")
         for name in ("a", "b", "a", "c"):
             await execute(name, "")
-    assert list(execute._kept) == [("", "a"), ("", "c")]
+            limits.append(execute._kept.size_bytes * 5 // 2)
+    for _ in range(2):
+        list(execute._kept.expire())  # an outage may come at any time
+    assert list(dict(execute._kept.items())) == [("", "a"), ("", "c")]
 
 
 async def test_a_stock_client_through_an_agent(eventually: Any) -> None:

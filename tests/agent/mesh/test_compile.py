@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from raftreg import caches
 from raftreg.core.commands import ConfigSet
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.local_upstreams import parse_upstream
@@ -130,6 +131,21 @@ def test_a_sidecar_calls_what_it_was_registered_for(mesh: Mesh) -> None:
         "more": ("127.0.0.1", 0, "http"),
     }
     assert config.endpoints["far.default.default.dc2"] == ()
+
+
+def test_the_parts_of_a_former_release_end_with_it(mesh: Mesh) -> None:
+    parts = []
+    for release in range(80):
+        rows = (instance(each, node="n1", meta={"version": f"v{release}"}) for each in range(100))
+        mesh.host("n1", *rows)
+        subsets = {f"v{release}": {"Filter": f"Service.Meta.version == v{release}"}}
+        mesh.configure("service-resolver", "api", Subsets=subsets, DefaultSubset=f"v{release}")
+        assert [len(each) for each in mesh.config("api").endpoints.values()] == [100]
+        parts.append(len(mesh.compiler._shared))
+    assert parts[-1] == parts[0] > 0
+    for _ in range(2):
+        list(caches.sweep())
+    assert not mesh.compiler._shared
 
 
 def test_a_registered_upstream_may_name_a_subset(mesh: Mesh) -> None:

@@ -142,6 +142,9 @@ def large() -> PackedCatalog:
 
 def test_only_lookups_fill_the_cache_and_only_to_its_limit(large, monkeypatch):
     monkeypatch.setattr(packed_table, "CACHE_BYTES_MAX", 20_000)
+    assert not large.packed_instances._cache
+    large.packed_instances.clear_cache()  # with the new limit
+    assert large.instance_count == 500
     assert len(large.all_services()) == len(large.all_checks()) == 500
     assert len(frozen(large).instances("web")) == 500
     assert not large.packed_instances._cache

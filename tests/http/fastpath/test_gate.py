@@ -12,6 +12,7 @@ from raftreg.errors import NoLeader, RaftregError
 from raftreg.http.fastpath import router as router_module
 from raftreg.http.fastpath.gate import ReadGate
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRouter, HeaderCache
+from raftreg.http.params import query_from
 
 
 class Reader:
@@ -131,22 +132,33 @@ async def test_a_bug_takes_one_connection_and_not_the_process() -> None:
 
 def test_tables_are_bounded_in_number_and_size(monkeypatch: pytest.MonkeyPatch) -> None:
     """However many different requests come, and however long they are."""
+    monkeypatch.setattr(router_module, "LINES_BYTES_MAX", 30_000)
+    monkeypatch.setattr(router_module, "BLOCKS_BYTES_MAX", 15_000)
     router = FastRouter([FastEndpoint(b"GET", b"/a", lambda _name, _text: Reader())])
     heads = HeaderCache(lambda _host: True)
-    for number in range(router_module.LINES_KEPT_MAX + 10):
+    for number in range(50):
         assert router.route(b"GET /a%d HTTP/1.1" % number) is not None
-    assert len(router.lines) == router_module.LINES_KEPT_MAX
+    assert 10 < len(router.lines) < 20
     long = b"x" * 4000
     assert router.route(b"GET /a" + long + b" HTTP/1.1") is not None
     assert heads.read(b"\r\nHost: x\r\nUser-Agent: " + long + b"\r\n\r\n") is not None
-    assert max(map(len, router.lines)) <= router_module.LINE_KEPT_BYTES_MAX
+    assert max(map(len, router.lines.recent)) <= router_module.LINE_KEPT_BYTES_MAX
     assert not heads.known
-    monkeypatch.setattr(router_module, "BLOCKS_KEPT_BYTES_MAX", 10_000)
     blocks = [b"\r\nHost: x\r\nX-Consul-Token: %040d\r\n\r\n" % number for number in range(50)]
     for block in blocks:
         assert heads.read(block) is not None
-    assert list(heads.known) == blocks[-len(heads.known) :]
+    assert list(dict(heads.known.items())) == blocks[-len(heads.known) :]
     assert 10 < len(heads.known) < 20
+
+
+def test_a_watch_leaves_only_its_last_index_in_the_caches() -> None:
+    router = FastRouter([FastEndpoint(b"GET", b"/v1/", lambda _name, text: query_from(text))])
+    for index in range(34_000):
+        line = b"GET /v1/health/service/web?stale&index=%d HTTP/1.1" % index
+        assert router.route(line)["index"] == str(index)
+    assert len(router.lines) == 1
+    assert router.route(line) is router.route(line)
+    assert query_from("stale&index=1") is not query_from("stale&index=1")
 
 
 async def test_a_paced_gate_saves_up_confirmations_for_a_second_only(

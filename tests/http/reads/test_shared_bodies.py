@@ -22,7 +22,7 @@ async def data(*arguments):
 
 
 async def test_each_version_is_rendered_once_and_the_oldest_query_is_dropped():
-    cache = RenderedCache(entries_max=2)
+    cache = RenderedCache(bytes_max=2000)
     assert await data(cache, "a", 1, b"1") == await data(cache, "a", 1, b"never") == b"1"
     assert await data(cache, "a", 2, b"2") == b"2"
     await data(cache, "b", 1, b"b")
@@ -34,7 +34,7 @@ async def test_each_version_is_rendered_once_and_the_oldest_query_is_dropped():
     ("query", "body"), [("a", b"x" * 500), ("a" * 500, b"x")], ids=["body", "query"]
 )
 async def test_a_large_entry_is_not_cached(query, body):
-    cache = RenderedCache(bytes_max=800)
+    cache = RenderedCache(bytes_max=2000)
     await data(cache, query, 1, body)
     assert await data(cache, query, 1, b"again") == b"again"
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 import enum
 import inspect
 import re
-from functools import lru_cache
+from functools import cache
 from types import UnionType
 from typing import (
     Annotated,
@@ -110,7 +110,7 @@ def seconds(least_s: float, most_s: float) -> Limits:
     return Limits(ge=least_s, le=most_s, extra={DURATION: True})
 
 
-@lru_cache(maxsize=256)
+@cache
 def _ranges(settings: type[Settings]) -> dict[str, tuple[float, float]]:
     """Return the least and the greatest value of each field that is a number."""
     found: dict[str, tuple[float, float]] = {}
