@@ -341,6 +341,12 @@ class ReapTombstones(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     up_to_index: int
 
 
+class VersionsTrim(msgspec.Struct, frozen=True, kw_only=True, tag="versions-trim"):
+    """Drops the oldest former versions of configuration entries beyond a size."""
+
+    bytes_max: int
+
+
 class KVExpire(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="kv-expire"):
     """Deletes keys whose TTL has run out, those with the earliest deadline first.
 
@@ -440,6 +446,7 @@ Command = (
     | QueryDelete
     | CoordinateUpdate
     | ReapTombstones
+    | VersionsTrim
     | RestoreChunk
     | EventFire
     | KVExpire

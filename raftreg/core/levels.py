@@ -75,6 +75,8 @@ DATACENTERS: Final = 3
 LOGIN: Final = 3
 #: Commands with a `Declaration.flaw` are refused, and a refused host leaves no policy.
 FLAWS: Final = 4
+#: The leader limits the memory of the former versions of configuration entries.
+TRIMMED_VERSIONS: Final = 4
 #: A replaced root of the mesh also has a deadline by the wall clock.
 ROOT_DEADLINES: Final = 4
 #: An invitation has the addresses of its servers.

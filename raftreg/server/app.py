@@ -312,7 +312,7 @@ class RegistryServer:
         )
         bootstrap = BootstrapEntries(settings.config_entries_dir, replica, machine, clock)
         access = AccessUpkeep(settings.acl, machine, clock, make_id, replica.cluster_time_ms)
-        self._upkeep = Upkeep(replica, machine, clock, make_id, bootstrap, access)
+        self._upkeep = Upkeep(replica, machine, clock, make_id, bootstrap, access, self.quota)
         self._store = SharedStore(
             Consul(settings.consul, settings.http, clock, rng),
             self.reads,
@@ -493,6 +493,7 @@ class RegistryServer:
             "issuers": self._issuers.run,
             "token uses": self._uses.run,
             "rollouts": self.rollouts.run,
+            "orphaned rollouts": self.rollouts.orphans.run,
             "dates": self.dates.run,
             "chaos experiments": self.chaos.run,
             "coordinates": self._coordinates.run,

@@ -1,7 +1,7 @@
 """Upkeep of the registry by its leader.
 
-It writes the cluster id and the first entries, deletes old tombstones, turns access control on,
-removes replaced roots of the mesh, and deregisters the hosts of removed servers.
+It writes the cluster id and the first entries, deletes old tombstones and versions, turns access
+control on, removes replaced roots of the mesh, and deregisters the hosts of removed servers.
 """
 
 from __future__ import annotations
@@ -15,8 +15,9 @@ import structlog
 
 from raftreg.background import keep_running, logged_errors
 from raftreg.clock import Clock
+from raftreg.core import levels
 from raftreg.core.changes import ALL, Topic, fold
-from raftreg.core.commands import Command, ConfigSet, Deregister, ReapTombstones
+from raftreg.core.commands import Command, ConfigSet, Deregister, ReapTombstones, VersionsTrim
 from raftreg.core.identity import identity_entry, identity_of
 from raftreg.core.results import Outcome, Refused
 from raftreg.errors import RaftregError
@@ -26,6 +27,7 @@ from raftreg.schema.servers import HTTP_META
 from raftreg.server.access.upkeep import AccessUpkeep
 from raftreg.server.config.bootstrap_entries import BootstrapEntries
 from raftreg.server.history.actors import by_servers
+from raftreg.server.limits.quota import Quota
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.mesh.root_expiry import due_command
 from raftreg.server.writes import propose_in_term
@@ -49,6 +51,7 @@ class Upkeep:
         new_id: Makes a random UUID.
         bootstrap: Configuration entries of a new cluster.
         access: Duties for access control.
+        quota: Limits the former versions of entries.
     """
 
     def __init__(
@@ -59,7 +62,9 @@ class Upkeep:
         new_id: Callable[[], str],
         bootstrap: BootstrapEntries,
         access: AccessUpkeep,
+        quota: Quota,
     ) -> None:
+        self._quota = quota
         self._replica = replica
         self._machine = machine
         self._clock = clock
@@ -135,6 +140,7 @@ class Upkeep:
             ("first entries", self._write_first_entries),
             ("access control", self._keep_access_control),
             ("tombstones", self._reap_tombstones),
+            ("versions of entries", self._trim_versions),
         ):
             with logged_errors(name, RaftregError):
                 await part(term)
@@ -177,6 +183,19 @@ class Upkeep:
             self._reaped_index = up_to
             await self._propose(ReapTombstones(up_to_index=up_to), term)
 
+    async def _trim_versions(self, term: int) -> None:
+        """Drop old versions of entries, in steps that are short and leave room for many writes."""
+        while self._has_too_many_versions():
+            step_bytes = self._quota.versions_bytes_max // 16 + 1
+            left_bytes = self._machine.state.config_history.former_bytes - step_bytes
+            if (await self._propose(VersionsTrim(bytes_max=left_bytes), term)).result is not True:
+                return
+
+    def _has_too_many_versions(self) -> bool:
+        state = self._machine.state
+        is_over = state.config_history.former_bytes > self._quota.versions_bytes_max
+        return is_over and state.level >= levels.TRIMMED_VERSIONS
+
     async def _propose(self, command: Command, term: int) -> Outcome:
         return await propose_in_term(
             self._replica, command, term, by_servers(self._clock, "upkeep")
@@ -187,10 +206,12 @@ class Upkeep:
         self._wake.set()
 
     def _changed(self, topics: tuple[Topic, ...], *_: object) -> None:
-        """Start again after a restored snapshot.
+        """Start again after a restored snapshot, and with too many versions of entries.
 
         The snapshot may hold other tombstones, and no cluster id.
         """
         if ALL in topics:
             self._reaped_index = 0
+            self._wake.set()
+        elif self._term is not None and self._has_too_many_versions():
             self._wake.set()

@@ -128,6 +128,7 @@ async def mesh(write):
     await write("PUT /v1/mesh/rollouts/{service}/resume", "web")
     await write("PUT /v1/mesh/rollouts/{service}/promote", "web")
     await write("PUT /v1/mesh/rollouts/{service}/undo", "web")
+    await write("DELETE /v1/mesh/rollouts/{service}", "web")
     await write("PUT /v1/mesh/chaos/cluster", body={"Enabled": True})
 
 

@@ -203,6 +203,7 @@ def _calls(size: Size) -> Iterator[Request]:
     yield Request(f"GET {rollout}")
     for verb in ("pause", "resume", "promote", "undo"):
         yield Request(f"PUT {rollout}/{verb}")
+    yield Request(f"DELETE {rollout}")
     yield Request(f"GET {rollout}/history")
 
 

@@ -278,6 +278,21 @@ async def undo(
 rollout.add_command(undo, "abort")
 
 
+@rollout.command()
+@click.argument("service")
+@with_author
+@with_client
+async def delete(call: Call, service: str, author_headers: Mapping[str, str]) -> None:
+    """Delete a rollout that has ended, or whose service is gone.
+
+    Its split stays if the service has instances, or routing that a person has written.
+    """
+    path = f"{PATH}/{segment(service)}"
+    await call.client.request("GET", path)  # fails for a mistyped name
+    await call.client.request("DELETE", path, headers=author_headers)
+    call.show({"Deleted": service}, f"The rollout of {service} was deleted.")
+
+
 async def _command(
     call: Call, service: str, action: str, author_headers: Mapping[str, str], **params: str
 ) -> None:

@@ -10,11 +10,12 @@ from raftreg.core.commands import (
     ConfigSet,
     IntentionDelete,
     IntentionSet,
+    VersionsTrim,
 )
 from raftreg.core.config import entry_writes, intention_writes
 from raftreg.core.config.entries import DATACENTERS, SHARED_KEYS
 from raftreg.core.declaration import Declaration
-from raftreg.core.levels import FIRST
+from raftreg.core.levels import FIRST, TRIMMED_VERSIONS
 from raftreg.core.limits import effort, growth
 from raftreg.core.limits import rules as limits
 from raftreg.core.state import State
@@ -66,4 +67,10 @@ COMMANDS: Final = (
         stores=growth.of_intention,
     ),
     Declaration(IntentionDelete, intention_writes.delete, level=FIRST, effort=effort.unknown),
+    Declaration(
+        VersionsTrim,
+        lambda state, command, _: state.config_history.trim(command.bytes_max),
+        level=TRIMMED_VERSIONS,
+        effort=effort.unknown,
+    ),
 )

@@ -25,7 +25,8 @@ from raftreg.core.limits.sizes import ROW_BYTES, size_of
 from raftreg.model import ConfigEntry
 
 FORMER_MAX = 100  #: versions of an entry besides the current one
-BYTES_MAX = 32 << 20  #: of all former versions
+#: Of all former versions. `apply` limits their encoded size, and the leader their memory (`trim`).
+BYTES_MAX = 32 << 20
 CHANGED_MAX = 6  #: paths in `Version.changed`
 PATH_CHARS_MAX = 100
 #: Secret fields: never shown, and not stored in former versions.
@@ -119,8 +120,20 @@ class History:
 
     @property
     def size_bytes(self) -> int:
-        """Size of all versions (`raftreg.core.limits.sizes`)."""
-        return self._size_bytes + ROW_BYTES * len(self._former) + self._present_bytes
+        """Size of the current versions (`raftreg.core.limits.sizes`)."""
+        return self._present_bytes
+
+    @property
+    def former_bytes(self) -> int:
+        """Size of the former versions. The quota leaves them out, since no user can delete them."""
+        return self._size_bytes + ROW_BYTES * len(self._former)
+
+    def trim(self, bytes_max: int) -> bool:
+        """Drop the oldest versions until `former_bytes` is within a limit; False if it was."""
+        before = len(self._former)
+        while self._former and self.former_bytes > bytes_max:
+            self._forget(*next(iter(self._former)))
+        return len(self._former) < before
 
     def written(
         self, old: ConfigEntry | None, new: ConfigEntry, stamp: Stamp, restored: int | None

@@ -173,15 +173,16 @@ def _write(
     return ConfigSet(entry=ConfigEntry(kind=kind, name=name, body=dict(body)), cas=cas)
 
 
-def _entry(table: ConfigTable, kind: str, service: str) -> ConfigEntry | None:
+def entry_of(table: ConfigTable, kind: str, service: str) -> ConfigEntry | None:
+    """Return an entry of a service, in any letter case of its name."""
     return table.get((kind, table.spelling(kind, service)))
 
 
 def _body(table: ConfigTable, kind: str, service: str) -> Mapping[str, Any] | None:
-    entry = _entry(table, kind, service)
+    entry = entry_of(table, kind, service)
     return None if entry is None else entry.body
 
 
 def _index(table: ConfigTable, kind: str, service: str) -> int:
-    entry = _entry(table, kind, service)
+    entry = entry_of(table, kind, service)
     return 0 if entry is None else entry.modify_index

@@ -91,6 +91,10 @@ class Settling:
     def __init__(self) -> None:
         self._since_s: dict[str, float] = {}
 
+    def keep(self, services: set[str]) -> None:
+        """Forget all other services."""
+        self._since_s = {name: at_s for name, at_s in self._since_s.items() if name in services}
+
     def is_due(self, stored: StoredRollout, only_new: bool, now_s: float) -> bool:
         """Return whether only the new version had instances for `SETTLE_S`; then begin again.
 

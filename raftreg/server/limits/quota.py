@@ -12,6 +12,7 @@ from typing import Final
 
 from raftreg.core.apply import DECLARATIONS
 from raftreg.core.commands import Command
+from raftreg.core.config import entry_history
 from raftreg.core.limits.growth import Purpose
 from raftreg.errors import StoreFull
 from raftreg.quota import QUOTA_BYTES_DEFAULT, StoreUsage
@@ -24,6 +25,8 @@ from raftreg.server.machine import RegistryMachine
 OUTPUTS_SHARE: Final = 1 / 4
 #: Share of the quota by which sessions and the catalog may exceed it. Locks may use half of that.
 RESERVE_SHARE: Final = 1 / 8
+#: Former versions of configuration entries may take this share beside the quota.
+VERSIONS_SHARE: Final = 1 / 8
 
 
 class Quota:
@@ -62,6 +65,12 @@ class Quota:
         """The quota in force."""
         disk_bytes = sys.maxsize if self.disk_bytes is None else self.disk_bytes
         return min(self._setting_bytes, self.memory_bytes, disk_bytes)
+
+    @property
+    def versions_bytes_max(self) -> int:
+        """The limit of the former versions of entries. A full disk does not lower it."""
+        share_bytes = int(min(self._setting_bytes, self.memory_bytes) * VERSIONS_SHARE)
+        return min(share_bytes, entry_history.BYTES_MAX)
 
     def usage(self) -> StoreUsage:
         """Return the present size and quota."""

@@ -64,6 +64,15 @@ def new_rollout(obj: object) -> Rollout:
     )
 
 
+def check_ended(old: StoredRollout | None) -> None:
+    """Raise `Conflict` if a rollout runs."""
+    if old is not None and old.rollout.runs:
+        raise Conflict(
+            f'a rollout of "{old.service}" to "{old.rollout.new}" is at {old.rollout.share:g} %: '
+            "undo or promote it first"
+        )
+
+
 def check_start(state: State, service: str, old: StoredRollout | None) -> None:
     """Check that a rollout of a service can start.
 
@@ -71,11 +80,7 @@ def check_start(state: State, service: str, old: StoredRollout | None) -> None:
         Conflict: A rollout runs, or there are too many.
         InvalidRequest: The versions of this service can't be compared.
     """
-    if old is not None and old.rollout.runs:
-        raise Conflict(
-            f'a rollout of "{service}" to "{old.rollout.new}" is at {old.rollout.share:g} %: undo '
-            "or promote it first"
-        )
+    check_ended(old)
     if number := open_experiment(state.config, service):
         raise Conflict(f'experiment {number} hits "{service}" now: raftreg chaos stop {number}')
     if sum(each.rollout.runs for each in stored_rollouts(state.config)) >= ROLLOUTS_MAX:

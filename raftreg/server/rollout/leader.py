@@ -43,6 +43,7 @@ from raftreg.server.machine import RegistryMachine
 from raftreg.server.mesh.call_records import CallRecords
 from raftreg.server.rollout.instances import Instances, InstanceTable
 from raftreg.server.rollout.json import is_sticky
+from raftreg.server.rollout.orphans import OrphanedRollouts
 from raftreg.server.writes import propose_in_term
 
 TICK_S: Final = 2.0
@@ -80,11 +81,15 @@ class RolloutLeader:
         machine: Holds the rollouts.
         records: Receives the reports of proxies. Its thread compares the versions.
         clock: Source of time.
+
+    Attributes:
+        orphans: Deletes rollouts. It needs a task of its own, so that it delays no verdict.
     """
 
     def __init__(
         self, replica: ReplicaAPI, machine: RegistryMachine, records: CallRecords, clock: Clock
     ) -> None:
+        self.orphans = OrphanedRollouts(replica, machine, clock)
         self._replica = replica
         self._machine = machine
         self._records = records
@@ -141,6 +146,7 @@ class RolloutLeader:
                 await self._finish(stored, now_s, term)
         if not running:
             self._reports.clear()
+            self._progress = {}
             return
         progress, saves = self._progress, now_s - self._saved_s >= SAVE_EVERY_S
         traffic = await self._traffic() if saves else None
@@ -176,6 +182,7 @@ class RolloutLeader:
         if self._read is None or self._read[0] is not table or self._read[1] != table.writes:
             self._read = table, table.writes, list(stored_rollouts(table))
             self._instances.keep({each.service for each in self._read[2]})
+            self._settling.keep({each.service for each in self._read[2] if not each.rollout.runs})
         return self._read[2]
 
     async def _finish(self, stored: StoredRollout, now_s: float, term: int) -> None:

@@ -21,9 +21,10 @@ from raftreg.errors import Conflict, NotFound
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
 from raftreg.http.operation import DATACENTER, AnyOf, Flag, Param, Unsigned, operation
 from raftreg.http.params import ReadOptions, parse_uint
-from raftreg.http.reply import Reply
+from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
+from raftreg.mesh.rollout.ending import deletion, is_orphan
 from raftreg.mesh.rollout.entries import (
     Bodies,
     StoredRollout,
@@ -51,6 +52,7 @@ from raftreg.server.handlers import Context, Endpoints, ReadRequest
 from raftreg.server.mesh.call_records import CallRecords
 from raftreg.server.rollout.instances import has_instances
 from raftreg.server.rollout.json import (
+    check_ended,
     check_start,
     is_sticky,
     new_rollout,
@@ -91,6 +93,7 @@ class Rollouts(Endpoints):
             web.get(PREFIX, self.all),
             web.get(_SERVICE, self.read),
             web.put(_SERVICE, self.start),
+            web.delete(_SERVICE, self.delete),
             web.put(f"{_SERVICE}/pause", self.pause),
             web.put(f"{_SERVICE}/resume", self.resume),
             web.put(f"{_SERVICE}/promote", self.promote),
@@ -266,6 +269,27 @@ class Rollouts(Endpoints):
             return new, restored
 
         return await self._change(request, service, restore)
+
+    @operation(
+        "Deletes a rollout that has ended, or whose service is gone",
+        tag="mesh",
+        about="Its split stays if the service has instances, or routing that a person has written.",
+        needs=_WRITE,
+        query=(DATACENTER, *STAMP),
+        answer=bool,
+        also={409: "the rollout is in progress"},
+    )
+    async def delete(self, request: web.Request) -> Reply:
+        """Delete the rollout, if there is one."""
+        await self._context.reads.ready(ReadOptions())
+        state = self._context.reads.state
+        stored = stored_rollout(state.config, _service(request))
+        if stored is None:
+            return Reply(TRUE)
+        if not is_orphan(state, stored):
+            check_ended(stored)
+        command = deletion(state, stored, stamp_of(request, self._context.clock.wall()))
+        return Reply(TRUE, head=write_head(await self._context.writes.run(request, command)))
 
     @operation(
         "Lists the changes of a service's rollouts",

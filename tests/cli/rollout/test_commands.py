@@ -114,6 +114,7 @@ def test_a_rollout_by_hand(raftreg_here):
     assert f"revision {revision} was restored" in ran.out
     assert remaining not in ran.out
     assert raftreg_here("rollout", "status", "unknown").code == 4
+    assert [raftreg_here("rollout", "delete", "rolled").code for _ in range(2)] == [0, 4]
 
 
 @pytest.mark.parametrize(

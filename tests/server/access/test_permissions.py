@@ -300,6 +300,7 @@ TRIES = {
     "PUT /v1/mesh/rollouts/{service}/promote": [
         Try("/v1/mesh/rollouts/web/promote", service("write"))
     ],
+    "DELETE /v1/mesh/rollouts/{service}": [Try("/v1/mesh/rollouts/web", service("write"))],
     "PUT /v1/mesh/rollouts/{service}/undo": [Try("/v1/mesh/rollouts/web/undo", service("write"))],
     "PUT /v1/internal/mesh/report": [Try("/v1/internal/mesh/report", node("write"))],
     "GET /v1/agent/metrics": [Try("/v1/agent/metrics", rule("agent", "s1", "read"))],

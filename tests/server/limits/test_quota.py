@@ -286,3 +286,17 @@ def test_the_disks_of_a_majority_decide(sizes, expected):
 def test_a_full_store_can_be_restored():
     """With a margin for everything that exceeds the quota."""
     assert 2 * QUOTA_BYTES_DEFAULT <= RESTORE_BYTES_MAX
+
+
+async def test_old_versions_of_entries_give_way(small):
+    state = small.machine.state
+    empty_bytes = state.size_bytes
+    for batch in range(12):
+        entries = [defaults(f"s{batch}-{number}", "http") for number in range(100)]
+        names = [{"Kind": each["Kind"], "Name": each["Name"]} for each in entries]
+        for verb, bodies in (("Write", entries), ("Delete", names)):
+            operations = [{verb: each} for each in bodies]
+            await small.json("PUT", "/v1/mesh/config", json={"Operations": operations})
+    assert state.size_bytes == empty_bytes
+    await eventually(lambda: state.config_history.former_bytes <= QUOTA_BYTES / 8)
+    assert len(state.config_history.versions(("service-defaults", "s11-99"), None)) == 2

@@ -263,6 +263,7 @@ BODIES: dict[str, Callable[[Draw], Any]] = {
             "PUT /v1/session/destroy/{id}",
             "PUT /v1/session/renew/{id}",
             "DELETE /v1/query/{id}",
+            "DELETE /v1/mesh/rollouts/{service}",
             "PUT /v1/event/fire/{name}",
             "DELETE /v1/config/{kind}/{name}",
             "PUT /v1/mesh/config/{kind}/{name}/restore",

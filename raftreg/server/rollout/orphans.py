@@ -1,0 +1,101 @@
+"""Deletes the rollouts of services that no longer exist, and the keys of deleted rollouts.
+
+The time at which a rollout lost its service is stored under a key, so that it outlasts leaders.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+import structlog
+
+from raftreg import slices
+from raftreg.clock import Clock
+from raftreg.core import reads
+from raftreg.core.commands import Command, KVOp, KVVerb
+from raftreg.core.config.entries.rollout import ROLLOUT
+from raftreg.core.config.entry_history import Stamp
+from raftreg.core.kv.reserved_keys import ROLLOUTS
+from raftreg.core.results import Refused
+from raftreg.errors import RaftregError
+from raftreg.mesh.rollout.ending import deletion, is_orphan, kept_s
+from raftreg.mesh.rollout.entries import StoredRollout, stored_rollout
+from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.server.history.actors import by_servers
+from raftreg.server.machine import RegistryMachine
+from raftreg.server.writes import propose_in_term
+
+LOOK_EVERY_S: Final = 60.0
+#: One leader must have seen an orphan for so long: after an outage, instances register again.
+GRACE_S: Final = 600.0
+#: The flags of such a key are the Unix time since which a revision of a rollout is an orphan.
+_SINCE_KEY: Final = ROLLOUTS + "{0.service}/unused-{0.index}"
+
+_log = structlog.get_logger("raftreg.server.rollouts")
+
+
+class OrphanedRollouts:
+    """Deletes rollouts while this server leads."""
+
+    def __init__(self, replica: ReplicaAPI, machine: RegistryMachine, clock: Clock) -> None:
+        self._replica = replica
+        self._machine = machine
+        self._clock = clock
+        #: Monotonic time at which this leader has first seen each orphan, by its key.
+        self._seen_s: dict[str, float] = {}
+        replica.on_role_change(lambda *_: self._seen_s.clear())
+
+    async def run(self) -> None:
+        """Look for orphans until cancelled."""
+        while True:
+            await asyncio.sleep(LOOK_EVERY_S)
+            try:
+                await self.look()
+            except RaftregError as error:
+                _log.info("rollouts_deleted_later", reason=error.message)
+
+    async def look(self) -> None:
+        """Write all changes that are due. Raises `RaftregError` if one was perhaps not written."""
+        status = self._replica.status()
+        if status.role is not Role.LEADER:
+            return
+        orphans, now_s = await slices.finish(self._orphans()), self._clock.monotonic()
+        self._seen_s = {key: self._seen_s.get(key, now_s) for key in orphans}
+        for key, stored in orphans.items():
+            if now_s - self._seen_s.get(key, now_s) >= GRACE_S:
+                await self._propose(self._due(key, stored), status.term)
+        state = self._machine.state
+        for row in reads.kv_list(state, ROLLOUTS).value:
+            is_record = (ROLLOUT, row.key.removeprefix(ROLLOUTS)) in state.config
+            if not is_record and row.key not in orphans:
+                await self._propose(KVOp(verb=KVVerb.DELETE, key=row.key), status.term)
+
+    def _orphans(self) -> slices.Steps[dict[str, StoredRollout]]:
+        state, found = self._machine.state, {}
+        for service in list(state.config.names(ROLLOUT)):
+            if (stored := stored_rollout(state.config, service)) and is_orphan(state, stored):
+                found[_SINCE_KEY.format(stored)] = stored
+            yield
+        return found
+
+    def _due(self, key: str, stored: StoredRollout) -> Command | None:
+        """Return the command that deletes an orphan or starts its time; None if neither is due."""
+        state, now_s = self._machine.state, int(self._clock.wall())
+        if stored_rollout(state.config, stored.service) != stored or not is_orphan(state, stored):
+            return None  # it has changed during an earlier proposal
+        since = reads.kv_get(state, key).value
+        if (now_s - since.flags if since else 0) < kept_s(state, stored.service):
+            return None if since else KVOp(verb=KVVerb.SET, key=key, flags=now_s)
+        del self._seen_s[key]  # a refused deletion is retried after another `GRACE_S`
+        author, reason = f"rollout {stored.rollout.number}", "the service has no instances any more"
+        return deletion(
+            state, stored, Stamp(author=author, message=reason, written_ms=now_s * 1000)
+        )
+
+    async def _propose(self, command: Command | None, term: int) -> None:
+        if command is not None:
+            actor = by_servers(self._clock, "rollout")
+            outcome = await propose_in_term(self._replica, command, term, actor)
+            if isinstance(outcome.result, Refused):  # another service's route needs its subsets
+                _log.debug("rollout_not_deleted", reason=outcome.result.message)
