@@ -9,7 +9,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from prometheus_client.parser import text_string_to_metric_families
 
-from raftreg.dataplane.telemetry.calls import CELLS_MAX, IDLE_WINDOWS, TALLY_MAX, CallMeter, Tally
+from raftreg.dataplane.telemetry.calls import CELLS_MAX, IDLE_S, TALLY_MAX, CallMeter, Tally
 from raftreg.dataplane.telemetry.families import PoolUse
 from raftreg.dataplane.telemetry.telemetry import Telemetry
 from raftreg.mesh.events import CallEnded, Result
@@ -17,7 +17,7 @@ from raftreg.mesh.histogram import Histogram
 from raftreg.mesh.resilience.retry_planner import Plan
 from raftreg.mesh.stats.traffic import OTHERS, CodeClass
 from raftreg.mesh.types import Call, Outcome, Reason
-from tests.dataplane.mesh_stand import BAD, OK, RESET, Stand
+from tests.dataplane.mesh_stand import BAD, OK, RESET, Stand, config
 
 PLAN = Plan(delays_s=(0.2,), recovered_share=0.9, repeats_expected=1.0, wait_expected_s=0.2)
 
@@ -173,10 +173,10 @@ def test_names_that_nobody_uses_make_room() -> None:
     meter.tell(ended(source="0", status=404))
     for number in range(CELLS_MAX):
         meter.tell(ended(source=str(number)))
-    for _ in range(IDLE_WINDOWS + 1):
+    for now_s in (0, IDLE_S):
         meter.tell(ended(source="0"))
         meter.take()
-        meter.end_window()
+        meter.end_idle(now_s, {}, "")
     assert {(cell.key.source, cell.label) for cell in meter} == {("0", "200"), ("0", "404")}
     meter.tell(ended(source="late"))
     assert {cell.key.source for cell in meter} == {"0", "late"}
@@ -195,3 +195,23 @@ def test_durations_are_counted_as_histograms_do(durations: list[float]) -> None:
     assert sums.latency.counts == known.counts
     assert sums.latency.max_ns == known.max_ns
     assert math.isclose(sums.latency.sum_s, known.sum_s, rel_tol=1e-6, abs_tol=1e-6)
+
+
+def test_idle_series_end_with_their_upstream() -> None:
+    stand = Stand("api", "preview")
+    for name in ("api", "preview"):
+        stand.call(RESET, OK, upstream=name)
+    stand.serve(OK, source="preview")
+    stand.engine.apply(config("api", revision="r2"))
+
+    def names_after(seconds: float, label: str) -> set[str]:
+        stand.clock.advance(seconds)
+        stand.telemetry.take()
+        samples = (each for family in stand.telemetry.collect() for each in family.samples)
+        return {each.name for each in samples if label in each.labels.values()}
+
+    lasting = names_after(0, "api")
+    assert "raftreg_mesh_attempt_failures_total" in names_after(IDLE_S - 60, "preview")
+    assert names_after(61, "preview") == set()
+    assert names_after(7 * 86_400, "api") == lasting
+    assert "raftreg_mesh_requests_total" not in names_after(86_400, "api")

@@ -3,15 +3,14 @@
 Each combination of source, destination, route and status has a cell. A cell counts since the last
 call of `take`, which adds the counts to the cell's total: Prometheus needs totals since the start,
 the registry needs windows. Clients can choose some of the names, so there are at most `CELLS_MAX`
-cells. Further combinations are counted under "*", and unused cells are removed when space runs
-short.
+cells. Further combinations are counted under "*". Idle counters end.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import defaultdict
-from collections.abc import Iterator
+from collections import Counter, defaultdict
+from collections.abc import Callable, Container, Iterator, Mapping
 from typing import Final, cast
 
 from raftreg.mesh.events import (
@@ -37,8 +36,10 @@ from raftreg.mesh.types import Failure, Outcome
 CELLS_MAX: Final = 2000
 #: Limit on the combinations of names in one `Tally`.
 TALLY_MAX: Final = 1000
-#: Number of windows without a call after which a cell may be removed.
-IDLE_WINDOWS: Final = 200
+#: A counter ends when it has not changed for this time.
+IDLE_S: Final = 600.0
+#: The same while its names are configured: `rate()` misses the first count of a new series.
+CONFIGURED_IDLE_S: Final = 8 * 86_400.0
 _NS_PER_S: Final = 1_000_000_000
 #: Upper bounds of all histogram buckets except the last one, which has none.
 _BOUNDS_S: Final = tuple(upper_bound_s(bucket) for bucket in range(BUCKETS - 1))
@@ -47,8 +48,39 @@ NO_RESPONSE: Final = 0
 TCP: Final = -1
 
 
-class Tally(dict[tuple[str, ...], int]):
+_Names = tuple[str, ...]
+
+
+class _IdleTimes:
+    """The times at which counters have last changed."""
+
+    def __init__(self) -> None:
+        self._since_s: dict[tuple[_Names, int], float] = {}
+
+    def ended(
+        self, counts: Mapping[_Names, int], now_s: float, is_configured: Callable[[_Names], bool]
+    ) -> set[_Names]:
+        """Note the present counts, and return the counters that end now."""
+        before, self._since_s, ended = self._since_s, {}, set()
+        for names, count in counts.items():
+            since_s = before.get((names, count), now_s)
+            if now_s - since_s < (CONFIGURED_IDLE_S if is_configured(names) else IDLE_S):
+                self._since_s[names, count] = since_s
+            else:
+                ended.add(names)
+        return ended
+
+
+class Tally(dict[_Names, int]):
     """Counters by names. Beyond `TALLY_MAX` combinations, new ones are counted under "*"."""
+
+    def __init__(self) -> None:
+        self._idle = _IdleTimes()
+
+    def end_idle(self, now_s: float, is_configured: Callable[[_Names], bool]) -> None:
+        """Remove the counters that have been idle for too long."""
+        for names in self._idle.ended(self, now_s, is_configured):
+            del self[names]
 
     def add(self, *names: str) -> None:
         """Add 1 to the counter of these names."""
@@ -70,9 +102,7 @@ class Cell:
     """
 
     __slots__ = (
-        "_counted",
         "_failed",
-        "_idle_windows",
         "buckets",
         "count",
         "fresh",
@@ -96,8 +126,6 @@ class Cell:
         exact = code > 0 and route != OTHERS
         self.label = str(code) if exact else self.key.code.value
         self.total = Sums()
-        self._idle_windows = 0
-        self._counted = 0  # number of calls at the end of the last window
         self._clear()
 
     def _clear(self) -> None:
@@ -118,13 +146,6 @@ class Cell:
         self.total.merge(found)
         self._clear()
         return found
-
-    def end_window(self) -> int:
-        """End a window; return the number of consecutive windows without a call up to now."""
-        counted = self.total.count + self.count
-        self._idle_windows = self._idle_windows + 1 if counted == self._counted else 0
-        self._counted = counted
-        return self._idle_windows
 
 
 def _outcome(code: int) -> Outcome:
@@ -160,6 +181,7 @@ class CallMeter:
 
     def __init__(self) -> None:
         self._cells: dict[tuple[str, str, str, int], Cell] = {}
+        self._idle = _IdleTimes()
         self.refusals = Tally()
         self.fallbacks = Tally()
         self.retries = Tally()
@@ -267,12 +289,26 @@ class CallMeter:
         instances, self._instances = self._instances, InstanceCalls(PROXY_KEYS_MAX)
         return instances.rows()
 
-    def end_window(self) -> None:
-        """End a window; remove unused cells if more than half of `CELLS_MAX` are taken.
+    def end_idle(self, now_s: float, targets: Mapping[str, Container[str]], source: str) -> None:
+        """Remove the counters that have been idle for too long. Call this about every minute.
 
         A cell stays while another status of its route is in use: their common histogram would
         shrink, which Prometheus takes for a restart.
+
+        Args:
+            now_s: Monotonic time.
+            targets: The targets of each configured destination.
+            source: The only source that is known to exist.
         """
-        used = {key[:3] for key, cell in self._cells.items() if cell.end_window() < IDLE_WINDOWS}
-        if len(self._cells) > CELLS_MAX // 2:
-            self._cells = {key: cell for key, cell in self._cells.items() if key[:3] in used}
+        counts: Counter[_Names] = Counter()
+        for key, cell in self._cells.items():
+            counts[key[:3]] += cell.total.count + cell.count
+        has_room = len(self._cells) <= CELLS_MAX // 2
+        ended = self._idle.ended(
+            counts, now_s, lambda names: has_room and names[0] == source and names[1] in targets
+        )
+        self._cells = {key: cell for key, cell in self._cells.items() if key[:3] not in ended}
+        for tally in (self.refusals, self.fallbacks, self.retries, self.forbidden_retries):
+            tally.end_idle(now_s, lambda names: names[0] in targets)
+        for tally in (self.failures, self.transitions, self.ejections):
+            tally.end_idle(now_s, lambda names: names[1] in targets.get(names[0], ()))

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Final
 
 import msgspec
 from prometheus_client.core import Metric
@@ -23,6 +25,8 @@ from raftreg.mesh.stats.breaker_rows import BreakerRow
 from raftreg.mesh.stats.causes import CauseRow
 from raftreg.mesh.stats.instance_calls import InstanceRow
 from raftreg.mesh.stats.traffic import CodeClass, Key, Sums, Traffic
+
+SWEEP_EVERY_S: Final = 60.0
 
 
 class Window(msgspec.Struct, frozen=True):
@@ -64,6 +68,7 @@ class Telemetry(Collector):
         self.pools: Callable[[], Iterable[PoolUse]] = tuple
         self._engine: MeshEngine | None = None
         self._traffic = Traffic()
+        self._swept_s = -math.inf
 
     def watch(self, engine: MeshEngine) -> None:
         """Set the engine whose state is shown in the metrics, and which gets retry plans."""
@@ -100,8 +105,7 @@ class Telemetry(Collector):
     def take(self) -> Window:
         """Return the statistics since the last call of this method."""
         self._move_counts()
-        self.outbound.end_window()
-        self.inbound.end_window()
+        self._end_idle_series()
         traffic, self._traffic = self._traffic, Traffic()
         breakers = () if self._engine is None else breaker_rows(self._engine)
         return Window(
@@ -150,6 +154,22 @@ class Telemetry(Collector):
                 self._traffic.merge(
                     [(Key(key.source, key.destination, "/", CodeClass.TCP), blocked)]
                 )
+
+    def _end_idle_series(self) -> None:
+        engine = self._engine
+        if (
+            engine is None
+            or engine.config is None
+            or engine.now_s() < self._swept_s + SWEEP_EVERY_S
+        ):
+            return
+        self._swept_s = engine.now_s()
+        for meter, mesh, source in (
+            (self.outbound, engine.outbound, engine.config.service),
+            (self.inbound, engine.inbound, ""),
+        ):
+            targets = {name: each.targets for name, each in mesh.upstreams.items()}
+            meter.end_idle(self._swept_s, targets, source)
 
     def _is_tcp(self) -> bool:
         """Return whether inbound connections are passed on without reading them."""
