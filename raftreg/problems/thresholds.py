@@ -102,6 +102,8 @@ class Failures(Generic[_K]):
 
     def lasting(self) -> dict[_K, str]:
         """Return the last cause of each kind of work that keeps failing."""
+        since_s = self._now() - self._quiet_s
+        self._series = {key: each for key, each in self._series.items() if each.last_s >= since_s}
         return {key: each.cause for key, each in self._series.items() if self._lasts(each)}
 
     def _lasts(self, series: _Series) -> bool:

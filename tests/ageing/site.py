@@ -12,6 +12,7 @@ import json
 import ssl
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from random import Random
 
 import aiohttp
 
@@ -28,9 +29,9 @@ from raftreg.config.tls import TlsSettings
 from raftreg.raft.api import Role
 from raftreg.tls.own_certificates import new_authority
 from raftreg_agent.app import AgentApp
+from raftreg_agent.process.reloading import SettingsReloader
 from raftreg_cli.processes import run_server
 from raftreg_cli.processes.server_process import run_server_process
-from tests.agent.servers_rig import running
 from tests.server.access_rig import MANAGEMENT
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
@@ -90,9 +91,13 @@ class Site:
         return json.loads(text or "null")
 
     async def wait_days(self, days):
-        """Let days pass, with some seconds of normal time after each step."""
-        for _ in range(days * DAY_S // STEP_S):
-            self._clock.advance(STEP_S)
+        """Let days pass."""
+        await self.skip(*[STEP_S] * (days * DAY_S // STEP_S))
+
+    async def skip(self, *steps_s):
+        """Move the clocks, with some seconds of normal time after each step."""
+        for step_s in steps_s:
+            self._clock.advance(step_s)
             await asyncio.sleep(2.5)
 
     @asynccontextmanager
@@ -103,7 +108,12 @@ class Site:
             "join": tuple(f"https://127.0.0.1:{it.settings.https_port}" for it in self.servers),
             "tls": TlsSettings(ca_file=str(self.directory / "ca.pem")),
         }
-        async with running(AgentSettings(acl=AccessSettings(tokens=tokens), **settings)) as agent:
+        whole = AgentSettings(acl=AccessSettings(tokens=tokens), **settings)
+        agent = AgentApp(whole, SystemClock(), Random(node))
+        agent.follow(_reloader(whole))
+        async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
+            stack.push_async_callback(agent.stop, leave=False)
+            await agent.start(tasks)
             await eventually(lambda: agent.view.ready.is_set() and agent.local.lease.held)
             yield agent
 
@@ -128,7 +138,7 @@ class Site:
                 acl=AccessSettings(enabled=True, enforce=True, tokens=tokens),
                 external_checks=ExternalCheckSettings(enabled=True),
             )
-            self.spawn(run_server.run_server(settings))
+            self.spawn(run_server.run_server(settings, reloader=_reloader(settings)))
         await eventually(lambda: len(self.servers) == len(ports))
         while not self.with_role(Role.LEADER):
             await self.wait_days(4)
@@ -136,6 +146,11 @@ class Site:
     def _host(self, node):
         ports = {"http_port": free_port(), "dns_port": free_port()}
         return {"node": node, "data_dir": str(self.directory / node), **ports}
+
+
+def _reloader(settings):
+    """Return a reloader, with which a process also watches its host."""
+    return SettingsReloader(settings, lambda: settings)
 
 
 async def _end(task):

@@ -25,9 +25,11 @@ _R = TypeVar("_R", bound=ServiceInstance | Check)
 ID: Final = 0
 #: Estimated memory of the cache of one table.
 CACHE_BYTES_MAX: Final = BY_CATALOG.limit(256 * KIB, 24 * MIB)
-#: Dictionaries are never removed. Further families share the last one, and compress less well.
+#: Further families share the last dictionary, and compress less well.
 DICTIONARIES_MAX: Final = 16_384
 _DICTIONARY_BYTES_MAX: Final = 1024
+#: Unused dictionaries are dropped when they exceed this share of the used ones.
+_UNUSED_SHARE: Final = 1 / 32
 #: This and `_WINDOW_BITS` are part of the format of saved views.
 PAGE_ROWS: Final = 16
 _WINDOW_BITS: Final = 12
@@ -98,6 +100,9 @@ class PackedTable(Generic[_R]):
         self.dictionaries: list[bytes] = []
         #: Numbers of dictionaries, by the hash of the family.
         self._numbers: dict[int, int] = {}
+        #: Number of rows of each dictionary that has any, and the numbers of dropped dictionaries.
+        self._uses: dict[int, int] = {}
+        self._free: list[int] = []
         #: A copy uses the cache of this table for the nodes that are still equal in both.
         self.original: PackedTable[_R] | None = None
         self.clear_cache()
@@ -180,7 +185,25 @@ class PackedTable(Generic[_R]):
             self.nodes[node] = rows.without(at, len(self._columns))
         else:
             del self.nodes[node]
+        if old is not None:
+            self._count(rows.data(at), -1)
+        if len(self.dictionaries) - len(self._free) > len(self._uses) * (1 + _UNUSED_SHARE):
+            self._drop_unused()
         return old
+
+    def _count(self, data: bytes, by: int) -> int:
+        """Change the number of rows with the dictionary of a packed row, and return its number."""
+        number = data[0] << 8 | data[1]
+        if uses := self._uses.pop(number, 0) + by:
+            self._uses[number] = uses
+        return number
+
+    def _drop_unused(self) -> None:
+        """Drop the dictionaries without rows. Copies keep the former list."""
+        uses, kept = self._uses, range(max(self._uses, default=-1) + 1)
+        self.dictionaries = [self.dictionaries[at] if at in uses else b"" for at in kept]
+        self._free = [at for at in reversed(kept) if at not in uses]
+        self._numbers = {family: at for family, at in self._numbers.items() if at in uses}
 
     def _evict(self, node: str, row: _R | None) -> None:
         """Drop the cached results that a row belongs to."""
@@ -198,7 +221,7 @@ class PackedTable(Generic[_R]):
         old, rows = self.nodes.get(node, _NO_ROWS), []
         for data in _split(page):
             rows.append(self._unpack(node, data)[0])
-            self._numbers[hash(self._family(rows[-1]))] = data[0] << 8 | data[1]
+            self._numbers[hash(self._family(rows[-1]))] = self._count(data, 1)
         hashes = "".join(map(self._hashes, rows))
         self.nodes[node] = NodeRows(old.hashes + hashes, (*old.pages, page))
         return rows
@@ -207,14 +230,18 @@ class PackedTable(Generic[_R]):
         return "".join([_hash(column, key(row)) for column, key in enumerate(self._columns)])
 
     def _pack(self, row: _R) -> bytes:
-        """Compress a row. The first row of a family becomes its dictionary."""
+        """Compress and count a row. The first row of a family becomes its dictionary."""
         data, family = _encode(replace(row, node="")), hash(self._family(row))
-        if family not in self._numbers and len(self.dictionaries) < DICTIONARIES_MAX:
-            self._numbers[family] = len(self.dictionaries)
-            self.dictionaries.append(_exact(data[:_DICTIONARY_BYTES_MAX]))
+        if family not in self._numbers:
+            at = self._free.pop() if self._free else len(self.dictionaries)
+            if at < DICTIONARIES_MAX:
+                self._numbers[family] = at
+                self.dictionaries[at : at + 1] = [_exact(data[:_DICTIONARY_BYTES_MAX])]
         number = self._numbers.get(family, DICTIONARIES_MAX - 1)
         packer = zlib.compressobj(wbits=-_WINDOW_BITS, memLevel=3, zdict=self.dictionaries[number])
-        return number.to_bytes(2) + packer.compress(data) + packer.flush()
+        packed = number.to_bytes(2) + packer.compress(data) + packer.flush()
+        self._count(packed, 1)
+        return packed
 
     def _unpack(self, node: str, data: bytes) -> tuple[_R, int]:
         """Return a row, and its encoded size."""

@@ -118,8 +118,9 @@ class Denials:
             del self._groups[group]
 
     def all(self) -> list[Denial]:
-        """Return the denials of the last day, the newest last."""
+        """Return the denials of the last day, the newest last, and drop the older ones."""
         since_ms = self._now_ms() - KEPT_S * 1000
+        self._groups = OrderedDict(each for each in self._groups.items() if each[1][1] > since_ms)
         return [
             Denial(
                 accessor=group.principal[0],
@@ -130,7 +131,6 @@ class Denials:
                 last_ms=last_ms,
             )
             for group, (times, last_ms) in self._groups.items()
-            if last_ms > since_ms
         ]
 
 

@@ -101,6 +101,7 @@ class _History:
         self._first = step_of(now_s) + 1
         #: False: a service without a ring may have other numbers than 0 at any time.
         self._is_complete = True
+        self._swept = step_of(now_s)
 
     def series(self, service: str, now_s: float) -> Series:
         """Return the finished steps of a service."""
@@ -108,15 +109,20 @@ class _History:
         ring = self._rings.get(service) or self._empty(now)
         return [None if step < ring.first else ring.at(step) for step in range(now - STEPS, now)]
 
+    def sweep(self, step: int) -> None:
+        """Drop the rings that have only zeros, once in a step."""
+        if step > self._swept:
+            self._swept = step
+            self._rings = {
+                name: ring
+                for name, ring in self._rings.items()
+                if any(ring.fill) or ring.last >= step - STEPS
+            }
+
     def _ring(self, service: str, step: int) -> _Ring | None:
         """Return the ring of a service, or a new one; None if there are too many."""
+        self.sweep(step)
         if service not in self._rings:
-            if len(self._rings) >= SERVICES_MAX and self._first <= step:  # once in a step at most
-                self._rings = {
-                    name: ring
-                    for name, ring in self._rings.items()
-                    if any(ring.fill) or ring.last >= step - STEPS
-                }
             if len(self._rings) >= SERVICES_MAX:
                 self._first = step + 1
                 return None

@@ -17,7 +17,7 @@ from raftreg.durations import timestamp
 from raftreg.errors import NoLeader
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.service_summaries import Selection, Summaries, topics
-from raftreg.mesh.stats.history import STEP_S, HealthHistory, HistoryJson, points
+from raftreg.mesh.stats.history import STEP_S, HealthHistory, HistoryJson, points, step_of
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest, Refusable
 from raftreg.server.machine import RegistryMachine
@@ -116,6 +116,8 @@ class ServiceHistory:
         if watch is not None and watch.index != index:
             await slices.finish(self._note_changes(watch))
             watch.index = index
+        if watch is not None and watch.history is not None:
+            watch.history.sweep(step_of(self._clock.monotonic()))
 
     def _note_changes(self, watch: _Watch) -> slices.Steps[None]:
         now_s = self._clock.monotonic()
