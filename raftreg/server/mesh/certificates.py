@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from raftreg.config.certificate_ends import last_end_s
 from raftreg.core.mesh.connect_ca import Root, SecretText
 from raftreg.core.mesh.spiffe import ServiceIdentity, parse_service
 from raftreg.errors import InvalidRequest, Rejected
@@ -34,7 +35,7 @@ class Leaf(msgspec.Struct, frozen=True):
     """A certificate of a service.
 
     Attributes:
-        certificate: PEM: the leaf, then the root as cross-signed by the previous root, if any.
+        certificate: PEM: the leaf, then the root as cross-signed by the previous root while valid.
         serial: Hex digits with colons.
         valid_after, valid_before: Seconds since the epoch.
     """
@@ -148,8 +149,10 @@ def sign_leaf(
         .add_extension(_signed_by(issuer), critical=False)
         .sign(key, hashes.SHA256())
     )
+    # The cross-signed root ends with the previous one. A peer may refuse a chain with it then.
+    is_chained = now_s < (last_end_s(root.cross_signed) or 0)
     return Leaf(
-        certificate=pem_of(certificate) + root.cross_signed,
+        certificate=pem_of(certificate) + (root.cross_signed if is_chained else ""),
         serial=hex_with_colons(certificate.serial_number.to_bytes(20)),
         identity=identity,
         valid_after=_epoch(certificate.not_valid_before_utc),
