@@ -72,6 +72,15 @@ class _Saved(msgspec.Struct, frozen=True):
     replaced: frozenset[str] = frozenset()
 
 
+def saved_urls(data_dir: Path) -> list[str]:
+    """Return the servers that an agent has last known; empty without a readable list."""
+    try:
+        saved = msgspec.json.decode((data_dir / FILE_NAME).read_bytes(), type=_Saved)
+    except (OSError, ValueError):
+        return []
+    return [member.url for member in saved.members]
+
+
 class ServerFinder:
     """Keeps the addresses of an agent's clients up to date.
 

@@ -12,12 +12,14 @@ from typing import Final, NamedTuple
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.options import Consistency, Read, segment
+from raftreg.client.retry import ADDRESSES_MAX
 from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings, join_host_port, split_host_port
 from raftreg.config.processes import ProcessSettings
 from raftreg.durable import exists, for_this_process, make_directory_durably, sync_directory
 from raftreg.errors import ConfigurationError, Conflict, Forbidden, RaftregError
 from raftreg.model import SERVER_SERVICE
+from raftreg.remote.servers import saved_urls
 from raftreg.schema.access.joining import HOSTS_PATH, INVITATIONS_PATH, InvitationJson
 from raftreg.schema.servers import HTTPS_META
 from raftreg.wording import counted
@@ -144,7 +146,7 @@ async def _check_is_no_peer(settings: ServerSettings, client: RegistryClient) ->
 
 
 async def _other_servers(host: Host, settings: ProcessSettings) -> list[str]:
-    """Return the URLs of the other servers, by the running process or else by the settings."""
+    """Return the URLs of the other servers, by the running process or else by its files."""
     stale, found = Read(consistency=Consistency.STALE), []
     async with host.client([settings.local_http]) as client:
         with suppress(RaftregError, TimeoutError):
@@ -152,18 +154,20 @@ async def _other_servers(host: Host, settings: ProcessSettings) -> list[str]:
                 entries = await client.health.service(SERVER_SERVICE, read=stale)
             found = [entry.service.meta.get(HTTPS_META, "") for entry in entries]
     answered = bool(found)
+    if not answered:  # all servers of `join` may have been replaced
+        found = [url for url in saved_urls(Path(settings.data_dir)) if url.startswith("https:")]
     for address in () if answered else settings.join:
         name, port = split_host_port(address.rpartition("//")[2], settings.https_port)
         port = settings.https_port if host.is_server else port
         found.append(f"https://{join_host_port(name, port)}")
-    others = [url for url in found if url and url != settings.public_https]
+    others = [url for url in dict.fromkeys(found) if url and url != settings.public_https]
     if not others:
         raise Conflict(
             "this host knows no other server, and a cluster ends with its last one"
             if answered
             else "the process of this host does not answer, and only it knows the servers: start it"
         )
-    return others
+    return others[:ADDRESSES_MAX]
 
 
 async def _leave_raft(client: RegistryClient, node: str) -> None:
