@@ -39,6 +39,8 @@ KUBERNETES_TIMES = "raftreg/kubernetes/compared/"
 CLUSTER_META = "raftreg-kubernetes-cluster"
 #: Node metadata: seconds from the end of the host's lease until the servers remove the host.
 FORGET_AFTER_META = "raftreg-forget-after-s"
+#: The counterpart of `SERF_HEALTH` for a node without an agent.
+EXTERNAL_HEALTH = "externalNodeHealth"
 NODE_MAINTENANCE = "_node_maintenance"
 SERVICE_MAINTENANCE_PREFIX = "_service_maintenance:"
 #: Start of the id of the TTL check that a sidecar keeps passing.

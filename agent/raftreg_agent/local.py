@@ -457,6 +457,7 @@ class LocalAgent:
             log.warning("critical_service_deregistered", service=service_id)
             with self.state.causes.by(TIMEOUT):
                 self.registrations.remove_service(service_id)
+        self._persistence.keep_critical_times()
         self.ledger.touch_stale_outputs(self.state, now_s)
         self.ledger.retry_denied()
         self.registrar.kick()

@@ -21,6 +21,7 @@ from raftreg.core.coordinates import operations as coordinates
 from raftreg.core.coordinates.declarations import COMMANDS as COORDINATES
 from raftreg.core.datacenters.declarations import COMMANDS as DATACENTERS
 from raftreg.core.declaration import Declaration
+from raftreg.core.expiry import absences
 from raftreg.core.history.declarations import COMMANDS as HISTORY
 from raftreg.core.kv import writes as kv
 from raftreg.core.kv.declarations import COMMANDS as KV
@@ -79,6 +80,7 @@ def apply(state: State, command: Command, time_ms: int) -> Applied:
     result = refused or owners.refusal(state, command) or declared.handler(state, command, changes)
     if changes.deltas:
         state.catalog.commit(changes, index)
+        absences.follow(state, changes)
     elif state.catalog.index < state.index:  # which the handler may have raised
         state.catalog.index = state.index
     _delete_dependents(state, changes)

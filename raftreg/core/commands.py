@@ -24,6 +24,8 @@ from raftreg.core.access.commands import (
     AclTokenSet,
 )
 from raftreg.core.access.invitations import (
+    AbsentForget,
+    AbsentSuspend,
     GrantSet,
     HostAdmit,
     HostForget,
@@ -468,6 +470,8 @@ Command = (
     | PersonAdmit
     | GrantSet
     | HostForget
+    | AbsentSuspend
+    | AbsentForget
     | HistoryErase
     | HistoryConfigure
     | DatacenterAdd

@@ -12,6 +12,7 @@ from raftreg.core.access.invitations import HostAdmit, Invitation
 from raftreg.core.access.records import AclToken
 from raftreg.core.commands import KVOp, RestoreChunk
 from raftreg.core.levels import (
+    ABSENCES,
     DATACENTERS,
     GRANTS,
     INVITATION_ADDRESSES,
@@ -25,7 +26,7 @@ _NESTED = (tuple, msgspec.Struct)
 
 #: New fields of commands and of replicated rows, by type and name, each with its level.
 FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
-    AclToken: {"origin": GRANTS},
+    AclToken: {"origin": GRANTS, "dormant": ABSENCES},
     AuthoritySet: {"passive": 1, "now_s": ROOT_DEADLINES, "replaced_s": ROOT_DEADLINES},
     HostAdmit: {"keys_policy": GRANTS},
     Invitation: {

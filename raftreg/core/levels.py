@@ -33,7 +33,7 @@ FEATURES: Final = {
     2: "invitations, limits of rows, request ids by token",
     3: "grants, access for people, login, undo, datacenters, lock delays for semaphores and "
     "restores",
-    4: "deadlines of replaced mesh roots that outlast downtime",
+    4: "deadlines of replaced mesh roots that outlast downtime, times of absent hosts",
 }
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.
 SAME_ENTRY: Final = 1
@@ -79,5 +79,9 @@ FLAWS: Final = 4
 TRIMMED_VERSIONS: Final = 4
 #: A replaced root of the mesh also has a deadline by the wall clock.
 ROOT_DEADLINES: Final = 4
+#: The state has the times since which hosts are absent, and their tokens become dormant.
+ABSENCES: Final = 4
+#: Servers and people can join although the table of tokens is full.
+OPERATORS_ALWAYS_JOIN: Final = 4
 #: An invitation has the addresses of its servers.
 INVITATION_ADDRESSES: Final = 4

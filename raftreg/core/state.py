@@ -38,6 +38,8 @@ class State:
         lock_delays_kept: Number of lock delays after those that had passed were last removed.
             Not replicated.
         catalog: Nodes, service instances and checks.
+        critical_since: Cluster time in milliseconds by node and check id; see `expiry.absences`.
+        absent_since: Likewise, by the accessor of a host's token.
         sessions: Sessions by id.
         sessions_changed: Index at which a session was last created or ended.
         sessions_ended: Index at which a session last ended.
@@ -60,6 +62,7 @@ class State:
 
     __slots__ = (
         "_level",
+        "absent_since",
         "acl",
         "catalog",
         "config",
@@ -67,6 +70,7 @@ class State:
         "config_history",
         "connect",
         "coordinates",
+        "critical_since",
         "datacenters",
         "events",
         "history",
@@ -92,6 +96,8 @@ class State:
         self.lock_delays: dict[str, int] = {}
         self.lock_delays_kept = 0
         self.catalog = Catalog()
+        self.critical_since: dict[tuple[str, str], int] = {}
+        self.absent_since: dict[str, int] = {}
         self.sessions = SessionTable()
         self.kv.on_hold = self.sessions.count_locks
         self.sessions_changed = 0

@@ -43,11 +43,12 @@ from raftreg.problems import Problems
 from raftreg.problems.thresholds import LimitUse
 from raftreg.raft.api import ReplicaAPI
 from raftreg.raft.metrics import Distribution
+from raftreg.server.access.absent_hosts import AbsentHosts
 from raftreg.server.access.authority import AuthorityRoutes
 from raftreg.server.access.denials import AccessModes
 from raftreg.server.access.first_tables import FirstTables
 from raftreg.server.access.joining import Joining
-from raftreg.server.access.problems import ending_invitations, lost_tokens
+from raftreg.server.access.problems import absent_hosts, ending_invitations, lost_tokens
 from raftreg.server.access.reports import AccessReports
 from raftreg.server.access.routes import AccessControl
 from raftreg.server.access.upkeep import AccessUpkeep
@@ -120,6 +121,7 @@ from raftreg.server.mesh.service_history import ServiceHistory
 from raftreg.server.metrics import (
     BackupCollector,
     HistoryCollector,
+    LimitCollector,
     QuotaCollector,
     ServerCollector,
     counters_of,
@@ -360,9 +362,14 @@ class RegistryServer:
     def _reach(self) -> MeshReach:
         return MeshReach(self._context, self.records, self.datacenters)
 
+    @cached_property
+    def _limits(self) -> LimitCollector:
+        return LimitCollector(self._context.replica)
+
     def _rules(self) -> Sequence[Rule]:
         """Return the rules of problems, in the order of the list."""
         remotes = self.datacenters.nearest_first
+        replica, shares = self._context.replica, self._limits.shares
 
         def members() -> Sequence[Member]:
             status = self._context.replica.status()
@@ -383,9 +390,8 @@ class RegistryServer:
             Rule("host tokens", lost_tokens),
             Rule("hosts", lambda now: catalog_problems(now.state, members(), now.wall_s)),
             Rule("routes", self._reach.problems, from_memory=True),
-            Rule(
-                "limits", partial(full_tables, lambda: len(self._context.replica.status().servers))
-            ),
+            Rule("absent hosts", partial(absent_hosts, replica.cluster_time_ms)),
+            Rule("limits", partial(full_tables, lambda: len(replica.status().servers), shares)),
             Rule("mesh root", lambda now: [ending_root(now.state, now.wall_s)]),
             Rule("invitations", partial(ending_invitations, self._context.replica.status)),
             Rule("auth methods", expiring_methods),
@@ -403,6 +409,7 @@ class RegistryServer:
             self.problems,
             self.meter,
             self._views,
+            self._limits,
             QuotaCollector(self.quota),
             BackupCollector(self.backups),
             HistoryCollector(self.recorder),
@@ -549,6 +556,7 @@ class RegistryServer:
             AuthMethods(context, self._issuers),
             logins,
             joining,
+            AbsentHosts(context),
             self._uses,
             Snapshots(context),
             Events(context),

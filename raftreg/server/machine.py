@@ -10,6 +10,7 @@ import structlog
 from raftreg.core import commands, compatibility, levels
 from raftreg.core.apply import apply
 from raftreg.core.changes import ALL, Replaced, Topic
+from raftreg.core.expiry import absences
 from raftreg.core.history.rules import HistoryRules
 from raftreg.core.identity import is_new
 from raftreg.core.results import Outcome, Refused, decode_outcome
@@ -78,7 +79,9 @@ class RegistryMachine:
         """
         if self.state.level == levels.FIRST and level >= levels.HISTORY and is_new(self.state):
             self.state.history = HistoryRules(keeps_values=True)
-        self.state.level = level
+        before, self.state.level = self.state.level, level
+        if before < levels.ABSENCES:
+            absences.restart(self.state)
 
     def apply(self, command: bytes, time_ms: int) -> Outcome:
         """Apply one command. Undecodable bytes are refused, and count as a command for the index.

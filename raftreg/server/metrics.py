@@ -208,6 +208,27 @@ class ServerCollector(Collector):
             yield age
 
 
+class LimitCollector(Collector):
+    """Collects the use of the tables' limits.
+
+    Attributes:
+        shares: Result of the leader's last search for problems.
+    """
+
+    def __init__(self, replica: ReplicaAPI) -> None:
+        self.shares: dict[str, float] = {}
+        self._replica = replica
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the used share of each limit."""
+        about = "Used share of a table's limit, for its fullest host or service; only on the leader"
+        gauge = GaugeMetricFamily("raftreg_table_used_ratio", about, labels=("table",))
+        if self._replica.status().role is Role.LEADER:
+            for code, share in self.shares.items():
+                gauge.add_metric((code.removesuffix("_limit"),), share)
+        yield gauge
+
+
 class QuotaCollector(Collector):
     """Collects size and quota of the store."""
 

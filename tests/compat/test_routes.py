@@ -29,6 +29,7 @@ EXCEPTIONS = {
     "GET /v1/agent/metrics/stream": "newer than Consul 1.8, and it does not end",
     "* /v1/acl/authority*": "raftreg's own",
     "* /v1/acl/denials": "raftreg's own",
+    "* /v1/acl/absent-hosts*": "raftreg's own",
     "* /v1/acl/hosts/*": "raftreg's own",
     "* /v1/acl/invitations*": "raftreg's own",
     "* /v1/acl/join*": "raftreg's own",

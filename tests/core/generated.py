@@ -24,6 +24,8 @@ from raftreg.core import levels
 from raftreg.core.access.commands import AclBootstrap, AclPolicySet, AclRoleSet, AclTokenSet
 from raftreg.core.access.host_tokens import accessors_of
 from raftreg.core.access.invitations import (
+    AbsentForget,
+    AbsentSuspend,
     GrantSet,
     HostAdmit,
     Invitation,
@@ -130,6 +132,12 @@ _ROWS: tuple[c.Command, ...] = (
     c.IntentionSet(source="a", destination="a", id="a", action="allow"),
     c.QuerySet(query=PreparedQuery(id="a", session="a", service=QueryService(service="a"))),
     c.CoordinateUpdate(rows=(NodeCoordinate(node="a", segment="", coordinate=_POINT),)),
+    HostAdmit(
+        secret_hash=b"a",
+        node="gone",
+        token=token(accessors_of("gone")[0], holder="gone"),
+        lookup_token=token(accessors_of("gone")[1]),
+    ),
 )
 _SHARING = (
     c.SharedKeysSet(shared=shared_keys.SharedKeys(bridge="a", fence="a", own=("a",)), cas=0),
@@ -178,6 +186,7 @@ def _models() -> dict[type, list[Any]]:
         ),
         AuthoritySet(previous="", cluster_id="a", root=ROOT),
         HostAdmit(secret_hash=b"a", node="new", token=token("new"), lookup_token=token("lookup")),
+        *(kind(nodes=("gone",), absent_ms=0) for kind in (AbsentForget, AbsentSuspend)),
         PersonAdmit(secret_hash=b"b", token=token("new")),
         InvitationRevoke(id=b"b".hex()),
         c.SessionCreate(session=Session(id="b", node="a")),

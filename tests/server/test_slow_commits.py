@@ -169,6 +169,8 @@ async def hosts(write):
     await write("PUT /v1/acl/hosts/{node}/grants", "a", body=grant, token=tokens["a"])
     await write("DELETE /v1/acl/hosts/{node}/grants/{user}", "a", "u", token=tokens["a"])
     await write("DELETE /v1/acl/hosts/{node}", "b")
+    absent = {"Nodes": ["a"], "AbsentSeconds": 3600}
+    await write("PUT /v1/acl/absent-hosts/forget", body=absent, commands_max=3)
     await write("DELETE /v1/acl/invitations/{id}", made["ID"])
     _, (made, *_) = await write.send("PUT /v1/acl/invitations", body={"User": "u"})
     body = {"Secret": parse_word(made["Invitation"]).secret.hex(), "Node": None, "Token": "4" * 32}

@@ -68,6 +68,10 @@ class ExternalRegistry(Protocol):
         """Return the catalog of this server."""
         ...
 
+    def critical_s(self, node: str, check_id: str) -> float:
+        """Return the seconds for which a check has been critical; 0 if that is unknown."""
+        ...
+
     def on_change(
         self,
         changed: Callable[[tuple[Topic, ...], tuple[CatalogDelta, ...], int], None],
@@ -284,6 +288,8 @@ class ExternalChecks:
                 status=Status.CRITICAL if row is None else row.status,
                 output="" if row is None else row.output,
             )
+            passed_s = self._registry.critical_s(node, definition.check_id)
+            machine.resume(definition, self._after_s(definition), passed_s)
             self._owned[key] = _OwnedCheck(node, definition, machine)
             self._nodes[node].add(key)
         elif check.definition != definition:
@@ -338,12 +344,14 @@ class ExternalChecks:
             self.edges_total += 1
             self._change_log.changed(check.node, check.definition, shown.status, shown.output)
 
+    def _after_s(self, check: CheckDefinition) -> float:
+        return self._forget_after_s if check.check_id == HOST_CHECK else check.deregister_after_s
+
     def _deregister_due(self) -> None:
         """Deregister instances and hosts that are critical for too long, also in the catalog."""
         now_s = self._clock.monotonic()
         for check in list(self._owned.values()):
-            is_host = check.definition.check_id == HOST_CHECK
-            after_s = self._forget_after_s if is_host else check.definition.deregister_after_s
+            after_s = self._after_s(check.definition)
             if not check.writing and check.machine.deregister_due(after_s, now_s):
                 row = self._row(check.node, check.definition.check_id)
                 if row is not None and row.status is Status.CRITICAL:

@@ -25,6 +25,7 @@ import math
 
 import msgspec
 
+from raftreg.core.expiry.lease import left_s
 from raftreg.model import Status
 from raftreg.schema.catalog.checks import CheckDefinition
 
@@ -191,6 +192,12 @@ class CheckMachine:
             self.ttl_deadline_s = now_s + self._ttl_s
         if self.critical_since_s is not None:
             self.critical_since_s = now_s
+
+    def resume(self, check: CheckDefinition, after_s: float, passed_s: float) -> None:
+        """Count the time for which a new check was critical before this process took it over."""
+        if self.critical_since_s is not None:
+            period_s = check.ttl_s or check.interval_s * max(1, check.success_before_passing)
+            self.critical_since_s -= after_s - left_s(after_s, passed_s, period_s)
 
     def expire(self, now_s: float) -> bool:
         """Make a TTL check critical if its TTL is over. Return True if the status changed."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 from aiohttp import web
 
 from raftreg.core.access.records import ANONYMOUS_SECRET
-from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import Topic
 from raftreg.http.access.authorizer import AUTHORIZER, WaitingCaller, token_of
 from raftreg.http.access.permissions import Authorization, authorization_of
@@ -56,7 +55,7 @@ class ProxyCaller:
         authorization_of(self._request).count_hidden()
 
     def _require(self, found: Authorization) -> None:
-        found.require(Resource.SERVICE, self._service, Level.WRITE)
+        found.require_identity(self._service)
 
 
 def server_token(request: web.Request) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 
@@ -25,6 +25,8 @@ RETRY_S = 30.0
 PAUSE_S = 0.1
 #: Times of probes are collected for this long. A kill takes that much from `PROBE_GRACE_S` at most.
 PROBE_TIMES_DELAY_S = 10.0
+#: The time for which a check has been critical is stored this often. A restart loses no more.
+CRITICAL_EVERY_S = 300.0
 SECRET_CHARS_MAX = 128
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")  # random(4)
 
@@ -59,6 +61,7 @@ class RegistrationPersistence:
         self._changed = asyncio.Event()
         self._collects_times = False
         self._boot = boot_id()
+        self._now: Callable[[], float] = float
         state.on_edge(self._edge)
 
     def recall(self, stored: StoredRegistrations, clock: Clock, restart_s: float) -> None:
@@ -82,7 +85,8 @@ class RegistrationPersistence:
             for row in stored.results
             if row.boot in this_boot or row.check_id in of_clients
         }
-        now_s = clock.monotonic()
+        self._now, now_s = clock.monotonic, clock.monotonic()
+        self._state.critical_before_s = {row.check_id: row.critical_s for row in stored.statuses}
         self._state.recall(
             (known for known in stored.statuses if known.boot in this_boot),
             {check_id: now_s - age_s for check_id, age_s in ages_s.items()},
@@ -146,6 +150,7 @@ class RegistrationPersistence:
     def forget_lost(self) -> None:
         """Remove the statuses of checks that are not registered any more."""
         self._state.recall((), {})
+        self._state.critical_before_s = {}
         for check_id in (self._kept.keys() | self._timed) - self._state.checks.keys():
             self._edge(check_id)
 
@@ -246,6 +251,19 @@ class RegistrationPersistence:
             if is_current and row.output != (known.output if known else ""):
                 self._put_status(row.check_id, row.status, row.output)
 
+    def keep_critical_times(self) -> None:
+        """Store how long checks have been critical, so that a restart does not begin anew."""
+        for check_id, check in self._state.checks.items():
+            known = self._kept.get(check_id)
+            stored_s = known.critical_s if known else 0.0
+            if not 0 <= self._critical_s(check_id) - stored_s < CRITICAL_EVERY_S:
+                self._put_status(check_id, check.machine.status, check.machine.output)
+
+    def _critical_s(self, check_id: str) -> float:
+        check = self._state.checks[check_id]
+        since_s = check.machine.critical_since_s if check.definition.deregister_after_s else None
+        return 0.0 if since_s is None else max(0.0, self._now() - since_s)
+
     def _edge(self, check_id: str) -> None:
         """Store the status of a check that was added, removed or changed.
 
@@ -266,7 +284,8 @@ class RegistrationPersistence:
             self._put_status(check_id, status, check.machine.output)
 
     def _put_status(self, check_id: str, status: Status, output: str) -> None:
-        known = self._kept[check_id] = KnownStatus(check_id, status, output, self._boot)
+        known = KnownStatus(check_id, status, output, self._boot, self._critical_s(check_id))
+        self._kept[check_id] = known
         self._store.put(Table.STATUSES, check_id, known)
         self._changed.set()
 

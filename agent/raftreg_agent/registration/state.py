@@ -49,12 +49,14 @@ class KnownStatus(msgspec.Struct, frozen=True):
 
     Attributes:
         boot: Id of the host's boot in which it was seen; "" if unknown.
+        critical_s: Time that counts towards `DeregisterCriticalServiceAfter`, also after a reboot.
     """
 
     check_id: str
     status: Status
     output: str = ""
     boot: str = ""
+    critical_s: float = 0.0
 
 
 class LocalService(msgspec.Struct, frozen=True):
@@ -110,6 +112,7 @@ class LocalState:
         changes_total: Rises when a check is added or removed, or its definition, its status or its
             instance changes.
         forgot_status: True if a status from before a restart was dropped, as it is too old.
+        critical_before_s: `KnownStatus.critical_s` of checks that are yet to be registered.
         on_status: Called with a check whose status has changed, that status, and its output.
     """
 
@@ -118,6 +121,7 @@ class LocalState:
         self.causes = ledger.causes
         self.changes_total = 0
         self.forgot_status = False
+        self.critical_before_s: dict[str, float] = {}
         self.on_status: Callable[[CheckDefinition, Status, str], None] = lambda *_: None
         self.services: dict[str, LocalService] = {}
         self.checks: dict[str, LocalCheck] = {}
@@ -425,6 +429,8 @@ class LocalState:
             ttl_s=definition.ttl_s,
             damping=self._damping,
         )
+        passed_s = self.critical_before_s.pop(definition.check_id, 0.0)
+        machine.resume(definition, definition.deregister_after_s, passed_s)
         return LocalCheck(definition, source, machine)
 
     def _after_result(self, check: LocalCheck, *, edge: bool, now_s: float) -> bool:

@@ -94,6 +94,8 @@ def _invitations() -> Iterator[Request]:
     unknown = {"Secret": "0" * 32, "Node": "x", "Token": "1" * 32}
     yield Request("PUT /v1/acl/join", unknown, token=Token.NONE, expect=(403, 429))
     yield Request("DELETE /v1/acl/hosts/x")
+    yield Request("GET /v1/acl/absent-hosts")
+    yield Request("PUT /v1/acl/absent-hosts/forget", {"Nodes": ["x"] * 200, "AbsentSeconds": 60})
     yield Request("DELETE /v1/acl/join", expect=(403,))
     yield Request("PUT /v1/acl/hosts/x/grants", {}, expect=(403,))
     yield Request("GET /v1/acl/hosts/x/grants", expect=(403,))

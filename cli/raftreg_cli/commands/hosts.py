@@ -5,18 +5,29 @@ from __future__ import annotations
 from typing import Any
 
 import click
+import msgspec
 
 from raftreg.client.options import Read, segment
 from raftreg.core.coordinates.vivaldi import round_trip_s
 from raftreg.errors import Conflict, NotFound
 from raftreg.model import CLUSTER_META, KUBERNETES_TIMES, SERF_HEALTH, Coordinate, NodeCoordinate
-from raftreg.schema.access.joining import HOSTS_PATH
+from raftreg.schema.access.joining import (
+    ABSENT_PATH,
+    ABSENT_S_MIN,
+    ABSENT_TOGETHER_MAX,
+    HOSTS_PATH,
+    AbsentHostJson,
+    ForgetBody,
+)
+from raftreg.wording import counted, duration_text
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
+from raftreg_cli.durations import Duration
 from raftreg_cli.kubernetes.names import LOCKS, NODE_PREFIX
-from raftreg_cli.output import columns
+from raftreg_cli.output import columns, confirm, yes_option
 
 #: Consul's codes for the status of a member.
 _MEMBER_STATUS = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
+_PREVIEW_HOSTS = 10
 
 
 @click.command()
@@ -63,18 +74,71 @@ def _meta(node: dict[str, Any]) -> str:
 
 
 @click.command()
-@click.argument("host")
+@click.argument("host", required=False)
 @click.option(
     "--force", is_flag=True, help="Also shut out a live host, as after a leak of its token."
 )
+@click.option(
+    "--absent-for",
+    "absent_s",
+    type=Duration(ABSENT_S_MIN),
+    help="Instead of HOST: all joined hosts that have been dead or stopped this long, such as 30d.",
+)
+@click.option("--dry-run", is_flag=True, help="With --absent-for: only list the hosts.")
+@yes_option
 @with_client
-async def forget(call: Call, host: str, force: bool) -> None:
+async def forget(
+    call: Call, host: str | None, force: bool, absent_s: float | None, dry_run: bool, yes: bool
+) -> None:
     """Remove a dead HOST and its services from the registry now, not after 72 hours.
 
     The tokens that it got by `raftreg join` are revoked, and its name is free. Exit code 5 if the
     host is alive: run `raftreg leave` there, or stop its agent. For the node of a Kubernetes
     registrar, such as k8s-prod, uninstall the registrar first.
     """
+    if host is not None and absent_s is None and not dry_run:
+        await _forget_host(call, host, force=force)
+    elif host is None and absent_s is not None and not force:
+        await _forget_absent(call, int(absent_s), dry_run=dry_run, yes=yes)
+    else:
+        raise click.UsageError("give either HOST [--force] or --absent-for DURATION [--dry-run]")
+
+
+async def _forget_absent(call: Call, absent_s: int, *, dry_run: bool, yes: bool) -> None:
+    """Forget the hosts of a preview. The servers keep each one that has returned since."""
+    listed = (await call.client.request("GET", ABSENT_PATH)).json(list[AbsentHostJson])
+    listed.sort(key=lambda host: (host.absent_s, host.node))
+    hosts = [host for host in listed if host.absent_s >= absent_s]
+    names, span = [host.node for host in hosts], duration_text(absent_s)
+    lines = [f"{host.node} has been absent for {duration_text(host.absent_s)}" for host in hosts]
+    if not hosts:
+        text = f"No joined host has been absent for {span}."
+        if listed:
+            text += (
+                f" Absent for up to {duration_text(listed[-1].absent_s)}: "
+                f"{counted(len(listed), 'host')}. A restore or the upgrade to 0.5 starts this time."
+            )
+    elif dry_run:
+        text = "\n".join(lines)
+    else:
+        click.echo("\n".join(lines[:_PREVIEW_HOSTS]), err=True)
+        if more := len(lines[_PREVIEW_HOSTS:]):
+            click.echo(f"and {more} more, absent as long or longer; --dry-run lists all", err=True)
+        confirm(f"Forget {counted(len(hosts), 'host')}? Each would have to join again", yes=yes)
+        kept: set[str] = set()
+        for at in range(0, len(names), ABSENT_TOGETHER_MAX):
+            body = (
+                ForgetBody(tuple(names[at : at + ABSENT_TOGETHER_MAX]), absent_s)
+            )
+            response = await call.client.request("PUT", f"{ABSENT_PATH}/forget", json=body)
+            kept.update(response.json(list[str]))
+        names = [name for name in names if name not in kept]
+        text = f"Removed {counted(len(names), 'host')} from the registry, and revoked the tokens."
+        text += f" Kept {len(kept)} that returned meanwhile." if kept else ""
+    call.show({"nodes": names, "forgotten": not dry_run}, text)
+
+
+async def _forget_host(call: Call, host: str, *, force: bool) -> None:
     if await _forget_registrar(call, host):
         call.show({"node": host, "forgotten": True}, f"Removed {host} from the registry.")
         return

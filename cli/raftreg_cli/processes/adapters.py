@@ -15,6 +15,7 @@ from raftreg.config import ServerSettings
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import Command
+from raftreg.core.expiry.absences import critical_s
 from raftreg.core.mesh.reads import ingress_instances
 from raftreg.core.results import TxnResult
 from raftreg.core.view.delta import CatalogDelta
@@ -158,6 +159,10 @@ class ServerRegistry:
         if status.leader_id is None or age_s is None or age_s > _CUT_OFF_S:
             return frozenset()
         return frozenset(server.name for server in status.servers if self._is_alive(server.name))
+
+    def critical_s(self, node: str, check_id: str) -> float:
+        """Return the seconds for which a check has been critical; 0 if that is unknown."""
+        return critical_s(self._machine.state, node, check_id, self._replica.cluster_time_ms())
 
     def _is_alive(self, name: str) -> bool:
         """Return whether a server's agent renews its lease."""

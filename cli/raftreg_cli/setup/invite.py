@@ -27,7 +27,7 @@ _ADDRESS: Final = (
     "This invitation fails once all present servers are replaced. For an image, use --address "
     "with a name that outlasts them."
 )
-_FORGET: Final = "Set forget_after_s on short-lived hosts, or their tokens stay for ever."
+_FORGET: Final = "Set forget_after_s on short-lived hosts, or their tokens stay until `forget`."
 
 
 def _ttl_s(ctx: click.Context, param: click.Parameter, text: str | None) -> float | None:

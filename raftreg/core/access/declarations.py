@@ -16,6 +16,7 @@ from raftreg.core.access.commands import (
     AclTokenSet,
 )
 from raftreg.core.access.invitations import (
+    AbsentSuspend,
     GrantSet,
     HostAdmit,
     HostForget,
@@ -26,7 +27,8 @@ from raftreg.core.access.invitations import (
 from raftreg.core.access.records import AclToken
 from raftreg.core.access.rule_limits import rules_refusal
 from raftreg.core.declaration import COUNTER_MAX, Declaration
-from raftreg.core.levels import DATACENTERS, GRANTS, INVITATIONS
+from raftreg.core.levels import ABSENCES, DATACENTERS, GRANTS, INVITATIONS
+from raftreg.core.limits import effort
 from raftreg.core.results import Refused
 from raftreg.core.state import State
 
@@ -94,4 +96,5 @@ COMMANDS: Final = (
     ),
     Declaration(GrantSet, host_writes.grant, level=GRANTS, flaw=_grant_flaw),
     Declaration(HostForget, host_writes.forget, level=GRANTS),
+    Declaration(AbsentSuspend, host_writes.suspend, level=ABSENCES, effort=effort.of_absent),
 )

@@ -73,12 +73,12 @@ def decode_deltas(data: bytes) -> list[AclDelta]:
 
 
 def all_rows(table: AclTable) -> list[AclDelta]:
-    """Return all rows but the fixed policies, which each table has from the start."""
+    """Return all rows but dormant tokens and the fixed policies, which each table has."""
     return [
         AclDelta("settings", "", table.settings),
         *(AclDelta("policy", r.id, r) for r in table.policies.values() if not _is_fixed(r.id)),
         *(AclDelta("role", row.id, row) for row in table.roles.values()),
-        *(AclDelta("token", row.accessor, row) for row in table.tokens.values()),
+        *(AclDelta("token", row.accessor, row) for row in table.tokens.values() if not row.dormant),
     ]
 
 
@@ -97,7 +97,8 @@ def present_row(table: AclTable, name: str) -> AclDelta | None:
         case "settings":
             return AclDelta("settings", "", table.settings)
         case "token":
-            return AclDelta("token", row_id, table.tokens.get(row_id))
+            token = table.tokens.get(row_id)
+            return AclDelta("token", row_id, None if token and token.dormant else token)
         case "policy":
             return AclDelta("policy", row_id, table.policies.get(row_id))
         case "role":

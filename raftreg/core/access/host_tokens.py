@@ -38,6 +38,16 @@ def accessors_of(node: str) -> tuple[str, str]:
     return _id_of(f"host {fold(node)}"), _id_of(f"look-ups {fold(node)}")
 
 
+def host_of(token: AclToken) -> str:
+    """Return the joined host whose own token this is; "" for others, and for those of servers."""
+    if MANAGEMENT_ID in token.grants.policies:
+        return ""
+    # Tokens of version 0.3 have no holder.
+    names = (each.variable for each in token.grants.templated_policies if each.template == HOST)
+    name = token.origin.holder or next(names, "")
+    return name if name and accessors_of(name)[0] == token.accessor else ""
+
+
 def grant_accessor(node: str, user: str) -> str:
     """Return the accessor of the token that a host gives to a local user."""
     return _id_of(f"grant {fold(node)} {user}")

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from msgspec.structs import replace
 
+from raftreg.core import levels
 from raftreg.core.access import writes
 from raftreg.core.access.commands import AclTokenDelete, AclTokenSet
-from raftreg.core.access.host_tokens import accessors_of
-from raftreg.core.access.invitations import GrantSet, HostForget
+from raftreg.core.access.host_tokens import accessors_of, host_of
+from raftreg.core.access.invitations import AbsentForget, AbsentSuspend, GrantSet, HostForget
 from raftreg.core.access.records import MANAGEMENT_ID
 from raftreg.core.changes import Cause, Changes
 from raftreg.core.expiry.lease import forget_after_s
@@ -75,3 +77,46 @@ def forget(state: State, command: HostForget, changes: Changes) -> bool | Refuse
         return writes.delete_tokens(
             state, AclTokenDelete(accessors=accessors_of(command.node)), changes
         )
+
+
+def follow_presence(state: State, name: str, changes: Changes) -> None:
+    """Note when the absence of a joined host begins. At its end, wake the host's tokens."""
+    token, catalog = state.acl.tokens.get(accessors_of(name)[0]), state.catalog
+    if token is None or state.level < levels.ABSENCES:
+        return
+    leases = (catalog.check(each, SERF_HEALTH) for each in catalog.spellings(name))
+    if any(lease and lease.status is not Status.CRITICAL for lease in leases):
+        state.absent_since.pop(token.accessor, None)
+        with changes.because(Cause("its host has returned")):
+            _set_dormant(state, name, changes, dormant=False)
+    elif host_of(token):
+        state.absent_since.setdefault(token.accessor, state.time_ms)
+
+
+def absent_s(state: State, name: str, now_ms: int) -> float:
+    """Return the seconds for which a joined host has been absent; 0 if that is not stored."""
+    return (now_ms - state.absent_since.get(accessors_of(name)[0], now_ms)) / 1000
+
+
+def absent(state: State, command: AbsentForget | AbsentSuspend) -> Iterator[str]:
+    """Yield the hosts of a command that have been absent for its time, up to now."""
+    for name in command.nodes:
+        since_ms = state.absent_since.get(own := accessors_of(name)[0])
+        is_due = since_ms is not None and state.time_ms - since_ms >= command.absent_ms
+        if is_due and host_of(state.acl.tokens[own]):
+            yield name
+
+
+def suspend(state: State, command: AbsentSuspend, changes: Changes) -> bool:
+    """Make the tokens of absent hosts dormant."""
+    with changes.because(Cause("its host has long been absent")):
+        for name in absent(state, command):
+            _set_dormant(state, name, changes, dormant=True)
+    return True
+
+
+def _set_dormant(state: State, name: str, changes: Changes, *, dormant: bool) -> None:
+    table, (own, lookup) = state.acl, accessors_of(name)
+    for token in (table.tokens[own], table.tokens.get(lookup), *table.children(own)):
+        if token is not None and token.dormant != dormant:
+            writes.put_token(state, replace(token, dormant=dormant), changes)

@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftreg.core import levels
-from raftreg.core.access import writes
+from raftreg.core.access import host_writes, writes
 from raftreg.core.access.commands import AclPolicySet, AclTokenDelete, AclTokenSet
 from raftreg.core.access.host_tokens import person_accessor
 from raftreg.core.access.invitations import (
@@ -102,6 +102,7 @@ def admit(state: State, command: HostAdmit, changes: Changes) -> bool | Refused:
         writes.delete_tokens(state, former, changes)
     for token in tokens:
         writes.write_token(state, AclTokenSet(token=token), changes, is_limited=False)
+    host_writes.follow_presence(state, command.node, changes)
     count_use(state, command.secret_hash, changes)
     return True
 
@@ -111,8 +112,9 @@ def admit_person(state: State, command: PersonAdmit, changes: Changes) -> bool |
     own = state.acl.tokens.get(command.token.accessor)
     if own is not None and own.secret_hash == command.token.secret_hash:
         return True
+    is_limited = state.level < levels.OPERATORS_ALWAYS_JOIN
     written = admit_refusal(state, command) or writes.write_token(
-        state, AclTokenSet(token=command.token), changes
+        state, AclTokenSet(token=command.token), changes, is_limited=is_limited
     )
     if isinstance(written, Refused):
         return written
@@ -150,6 +152,8 @@ def _host_refusal(state: State, command: HostAdmit, invitation: Invitation) -> R
         if table.token_with(token.secret_hash) not in (None, table.tokens.get(token.accessor)):
             text = "this host has joined under another name: use that one, or `sudo raftreg leave`"
             return Refused("conflict", text, 409)
+    if invitation.server and state.level >= levels.OPERATORS_ALWAYS_JOIN:
+        return None
     if command.token.accessor not in table.tokens and writes.token_room(state) < 2:
         text = f"there are {writes.TOKENS_MAX} tokens: `raftreg forget` hosts that are gone"
         return Refused("too_many", text, 400)

@@ -140,3 +140,17 @@ class HostForget(msgspec.Struct, frozen=True, kw_only=True, tag="host-forget"):
     """Deletes the tokens of a stopped host with `forget_after_s`; False if it has returned."""
 
     node: str
+
+
+class AbsentSuspend(msgspec.Struct, frozen=True, kw_only=True, tag="absent-suspend"):
+    """Makes the tokens dormant of those `nodes` that have been absent for `absent_ms`."""
+
+    nodes: tuple[str, ...]
+    absent_ms: int
+
+
+class AbsentForget(msgspec.Struct, frozen=True, kw_only=True, tag="absent-forget"):
+    """Removes those `nodes` that have been absent for `absent_ms`, with their tokens."""
+
+    nodes: tuple[str, ...]
+    absent_ms: int

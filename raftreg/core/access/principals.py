@@ -55,6 +55,7 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
         topics: Topics of these rows.
         limit: For a caller in another datacenter. `rights` are within it.
         create_index: Registry index at which the token was created.
+        is_dormant: The token or its parent is dormant; see `AclToken`.
     """
 
     accessor: str
@@ -65,6 +66,7 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
     topics: tuple[Topic, ...] = ()
     limit: Limit | None = None
     create_index: int = 0
+    is_dormant: bool = False
 
     @property
     def is_anonymous(self) -> bool:
@@ -170,6 +172,7 @@ class Principals:
             ),
             topics=_topics_of(table, token),
             create_index=token.create_index,
+            is_dormant=any(isinstance(row, AclToken) and row.dormant for row in rows),
         )
 
     def _rights_of(self, table: AclTable, token: AclToken) -> Rights:

@@ -125,6 +125,7 @@ class AclToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         roles: Ids of roles.
         local: In other datacenters it permits only lookups.
         created_ms, expires_ms: Milliseconds since the Unix epoch; `expires_ms` 0: never.
+        dormant: Its host has long been absent. Agents do not know it, and it gets no certificate.
     """
 
     accessor: str
@@ -136,6 +137,7 @@ class AclToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     created_ms: int = 0
     expires_ms: int = 0
     origin: Origin = NO_ORIGIN
+    dormant: bool = False
     create_index: int = 0
     modify_index: int = 0
 

@@ -112,6 +112,7 @@ def write_token(
             created_ms=old.created_ms,
             expires_ms=old.expires_ms,
             origin=old.origin,
+            dormant=old.dormant,
         )
     elif old is not None:
         return invalid("Invalid Token: AccessorID is already in use")
@@ -152,6 +153,7 @@ def _remove_tokens(state: State, accessors: Iterable[str], changes: Changes) -> 
         if (token := state.acl.tokens.get(accessor)) is not None:
             state.logins.remove_token(token)
             state.acl.remove_token(accessor)
+            state.absent_since.pop(accessor, None)
             _publish(Note("token", "deleted", accessor, token.label), changes)
 
 

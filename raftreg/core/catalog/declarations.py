@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftreg.core.access.invitations import AbsentForget
 from raftreg.core.catalog import registration
 from raftreg.core.commands import Deregister, NodeSync, Register, SetLiveness
 from raftreg.core.declaration import Declaration
-from raftreg.core.levels import FIRST
+from raftreg.core.levels import ABSENCES, FIRST
 from raftreg.core.limits import effort, growth
 from raftreg.core.limits import rules as limits
 
@@ -31,5 +32,6 @@ COMMANDS: Final = (
         purpose=lambda _: growth.Purpose.DISCOVERY,
     ),
     Declaration(Deregister, registration.deregister, level=FIRST, effort=effort.of_deregister),
+    Declaration(AbsentForget, registration.forget_absent, level=ABSENCES, effort=effort.of_absent),
     Declaration(SetLiveness, registration.set_liveness, level=FIRST, effort=effort.of_liveness),
 )

@@ -12,6 +12,10 @@ import msgspec
 
 from raftreg.core import levels
 from raftreg.core.access import host_writes
+from raftreg.core.access import writes as access
+from raftreg.core.access.commands import AclTokenDelete
+from raftreg.core.access.host_tokens import accessors_of
+from raftreg.core.access.invitations import AbsentForget
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Cause, Changes
 from raftreg.core.commands import Deregister, NodeSync, Register, SetLiveness
@@ -69,6 +73,16 @@ def deregister(state: State, command: Deregister, changes: Changes) -> bool:
         if state.level >= levels.GRANTS:
             host_writes.before_removal(state, command.node, changes)
         catalog.delete_node(command.node, state.index, changes)
+    sessions.end_orphaned(state, changes)
+    return True
+
+
+def forget_absent(state: State, command: AbsentForget, changes: Changes) -> bool:
+    """Delete the tokens of absent hosts, and their nodes unless those now have no agent."""
+    for name in host_writes.absent(state, command):
+        access.delete_tokens(state, AclTokenDelete(accessors=accessors_of(name)), changes)
+        if state.catalog.check(name, SERF_HEALTH) is not None:
+            state.catalog.delete_node(name, state.index, changes)
     sessions.end_orphaned(state, changes)
     return True
 

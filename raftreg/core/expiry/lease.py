@@ -19,6 +19,8 @@ from raftreg.model import FORGET_AFTER_META, Check, Node
 #: The digest in the last renewal before a planned restart. A new field would not do: servers of
 #: version 0.2 drop it when they pass the renewal on to the leader.
 RESTART_DIGEST: Final = "restart"
+#: Time that an overdue host or instance gets after an election or a restart, to show that it lives.
+GRACE_S: Final = 300.0
 _RESTART_OUTPUT: Final = "Agent is restarting, with a lease of {} s"
 _RESTART_PATTERN: Final = re.compile(_RESTART_OUTPUT.format("([0-9]{1,4})"))
 
@@ -44,6 +46,17 @@ def forget_after_s(node: Node, default_s: float) -> float:
     except ValueError:
         return default_s
     return own_s if 0 < own_s < math.inf else default_s
+
+
+def left_s(after_s: float, passed_s: float, period_s: float = 0.0) -> float:
+    """Return the rest of a long deadline for the process that takes it over.
+
+    Args:
+        after_s: Its whole length.
+        passed_s: Time since its stored start.
+        period_s: Time that a check needs to pass again. It is added to `GRACE_S`.
+    """
+    return min(after_s, max(after_s - passed_s, GRACE_S + period_s))
 
 
 class LeaseTable:

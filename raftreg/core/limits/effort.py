@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from raftreg.core.access.invitations import AbsentForget, AbsentSuspend
 from raftreg.core.commands import (
     CheckOp,
     Deregister,
@@ -81,6 +82,11 @@ def of_deregister(state: State, command: Deregister) -> int:
         return 1 + _of_host(state, command.node)
     ids = [command.service_id] if command.service_id else []
     return 1 + _of_rows(state, command.node, ids, (), [command.check_id])
+
+
+def of_absent(state: State, command: AbsentForget | AbsentSuspend) -> int:
+    """Estimate the work for some hosts, each with two tokens."""
+    return 1 + sum(2 + of_deregister(state, Deregister(node=name)) for name in command.nodes)
 
 
 def of_liveness(state: State, command: SetLiveness) -> int:

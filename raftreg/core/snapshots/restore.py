@@ -15,6 +15,7 @@ from raftreg.core.changes import ALL, Changes, Note
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.datacenters.writes import publish
+from raftreg.core.expiry import absences
 from raftreg.core.identity import IDENTITY, identity_entry
 from raftreg.core.levels import PERMIT_DELAYS, RECOVERY, RESTORE_DELAYS
 from raftreg.core.migration.owners import shared_keys
@@ -91,6 +92,7 @@ def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes
     lost_permits = _delays_of_permits(state, restored) if state.level >= PERMIT_DELAYS else {}
     public_name = directory_of(state.config).name
     state.replace_content(restored, keep_acl=last.keep_acl)
+    absences.restart(state)
     publish(state, public_name, changes)
     _delay_locks(state, delays)
     for key, delay_ms in sorted(lost_permits.items()):

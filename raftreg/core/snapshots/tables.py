@@ -189,6 +189,11 @@ def _load_uses(state: State, rows: list[tuple[str, int]], _: _Tables) -> None:
     state.logins.load_uses(state.acl.tokens.values(), dict(rows))
 
 
+def _load_absences(state: State, rows: list[tuple[str, int]], _: _Tables) -> None:
+    state.absent_since.update(rows)
+    _require(state.absent_since.keys() <= state.acl.tokens.keys(), "an absent host has no token")
+
+
 def _load_history(state: State, rows: list[HistoryRules], _: _Tables) -> None:
     state.history = rows[-1] if rows else HistoryRules()
 
@@ -315,6 +320,13 @@ class Table(enum.IntEnum):
         lambda s: s.datacenters.values(),
         lambda s, rows, _: s.datacenters.update((row.name, row) for row in rows),
     )
+    CRITICAL_SINCE = (
+        34,
+        tuple[tuple[str, str], int],
+        lambda s: s.critical_since.items(),
+        lambda s, rows, _: s.critical_since.update(rows),
+    )
+    ABSENT_SINCE = 35, tuple[str, int], lambda s: s.absent_since.items(), _load_absences
     STAGED = 11, bytes, lambda s: [] if s.staging is None else s.staging.parts, _load_staged
     #: Has a row if the checks are stored without the tags of their instances. Versions that would
     #: not add them again refuse the snapshot.

@@ -199,6 +199,19 @@ class Authorization:
         if not allowed or (strict and not self.has(resource, name, level)):
             raise self._refusal(*(told or (resource, name)), level)
 
+    @property
+    def is_dormant(self) -> bool:
+        """True if rights are enforced, and the token belongs to a long-absent host."""
+        return self._enforces and self.principal is not None and self.principal.is_dormant
+
+    def require_identity(self, service: str) -> None:
+        """Check that the caller may have the certificate of a service; see `require`."""
+        self.require(Resource.SERVICE, service, Level.WRITE)
+        if self.is_dormant:
+            raise PermissionDenied(
+                "Permission denied: the host of this token has long been absent: start its agent"
+            )
+
     def require_below(self, resource: Resource, prefix: str, level: Level) -> None:
         """Check a permission for all names with a prefix, existing or not.
 

@@ -20,6 +20,10 @@ CA_PATH: Final = "/v1/acl/join/ca"
 JOIN_PATH: Final = "/v1/acl/join"
 INVITATIONS_PATH: Final = "/v1/acl/invitations"
 HOSTS_PATH: Final = "/v1/acl/hosts"
+ABSENT_PATH: Final = "/v1/acl/absent-hosts"
+#: Absent hosts in one request or command.
+ABSENT_TOGETHER_MAX: Final = 200
+ABSENT_S_MIN: Final = 60
 #: Name of a person, or of a user of a host.
 USER_PATTERN: Final = r"^\w[\w.@-]{0,63}$"
 SERVICE_PATTERN: Final = r"^[A-Za-z0-9_.-]{1,256}$"
@@ -236,3 +240,27 @@ class GrantJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     services: tuple[str, ...]
     keys: tuple[str, ...]
     has_new_secret: bool = False
+
+
+class AbsentHostJson(msgspec.Struct, frozen=True, rename="pascal"):
+    """A joined host without a valid lease.
+
+    Attributes:
+        absent_s: Counts while the cluster runs, at most since a restore or the upgrade to 0.5.
+    """
+
+    node: str
+    absent_s: int = msgspec.field(name="AbsentSeconds")
+
+
+class ForgetBody(msgspec.Struct, frozen=True, rename="pascal"):
+    """Hosts to remove.
+
+    Attributes:
+        absent_s: A host stays unless it has been absent for this long when the change is applied.
+    """
+
+    nodes: Annotated[tuple[str, ...], msgspec.Meta(max_length=ABSENT_TOGETHER_MAX)]
+    absent_s: Annotated[int, msgspec.Meta(ge=ABSENT_S_MIN, le=1 << 40)] = msgspec.field(
+        name="AbsentSeconds"
+    )

@@ -15,7 +15,7 @@ from raftreg.config import split_host_port
 from raftreg.config.addresses import bracketed
 from raftreg.core.catalog.table import Catalog
 from raftreg.errors import ConfigurationError, InvalidRequest
-from raftreg.model import Check, Node
+from raftreg.model import EXTERNAL_HEALTH, Check, Node
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind, check_definition, with_host
 from raftreg.schema.fields import PORT_MAX, fold
 
@@ -23,7 +23,7 @@ NODE_META: Final = "external-node"
 PROBE_META: Final = "external-probe"
 PROBE_PORT_META: Final = "external-probe-port"
 #: Check of the node itself; the counterpart of `serfHealth` for nodes with an agent.
-HOST_CHECK: Final = "externalNodeHealth"
+HOST_CHECK: Final = EXTERNAL_HEALTH
 HOST_CHECK_NAME: Final = "External Node Status"
 INTERVAL_DEFAULT_S: Final = 30.0
 HOST_INTERVAL_S: Final = 10.0

@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections.abc import Callable
 from typing import Final
 
-from raftreg.core.access.host_tokens import accessors_of
+from raftreg.core.access.host_tokens import accessors_of, person_accessor
 from raftreg.core.access.invitations import Invitation, Standing
+from raftreg.core.access.writes import TOKENS_MAX, token_room
 from raftreg.core.catalog.table import Catalog
+from raftreg.core.dates import DAY_MS
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.problems import SETTLE_S, Found, Problem
-from raftreg.problems.thresholds import expiry, notice_for
+from raftreg.problems.thresholds import expiry, is_near, notice_for
 from raftreg.raft.api import ReplicaStatus
 from raftreg.server.cluster.server_list import listed_servers
 from raftreg.server.problems.rule import Moment
 
 #: An invitation that lasts longer is taken to be in an image or a script.
 _SHORT_MS: Final = 24 * 3_600_000
+#: So many hosts that have been absent for the first of `_ABSENCES_MS` are reported.
+ABSENT_HOSTS_MIN: Final = 1_000
+#: Times for the remedy. The shorter ones count only when the table of tokens is nearly full.
+_ABSENCES_MS: Final = {"30d": 30 * DAY_MS, "7d": 7 * DAY_MS, "1d": DAY_MS, "1h": DAY_MS // 24}
 _ACL: Final = (("acl", ""),)
 
 
@@ -38,6 +45,25 @@ def lost_tokens(now: Moment) -> Found:
                 )
 
 
+def absent_hosts(cluster_time_ms: Callable[[], int], now: Moment) -> Found:
+    """Find that many joined hosts have vanished, and the longest time that removes many of them."""
+    starts_ms = sorted(now.state.absent_since.values())
+    for text, absent_ms in _ABSENCES_MS.items():
+        if (count := bisect(starts_ms, cluster_time_ms() - absent_ms)) >= ABSENT_HOSTS_MIN:
+            yield Problem(
+                "hosts_absent",
+                f"{count:,} joined hosts have been absent for {text} or more. Each keeps two of "
+                f"the {TOKENS_MAX:,} tokens that the cluster may have.",
+                f"Run `sudo raftreg forget --absent-for {text}`. Set forget_after_s on short-lived "
+                "hosts.",
+                warning=True,
+                reads=_ACL,
+            )
+            return
+        if not is_near(TOKENS_MAX - token_room(now.state), TOKENS_MAX):
+            return
+
+
 def server_addresses(status: ReplicaStatus, catalog: Catalog) -> set[str]:
     """Return "host:port" of the HTTPS listeners of all servers; empty while one is unknown."""
     found = {each.https.removeprefix("https://") for each in listed_servers(status, catalog)}
@@ -50,18 +76,40 @@ def servers_left(row: Invitation, servers: set[str]) -> tuple[str, ...] | None:
 
 
 def ending_invitations(status: Callable[[], ReplicaStatus], now: Moment) -> Found:
-    """Find valid invitations whose servers are gone, and long-lived ones that will soon fail."""
+    """Find invitations and invited people whose servers are gone, or that will soon fail."""
     servers = server_addresses(status(), now.state.catalog)
     for row in list(now.state.invitations.values()):
         is_valid = row.standing(int(now.wall_s * 1000)) is Standing.VALID
-        yield _problem(row, servers_left(row, servers), now.wall_s) if is_valid else None
+        left = servers_left(row, servers)
+        if row.user and _runs_out(row, left) and person_accessor(row.id) in now.state.acl.tokens:
+            yield _stranded_person(row, left or ())
+        else:
+            yield _problem(row, left, now.wall_s) if is_valid else None
+
+
+def _runs_out(row: Invitation, left: tuple[str, ...] | None) -> bool:
+    return left is not None and len(left) < min(2, len(row.addresses))
+
+
+def _stranded_person(row: Invitation, left: tuple[str, ...]) -> Problem:
+    return Problem(
+        "person_addresses_stale",
+        f"Of the servers that {row.user} got by invitation {row.id}, "
+        f"{f'only {left[0]}' if left else 'none'} is left.",
+        f"Run `sudo raftreg invite revoke {row.id}`, and invite {row.user} again, with an "
+        "--address that outlasts the servers. They run `raftreg leave --force` before `join`.",
+        warning=True,
+        subject=f"invitation {row.id}",
+        reads=_ACL,
+        after_s=SETTLE_S,
+    )
 
 
 def _problem(row: Invitation, left: tuple[str, ...] | None, now_s: float) -> Problem | None:
     life_ms = row.expires_ms - row.created_ms
     is_long = not row.expires_ms or life_ms > _SHORT_MS
     revoke = f"Then run `sudo raftreg invite revoke {row.id}`."
-    if left is not None and (not left or (is_long and len(left) == 1 < len(row.addresses))):
+    if _runs_out(row, left) and (is_long or not left):
         return Problem(
             "invitation_stale",
             f"Of the servers in invitation {row.id}, only {left[0]} is left."

@@ -1,12 +1,14 @@
 """Duties of the leader for access control.
 
 It creates the configured management token, turns access control on, deletes expired and idle
-tokens, and replaces tokens in prepared queries of earlier versions by their hashes.
+tokens, makes those of absent hosts dormant, and replaces tokens in prepared queries of earlier
+versions by their hashes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import islice
 
 import msgspec
 import structlog
@@ -14,6 +16,8 @@ import structlog
 from raftreg.clock import Clock
 from raftreg.config import AccessSettings
 from raftreg.core.access.commands import AclBootstrap, AclConfigure, AclTokenDelete
+from raftreg.core.access.host_tokens import host_of
+from raftreg.core.access.invitations import AbsentSuspend
 from raftreg.core.access.records import (
     HASHED,
     MANAGEMENT_ID,
@@ -29,11 +33,14 @@ from raftreg.core.apply import DECLARATIONS
 from raftreg.core.commands import Command, QuerySet
 from raftreg.core.identity import identity_of
 from raftreg.errors import ConfigurationError
+from raftreg.schema.access.joining import ABSENT_TOGETHER_MAX
 from raftreg.server.access.bodies import is_uuid
 from raftreg.server.machine import RegistryMachine
 
 #: Time for the reports of uses to arrive that have failed while there was no leader.
 REPORTS_MS = 600_000
+#: Absence of a host after which its tokens are dormant.
+DORMANT_AFTER_MS = 7 * 86_400_000
 _SECRET_CHARS_MIN = 32
 
 _log = structlog.get_logger("raftreg.server.access_upkeep")
@@ -85,6 +92,7 @@ class AccessUpkeep:
             self._initial_token(table)  # first, so that it works as soon as tokens are checked
             or self._mode(table)
             or self._expired(table)
+            or self._absent(table)
             or self._plain_token()
         )
 
@@ -139,6 +147,14 @@ class AccessUpkeep:
         if not idle_ms or now_ms - self._leads_since_ms < REPORTS_MS:
             return []
         return self._machine.state.logins.idle(now_ms - idle_ms)
+
+    def _absent(self, table: AclTable) -> Command | None:
+        before_ms = self._cluster_time_ms() - DORMANT_AFTER_MS
+        since = self._machine.state.absent_since.items()
+        tokens = (table.tokens[own] for own, since_ms in since if since_ms < before_ms)
+        names = (host_of(token) for token in tokens if not token.dormant)
+        nodes = tuple(islice(filter(None, names), ABSENT_TOGETHER_MAX))
+        return AbsentSuspend(nodes=nodes, absent_ms=DORMANT_AFTER_MS) if nodes else None
 
     def _plain_token(self) -> Command | None:
         """Store the hash of a token that an earlier version has stored as text in a query."""

@@ -35,6 +35,7 @@ from raftreg.schema.catalog.node_sync import FAILURE, NodeSyncReply, NodeSyncReq
 from raftreg.schema.json import dumps
 from raftreg.schema.servers import IDENTITY_PATH
 from raftreg.schema.view_frames import DECIDES, REPORTS_USES
+from raftreg.server.access.absent_hosts import wait_for_return
 from raftreg.server.access.sync_permissions import FindDenial, permitted, without_hidden_checks
 from raftreg.server.expiry.routes import MSGPACK
 from raftreg.server.fastpath.pings import identity_body
@@ -119,6 +120,7 @@ class Internal(Endpoints):
         """
         node = self._require_agent(request)
         authorization_of(request).require_below(Resource.SERVICE, "", Level.READ)
+        await wait_for_return(request)  # or the view would lack the tokens of its own host
         check = partial(_require_view, WaitingCaller(request), node)
         request[UNTIMED] = True
         params = query_of(request)

@@ -18,7 +18,8 @@ import structlog
 from raftreg.clock import Clock
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import CatalogVerb, CheckOp, ServiceOp, Txn
-from raftreg.core.expiry.lease import LeaseTable
+from raftreg.core.expiry.absences import critical_s
+from raftreg.core.expiry.lease import LeaseTable, left_s
 from raftreg.core.results import TxnResult
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.errors import InvalidRequest, NoLeader, NotFound, RaftregError, UnknownOutcome
@@ -217,7 +218,10 @@ class ExternalTtls:
         """Start the TTL of a check. A critical one has no TTL: it waits for a heartbeat."""
         if row.status is Status.CRITICAL:
             self._leases.forget(key)
-            self._critical_since_s.setdefault(key, self._clock.monotonic())
+            now_ms, after_s = self._replica.cluster_time_ms(), definition.deregister_after_s
+            passed_s = critical_s(self._machine.state, row.node, row.check_id, now_ms)
+            due_s = self._clock.monotonic() + left_s(after_s, passed_s, definition.ttl_s)
+            self._critical_since_s.setdefault(key, due_s - after_s)
             return
         self._critical_since_s.pop(key, None)
         if key not in self._leases:
@@ -240,8 +244,8 @@ class ExternalTtls:
         """
         while True:
             next_s = self._leases.next_due()
-            left_s = float("inf") if next_s is None else next_s - self._clock.monotonic()
-            await self.timer.sleep(min(left_s + self._delay_s(), DEREGISTER_CHECK_S))
+            wait_s = float("inf") if next_s is None else next_s - self._clock.monotonic()
+            await self.timer.sleep(min(wait_s + self._delay_s(), DEREGISTER_CHECK_S))
             if self._term is None or self.timer.blocked:
                 continue
             for key in self._leases.due(self._clock.monotonic() - self._delay_s()):

@@ -28,19 +28,21 @@ import structlog
 
 from raftreg import slices
 from raftreg.clock import Clock
-from raftreg.core.access.host_writes import absence_s_max
+from raftreg.core.access.host_writes import absence_s_max, absent_s
 from raftreg.core.access.invitations import HostForget
 from raftreg.core.apply import DECLARATIONS
 from raftreg.core.catalog.digest import node_digest
 from raftreg.core.catalog.registration import SERF_FAILED_OUTPUT
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import Command, Deregister, SessionDestroy, SetLiveness
+from raftreg.core.expiry.absences import critical_s
 from raftreg.core.expiry.clones import Clones, CloneWatch
 from raftreg.core.expiry.hold import MASS_HOSTS
 from raftreg.core.expiry.lease import (
     RESTART_DIGEST,
     LeaseTable,
     forget_after_s,
+    left_s,
     restart_lease_s,
     restart_output,
 )
@@ -180,7 +182,8 @@ class Leases:
         """Start a full term for every lease; forget all leases when this server does not lead.
 
         After its election at a new address, the terms of agents last at least `SEARCH_S`. Those of
-        servers don't: a server that replaces another one waits for its lease to end.
+        servers don't: a server that replaces another one waits for its lease to end. The times of
+        dead and stopped hosts go on from their stored start.
         """
         now = self._clock.monotonic()
         nodes: dict[str, float] = {}
@@ -191,11 +194,12 @@ class Leases:
         self._ended.clear()
         self._heard_s.clear()
         if self._term is not None:
-            state = self._machine.state
+            state, now_ms = self._machine.state, self._replica.cluster_time_ms()
             for name, node in state.catalog.nodes.items():
                 status = _liveness(state, name)
                 if status is Status.CRITICAL:
-                    dead[name] = forget_after_s(node, self._reap_after_s)
+                    after_s = forget_after_s(node, self._reap_after_s)
+                    dead[name] = left_s(after_s, critical_s(state, name, SERF_HEALTH, now_ms))
                 elif restart_s := restart_lease_s(state.catalog.check(name, SERF_HEALTH)):
                     nodes[name] = self._restarts_s[name] = restart_s
                 elif status is not None:
@@ -210,7 +214,11 @@ class Leases:
                 if session.ttl_s > 0
             }
             marked = (t.origin.holder for t in state.acl.tokens.values() if t.origin.forget_after_s)
-            stopped = {name: after_s for name in marked if (after_s := absence_s_max(state, name))}
+            stopped = {
+                name: left_s(after_s, absent_s(state, name, now_ms))
+                for name in marked
+                if (after_s := absence_s_max(state, name))
+            }
         self._nodes.promote(nodes, now)
         self._stopped.promote(stopped, now)
         self._dead.promote(dead, now)

@@ -1,4 +1,4 @@
-"""Keeps the cluster time in the log while a TTL or a lock delay runs (ADR 0006).
+"""Keeps the cluster time in the log while a deadline runs (ADR 0006).
 
 A restarted server continues from the last stamp in its log. Without these records, a quiet time
 before the restart would be counted a second time.
@@ -9,19 +9,30 @@ from __future__ import annotations
 import asyncio
 
 from raftreg.core.state import State
-from raftreg.raft.api import ReplicaAPI
+from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.machine import RegistryMachine
 
 PERIOD_S = 1.0
+#: For deadlines of hours and days. A restart of all servers delays them by at most this time.
+LONG_PERIOD_MS = 300_000
 
 
 async def record_time(replica: ReplicaAPI, machine: RegistryMachine) -> None:
     """Record the time whenever the state waits for it, until cancelled."""
+    recorded_ms = replica.cluster_time_ms()
     while True:
         before_ms = replica.cluster_time_ms()
         await asyncio.sleep(PERIOD_S)
-        if _has_deadline_after(machine.state, before_ms):
+        state, now_ms = machine.state, replica.cluster_time_ms()
+        is_due = now_ms - recorded_ms >= LONG_PERIOD_MS and _has_long_deadline(state)
+        is_due = is_due and replica.status().role is Role.LEADER
+        if is_due or _has_deadline_after(state, before_ms):
+            recorded_ms = now_ms
             replica.record_time()
+
+
+def _has_long_deadline(state: State) -> bool:
+    return bool(state.critical_since or state.absent_since or state.logins.used_ms)
 
 
 def _has_deadline_after(state: State, time_ms: int) -> bool:

@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from itertools import accumulate, islice
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -204,8 +205,8 @@ LIMITS: Final = (
         Problem(
             "tokens_limit",
             "The cluster has {count} tokens, and each host that joins needs two.",
-            "Remove hosts that are gone with the command `forget`, and delete unused tokens: see "
-            "`sudo raftreg acl token list`. Set forget_after_s on short-lived hosts.",
+            "Remove hosts that are gone with `sudo raftreg forget --absent-for 30d`, and delete "
+            "unused tokens: see `sudo raftreg acl token list`.",
         ),
         room_min=2,
     ),
@@ -298,15 +299,24 @@ _SERVERS: Final = Problem(
 )
 
 
-def full_tables(servers: Callable[[], int], now: Moment) -> Found:
-    """Find the tables that are nearly full, or full. `servers` counts the members of Raft."""
+def full_tables(servers: Callable[[], int], shares: dict[str, float], now: Moment) -> Found:
+    """Find the tables that are nearly full, or full.
+
+    Args:
+        servers: Counts the members of Raft.
+        shares: Gets the used share of each limit by its problem's code, for the fullest owner.
+        now: The cluster.
+    """
     for limit in (*LIMITS, _of_cluster(SERVERS_MAX, lambda _: servers(), _SERVERS)):
         near: dict[str, int] = {}
+        most = 0
         counts, least = iter(limit.counts(now)), WARNING_SHARE * limit.count_max
         while step := list(islice(counts, _STEP_ROWS)):
+            most = max(most, *map(itemgetter(1), step))
             for owner, count in step:
                 if count >= least:
                     near[owner] = max(count, near.get(owner, 0))
             yield None
+        shares[limit.problem.code] = most / limit.count_max
         for owner in heapq.nlargest(OWNERS_SHOWN_MAX, near, near.__getitem__):
             yield limit.problem_at(owner, near[owner])

@@ -27,6 +27,7 @@ from raftreg.schema import json
 from raftreg.schema.certificate_json import LeafJson, RootJson, RootsJson
 from raftreg.schema.config.body import typed
 from raftreg.schema.json import dumps
+from raftreg.server.access.absent_hosts import wait_for_return
 from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.history.actors import actor_of
 from raftreg.server.mesh.certificate_issuer import CertificateIssuer
@@ -243,9 +244,10 @@ class ConnectAuthority(Endpoints):
         csr = body.get("CSR") if isinstance(body, dict) else None
         if not isinstance(csr, str):
             raise InvalidRequest("CSR must be set")
+        await wait_for_return(request)
         access = authorization_of(request)
         if access is not UNCHECKED:
-            access.require(Resource.SERVICE, requested_service(csr), Level.WRITE)
+            access.require_identity(requested_service(csr))
         leaf = await self._issuer.sign(csr)
         index = self._context.machine.state.index
         out = LeafJson(

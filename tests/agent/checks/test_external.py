@@ -92,6 +92,10 @@ class Seat:
         """Return the catalog."""
         return self.world.state.catalog
 
+    def critical_s(self, node: str, check_id: str) -> float:
+        """Return that no start is stored."""
+        return 0.0
+
     def on_change(self, changed: Listener) -> None:
         """Add a callback."""
         self.world.listeners.append(changed)

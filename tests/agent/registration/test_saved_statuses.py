@@ -246,3 +246,22 @@ async def test_the_time_of_a_probe_is_written_later_but_needs_no_further_probe(
             host.state.observe("c", CheckResult(Status.PASSING), clock.monotonic())
             assert write.is_set() is is_first
             await eventually(write.is_set)
+
+
+@pytest.mark.parametrize("has_passed", [False, True])
+async def test_the_time_until_deregistration_outlasts_a_reboot(
+    tmp_path, clock, monkeypatch, has_passed
+):
+    """The year without an agent does not count."""
+    define(tmp_path, TTL | {"DeregisterCriticalServiceAfter": "3h"})
+    async with started(tmp_path, clock) as host:
+        clock.advance(7200)
+        host.persistence.keep_critical_times()
+        if has_passed:
+            await host.beat()
+        await host.persistence.flush()
+    clock.advance(365 * 86_400)
+    monkeypatch.setattr(persistence, "boot_id", lambda: "second")
+    async with started(tmp_path, clock) as host:
+        due_s = clock.monotonic() + (3 if has_passed else 1) * 3600
+        assert [host.state.critical_too_long(due_s + it) for it in (-1, 1)] == [[], ["web"]]

@@ -116,6 +116,8 @@ def test_every_table_is_kept_and_counted() -> None:
         "acl_tokens": 2,
         "auth_methods": 1,
         "binding_rules": 1,
+        "critical_since": 0,
+        "absent_since": 0,
         "login_uses": 1,
         "invitations": 1,
         "history": 1,

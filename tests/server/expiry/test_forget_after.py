@@ -40,7 +40,7 @@ async def test_each_host_is_forgotten_after_its_own_time(timed: Running) -> None
 async def test_a_stopped_host_loses_its_tokens_unless_it_returns(
     timed: Running, is_restored
 ) -> None:
-    """A restore, like an election, starts the time again from the stored tokens."""
+    """After an installed snapshot, as after an election, the stored tokens tell the time."""
     invitation = Invitation(secret_hash=b"i")
     await timed.replica.propose(encode(InvitationCreate(invitation=invitation)), timeout_s=5)
     for name, after in {"usual": "", "returns": "1", "gone": "2"}.items():

@@ -28,7 +28,7 @@ _OF_A_REQUEST = {
 
 
 def _found(state, servers=3):
-    found = tables.full_tables(lambda: servers, Moment(state, 1.0))
+    found = tables.full_tables(lambda: servers, {}, Moment(state, 1.0))
     return [(each.code, each.subject, each.warning) for each in found if each]
 
 

@@ -1,0 +1,104 @@
+"""/v1/acl/absent-hosts: an operator lists and forgets the joined hosts that have vanished."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+from aiohttp import web
+
+from raftreg.core import levels
+from raftreg.core.access.host_tokens import accessors_of, host_of
+from raftreg.core.access.invitations import AbsentForget
+from raftreg.decoding import JsonDecoder
+from raftreg.errors import Conflict
+from raftreg.http.access.authorizer import WaitingCaller
+from raftreg.http.access.permissions import authorization_of
+from raftreg.http.operation import DATACENTER, operation
+from raftreg.http.reply import Reply
+from raftreg.schema.access.joining import ABSENT_PATH, AbsentHostJson, ForgetBody
+from raftreg.server.access.base import OFF, READ, WRITE, AclEndpoints, rendered, while_on
+from raftreg.server.access.invitations import decoded_body
+from raftreg.server.history.actors import actor_of
+
+#: Time for a returning agent to register its host.
+RETURN_S: Final = 2.0
+_POLL_S: Final = 0.05
+_ALSO: Final = {**OFF, 409: "the cluster's feature level is below 4"}
+
+_forget_decoder = JsonDecoder[ForgetBody](ForgetBody)
+
+
+class AbsentHosts(AclEndpoints):
+    """Endpoints for `raftreg forget --absent-for`."""
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        return [web.get(ABSENT_PATH, self.list_all), web.put(ABSENT_PATH + "/forget", self.forget)]
+
+    @operation(
+        "Lists the hosts that have joined by an invitation, and are dead or stopped",
+        tag="acl",
+        needs=READ,
+        query=(DATACENTER,),
+        answer=list[AbsentHostJson],
+        also=_ALSO,
+    )
+    @while_on
+    async def list_all(self, request: web.Request) -> Reply:
+        """List the absent hosts, other than servers."""
+        await self._ready(request)
+        since = self._context.machine.state.absent_since.copy()
+        tokens, now_ms = self.table.tokens.copy(), self._context.replica.cluster_time_ms()
+        hosts = await rendered(
+            since, lambda own: AbsentHostJson(host_of(tokens[own]), (now_ms - since[own]) // 1000)
+        )
+        return Reply(msgspec.json.encode([host for host in hosts if host.node]))
+
+    @operation(
+        "Removes absent hosts and their tokens; returns the names that still have tokens",
+        tag="acl",
+        needs=WRITE,
+        query=(DATACENTER,),
+        body=ForgetBody,
+        answer=list[str],
+        also=_ALSO,
+    )
+    @while_on
+    async def forget(self, request: web.Request) -> Reply:
+        """Forget hosts. A host in the catalog gets its own command, as it may have many rows."""
+        body = await decoded_body(request, _forget_decoder)
+        await self._ready(request)
+        catalog = self._context.machine.state.catalog
+        groups: dict[str, list[str]] = {}
+        for name in body.nodes:
+            groups.setdefault(name if catalog.node_named(name) else "", []).append(name)
+        commands = (
+            AbsentForget(nodes=tuple(names), absent_ms=body.absent_s * 1000)
+            for names in groups.values()
+        )
+        actor = actor_of(request)
+        await asyncio.gather(*(self._context.writes.propose(each, actor) for each in commands))
+        await self._context.reads.read_index()
+        kept = [name for name in body.nodes if accessors_of(name)[0] in self.table.tokens]
+        return Reply(msgspec.json.encode(kept))
+
+    async def _ready(self, request: web.Request) -> None:
+        await self._read(request)
+        if self._context.machine.state.level < levels.ABSENCES:
+            raise Conflict(
+                "absences are not recorded yet: upgrade all servers to 0.5, and remove "
+                "feature_level_max from their settings"
+            )
+
+
+async def wait_for_return(request: web.Request) -> None:
+    """Wait briefly while the caller's token is dormant: its registration may be on the way."""
+    if authorization_of(request).is_dormant:
+        caller = WaitingCaller(request)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RETURN_S):
+                while caller.check().is_dormant:  # noqa: ASYNC110 - rare and short
+                    await asyncio.sleep(_POLL_S)
