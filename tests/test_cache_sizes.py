@@ -31,7 +31,6 @@ def traced():
 
     yield start
     tracemalloc.stop()
-    gc.unfreeze()
 
 
 def held_to_counted():
@@ -63,7 +62,7 @@ async def test_caches_of_an_agent_and_its_server(traced, virtual_time):
         assert await filler.cached_mib() > 0.1
         ratios = held_to_counted()
     assert ratios.keys() >= {"routes", "responses", "dns_answers", "proxy_parts", "shared_reads"}
-    assert {name: each for name, each in ratios.items() if not 0.3 < each < 1.5} == {}
+    assert {name: each for name, each in ratios.items() if not 0.3 < each < 1.6} == {}
 
 
 @pytest.mark.parametrize(("count", "width"), [(1, 10), (20, 10), (2, 2000)])

@@ -109,7 +109,7 @@ class MissedNames:
         return isinstance(lookup, ServiceName) and lookup.name in self._services.present
 
 
-@memo("dns_names", 256 * KIB, lambda given, _: 400 + 3 * len(given[0]))
+@memo("dns_names", 128 * KIB, lambda given, _: 400 + 3 * len(given[0]))
 def _read(wire: bytes, domains: tuple[str, ...]) -> tuple[str, Lookup | None, str]:
     """Return text, lookup and datacenter of a name; no lookup for a kind without a cause."""
     with suppress(dns.exception.DNSException):

@@ -126,7 +126,7 @@ def _query(text: str) -> Query:
     return Query(pairs)
 
 
-_queries = Memo(
+_queries: Memo[str, Query] = Memo(
     Cache("queries", BY_CLIENTS.limit(64 * KIB, MIB)),
     _query,
     lambda _, query: 600 + 170 * len(query),

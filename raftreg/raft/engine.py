@@ -92,7 +92,7 @@ class Peer(Node):
 
 
 #: Returns one object for each id, which dictionaries then find without `__eq__`.
-_peer = Memo(Cache("peers", 128 * KIB), Peer).__getitem__
+_peer = Memo[str, Peer](Cache("peers", 128 * KIB), Peer).__getitem__
 
 
 class EnginePort(Transport):

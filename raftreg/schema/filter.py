@@ -343,7 +343,7 @@ def _parse(text: str) -> _Expression:
     return _parse_kept(text) if len(text) <= _KEPT_CHARS_MAX else _Parser(text).parse()
 
 
-@memo("filters", 128 * KIB)
+@memo("filters", 64 * KIB)
 def _parse_kept(text: str) -> _Expression:
     return _Parser(text).parse()
 

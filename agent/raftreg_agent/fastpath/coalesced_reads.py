@@ -33,7 +33,7 @@ from raftreg.listening.turns import StepQueue
 from raftreg.remote.forwarding.shared_reads import SharedRead, SharedResponse
 from raftreg_agent.fastpath.shared_watches import ServerReader, SharedWatches
 
-READS_BYTES_MAX: Final = BY_CLIENTS.limit(256 * KIB, 8 * MIB)
+READS_BYTES_MAX: Final = BY_CLIENTS.limit(192 * KIB, 8 * MIB)
 #: Memory of a read, besides the copies of its target and token.
 _READ_BYTES: Final = 2000
 POLL_S: Final = 2.0

@@ -126,7 +126,7 @@ class Compiler:
         self._shared: WeakValueDictionary[Hashable, Made] = WeakValueDictionary()
         #: Keeps the parts of each proxy's last configuration between its requests.
         self._last: Cache[int, UsedParts] = Cache(
-            "proxy_parts", BY_CATALOG.limit(768 * KIB, 64 * MIB)
+            "proxy_parts", BY_CATALOG.limit(512 * KIB, 64 * MIB)
         )
         self._source: tuple[Catalog, ConfigTable] | None = None
 

@@ -111,7 +111,7 @@ class Principals:
         self._is_own = is_own
         self._find_table = table
         self._datacenter = datacenter
-        self._known: Cache[str, _Known] = Cache("tokens", BY_CLIENTS.limit(512 * KIB, 256 * MIB))
+        self._known: Cache[str, _Known] = Cache("tokens", BY_CLIENTS.limit(384 * KIB, 256 * MIB))
         #: Text and rules of policies by id.
         self._rules: Cache[str, tuple[str, frozenset[Rule]]] = Cache("policies", 32 * MIB)
         self._rights: WeakValueDictionary[tuple[frozenset[Rule], Level], Rights] = (

@@ -148,7 +148,7 @@ class PackedTable(Generic[_R]):
         rows, size_bytes = [], _ENTRY_BYTES + len(query[2])
         for _, row, row_bytes in matches:
             rows.append(row)
-            size_bytes += _ROW_BYTES + row_bytes
+            size_bytes += _ROW_BYTES + 2 * row_bytes
         found = tuple(sorted(rows, key=self._columns[ID]) if len(rows) > 1 else rows)
         if cache and query not in self._cache:
             self._cache.put(query, found, size_bytes)

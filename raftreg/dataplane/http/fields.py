@@ -93,8 +93,12 @@ def head_memo(parse: Callable[[bytes], _T]) -> Memo[bytes, _T]:
     )
 
 
-_names: Final = Memo(Cache("headers", 256 * KIB), _read_name, lambda name, _: 150 + 2 * len(name))
-_fields: Final = Memo(Cache("headers", 2 * MIB), read_field, lambda line, _: 200 + 3 * len(line))
+_names: Final[Memo[bytes, tuple[str, bool]]] = Memo(
+    Cache("headers", 256 * KIB), _read_name, lambda name, _: 150 + 2 * len(name)
+)
+_fields: Final[Memo[bytes, Field]] = Memo(
+    Cache("headers", 2 * MIB), read_field, lambda line, _: 200 + 3 * len(line)
+)
 
 
 def joined(fields: Iterable[Field], others: Mapping[str, str] = _NONE) -> dict[str, str]:

@@ -68,7 +68,7 @@ class HttpProxy:
         self.unix_s = engine.unix_s
         self._rejected_s: WeakKeyDictionary[ListenerPolicy, float] = WeakKeyDictionary()
         fields_max = self.limits.fields_max
-        self.request_lines = Memo(
+        self.request_lines: Memo[bytes, RequestLine] = Memo(
             Cache("routes", 2 * MIB), read_line, lambda line, _: 300 + 4 * len(line)
         )
         self.request_fields = head_memo(partial(read_request_fields, fields_max=fields_max))

@@ -23,7 +23,7 @@ from raftreg.http.request_log import register_fast_path, requests_are_logged
 
 #: A server keeps about 25,000 lines, and as many blocks, since each token makes another one.
 LINES_BYTES_MAX: Final = BY_CLIENTS.limit(512 * KIB, 64 * MIB)
-BLOCKS_BYTES_MAX: Final = BY_CLIENTS.limit(256 * KIB, 32 * MIB)
+BLOCKS_BYTES_MAX: Final = BY_CLIENTS.limit(128 * KIB, 32 * MIB)
 #: Memory of a route and of a parsed block, besides the copies of their text.
 _ROUTE_BYTES: Final = 1600
 _FIELDS_BYTES: Final = 600

@@ -10,13 +10,13 @@ from io import BytesIO
 from itertools import chain
 from typing import Any, Final
 
-from raftreg.caches import BY_CATALOG, MIB, Cache
+from raftreg.caches import BY_CATALOG, KIB, MIB, Cache
 from raftreg.errors import TooLarge
 from raftreg.http.access.denials import Missing
 from raftreg.http.reply import GZIP_BYTES_MIN, GZIP_HEAD, packed
 from raftreg.slices import Busy, Steps, start
 
-RENDERED_BYTES_MAX: Final = BY_CATALOG.limit(MIB, 64 * MIB)
+RENDERED_BYTES_MAX: Final = BY_CATALOG.limit(768 * KIB, 64 * MIB)
 #: Memory of a response with its query and version, besides their bytes.
 _RESPONSE_BYTES: Final = 600
 #: Size of one body, and half of that of all bodies that are being made.
