@@ -38,7 +38,7 @@ PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --dist worksteal --ignore $(TREE_
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help env demo test test-system test-all test-python test-kubernetes test-tools test-wheels test-lowest check fmt docs bench fuzz sim fleet jepsen jepsen-release jepsen-full jepsen-soak jepsen-prove lock clean
+.PHONY: help env demo test test-system test-all test-python test-kubernetes test-tools test-wheels test-lowest check fmt docs bench fuzz sim fleet soak jepsen jepsen-release jepsen-full jepsen-soak jepsen-prove lock clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -144,6 +144,9 @@ fleet: $(VENV)/.dev ## no healthy host of 1,000 simulated agents dies in failure
 	@echo "==> running a simulated fleet"
 	@$(BIN)/python -m bench.fleet --agents $(or $(AGENTS),1000) --scale 0.3 \
 	  leader-kill tenth-dies cut servers-restart agents-restart overload logins
+
+soak: $(VENV)/.dev ## an hour of churn under ever-new names, in which nothing may grow (ARGS="--minutes 90")
+	@$(BIN)/python -m bench.soak $(ARGS)
 
 jepsen: $(VENV)/.dev ## real clusters under real faults: each workload, each nemesis; minutes
 	@$(BIN)/python -m jepsen_like matrix --short $(if $(SEED),--seed $(SEED)) $(ARGS)

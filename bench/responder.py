@@ -17,7 +17,7 @@ _DNS_HEAD = b"\x84\x00\x00\x01\x00\x01\x00\x00\x00\x00"
 _DNS_RECORD = b"\xc0\x0c\x00\x01\x00\x01\x00\x00\x00\x00\x00\x04\x7f\x00\x00\x01"
 
 
-class _Http(asyncio.Protocol):
+class FixedHttp(asyncio.Protocol):
     """Sends the same response for all received data.
 
     Args:
@@ -47,7 +47,7 @@ class _Dns(asyncio.DatagramProtocol):
 async def serve(host: str, body: bytes) -> None:
     """Serve until standard input is closed."""
     loop = asyncio.get_running_loop()
-    server = await loop.create_server(lambda: _Http(body), host, 0)
+    server = await loop.create_server(lambda: FixedHttp(body), host, 0)
     datagrams, _ = await loop.create_datagram_endpoint(_Dns, (host, 0))
     ports = (server.sockets[0].getsockname()[1], datagrams.get_extra_info("sockname")[1])
     print(*ports, flush=True)

@@ -51,12 +51,13 @@ class HostRows:
 
     Args:
         number: Number of the host.
+        instances: Number of its instances.
     """
 
-    def __init__(self, number: int) -> None:
+    def __init__(self, number: int, instances: int = INSTANCES) -> None:
         self.node = node_of(number)
         first = number // SERVICE_SIZE * INSTANCES
-        rows = [self._instance(f"service-{first + k}", 20_000 + k) for k in range(INSTANCES)]
+        rows = [self._instance(f"service-{first + k}", 20_000 + k) for k in range(instances)]
         self._services = {row.id: row for row in rows}
         self._checks = {row.check_id: row for row in map(self._check, rows)}
 
