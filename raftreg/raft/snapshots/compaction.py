@@ -39,7 +39,7 @@ STATE_SHARE = 1 / 4
 _LOG_BYTES_MIN = 256 * 1024
 #: A restart replays a byte of the log much more slowly than it reads one of a snapshot. So a quiet
 #: log gets a snapshot when it has grown by this size, and by this part of the state's size.
-_REPLAY_BYTES, _REPLAY_SHARE = 4 * 1024 * 1024, 1 / 8
+_REPLAY_BYTES, _REPLAY_SHARE = 1024 * 1024, 1 / 8
 #: A log is quiet if it grows by less than this size in this time, and few entries wait.
 _QUIET_BYTES, _QUIET_S = 64 * 1024, 1.0
 _UNAPPLIED_MAX = 4
@@ -132,6 +132,8 @@ class Compaction:
         self._writing = False
         self._not_before = 0.0
         self._bytes_at_last = 0
+        #: Size of the entries that `_shorten_log` has dropped since its last copy.
+        self._dropped_bytes = 0
         #: When the log was last not quiet, and its growth at that time.
         self._busy_at, self._busy_bytes = 0.0, 0
         #: Largest size of the state since the last attempt to write a snapshot began.
@@ -363,8 +365,23 @@ class Compaction:
         if frees:
             self._free_log(meta.index)
         else:
-            self._journal.compact_to(self._first_kept(meta.index, self._limits.trailing_bytes))
+            self._shorten_log(meta.index)
         self._bytes_at_last = self._journal.size_bytes
+
+    def _shorten_log(self, snapshot_index: int) -> None:
+        """Drop all but the trailing entries. Copy a short rest, if that frees enough disk space.
+
+        Under light writes a segment would otherwise take days to fill and to be removed.
+        """
+        journal = self._journal
+        self._dropped_bytes += journal.size_bytes
+        journal.compact_to(self._first_kept(snapshot_index, self._limits.trailing_bytes))
+        self._dropped_bytes -= journal.size_bytes
+        copy_bytes = journal.size_bytes + len(journal) * _RECORD_BYTES
+        is_cheap = copy_bytes <= min(_REWRITE_BYTES_MAX // 2, self._space.free_bytes // 4)
+        if is_cheap and self._dropped_bytes >= max(copy_bytes, _REPLAY_BYTES) // 2:
+            journal.rewrite()
+            self._dropped_bytes = 0
 
     def _free_log(self, snapshot_index: int) -> None:
         """Shorten the log, and free its segments if a copy of the rest is cheap and fits.

@@ -514,7 +514,7 @@ def _grow(room, times, size_bytes):
 
 
 @pytest.mark.parametrize(
-    ("entries", "state_bytes", "is_due"), [(50, 0, True), (30, 0, False), (50, 64 << 20, False)]
+    ("entries", "state_bytes", "is_due"), [(50, 0, True), (8, 0, False), (50, 64 << 20, False)]
 )
 def test_a_grown_log_gets_a_snapshot_when_it_is_quiet(entries, state_bytes, is_due):
     room = Room(limits=CompactionLimits(), state_bytes=state_bytes)
@@ -542,3 +542,16 @@ def test_a_log_that_is_being_replayed_is_not_quiet():
         room.compaction.start_if_due(applied, lambda _: Configuration())
     assert not room.jobs.waiting
     assert _grow(room, 15, 100)
+
+
+def test_a_small_state_under_light_writes_keeps_a_small_log_on_disk():
+    room, sizes = Room(limits=CompactionLimits(trailing_entries=20)), []
+    for _ in range(60):
+        if _grow(room, 20, 5_000):
+            room.jobs.finish()
+        room.sync()
+        sizes.append(sum(map(room.disk.size, room.disk.list())))
+    assert max(sizes) < 1_500_000
+    kept = room.journal.entries(room.journal.first_index, room.journal.last_index)
+    room.disk.kill()
+    assert Room(room.disk).journal.entries(kept[0][1], kept[-1][1]) == kept
