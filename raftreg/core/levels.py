@@ -77,6 +77,8 @@ LOGIN: Final = 3
 FLAWS: Final = 4
 #: The leader limits the memory of the former versions of configuration entries.
 TRIMMED_VERSIONS: Final = 4
+#: The request ids of a deleted token are forgotten.
+ENDED_OWNERS: Final = 4
 #: A replaced root of the mesh also has a deadline by the wall clock.
 ROOT_DEADLINES: Final = 4
 #: The state has the times since which hosts are absent, and their tokens become dormant.

@@ -146,6 +146,10 @@ class StateMachine(Protocol):
         """Replace the whole state. Raises an exception if the chunks are no complete snapshot."""
         ...
 
+    def has_ended(self, owner: str) -> bool:
+        """Return whether an owner of request ids can send no more requests, by the state alone."""
+        ...
+
     def result_bytes(self, result: Any) -> int:
         """Return the size of a result of `apply` when it is encoded, or more. Cheap."""
         ...

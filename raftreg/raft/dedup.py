@@ -7,7 +7,7 @@ replicated state: all functions are deterministic and do no I/O.
 A proposer named `OWNER/NAME` belongs to an owner, such as a token. Each owner may fill half of the
 table, so that it can't displace the recent requests of the others. Servers have no owner, and
 neither have clients whose requests a version without owners has proposed. Their limits are those of
-that version, which must come to the same table.
+that version, which must come to the same table. The proposers of an owner end some time after it.
 
 The limit in bytes only replaces results by `Forgotten`. The request stays known, so servers need
 not agree on this.
@@ -35,6 +35,9 @@ SMALL_BYTES_MAX = 512
 #: Size of all large results; above it the oldest ones are forgotten. The row of a proposer must fit
 #: into a chunk of a snapshot.
 LARGE_BYTES_MAX = 12 * 1024 * 1024
+#: Requests outlast their owner by this time, since repetitions may still be on their way.
+ENDED_KEPT_MS = 10 * 60_000
+SWEEP_EVERY_MS = 60_000
 
 
 class Forgotten(msgspec.Struct, frozen=True):
@@ -56,11 +59,13 @@ def of_server(incarnation: str) -> str:
 class _Group:
     """Proposers that share limits, in order of last use, with the number of their results."""
 
-    __slots__ = ("proposers", "results")
+    __slots__ = ("ended_ms", "proposers", "results")
 
     def __init__(self) -> None:
         self.proposers: OrderedDict[str, None] = OrderedDict()
         self.results = 0
+        #: Cluster time of the first sweep after the end of the owner; 0 while it exists.
+        self.ended_ms = 0
 
     def exceeds(self, times: int) -> bool:
         """Return whether the group is above a multiple of the limits of an owner."""
@@ -84,12 +89,13 @@ class _Proposer:
         return sequence in self.results or sequence <= self.floor
 
 
-class Row(msgspec.Struct, frozen=True, array_like=True):
+class Row(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """Requests of one proposer, as stored in a snapshot."""
 
     proposer: str
     floor: int
     results: list[tuple[int, bytes]]
+    ended_ms: int = 0
 
 
 class AppliedRequests:
@@ -149,6 +155,14 @@ class AppliedRequests:
             self._use_owned(proposer, known.owner, len(known.results) - before)
         else:
             self._unowned.move_to_end(proposer)
+
+    def sweep(self, now_ms: int, has_ended: Callable[[str], bool]) -> None:
+        """Note the owners that have ended, and delete their proposers after `ENDED_KEPT_MS`."""
+        for owner, group in list(self._owners.items()):
+            group.ended_ms = (group.ended_ms or now_ms) if has_ended(owner) else 0
+            if 0 < group.ended_ms <= now_ms - ENDED_KEPT_MS:
+                for proposer in list(group.proposers):
+                    self._delete(proposer)
 
     def _add(self, proposer: str) -> _Proposer:
         """Add a proposer without results. One with an owner then needs `_use_owned`."""
@@ -223,13 +237,16 @@ class AppliedRequests:
         Args:
             encode_result: Encodes a result, or a `Forgotten`.
         """
+        ends = {owner: group.ended_ms for owner, group in self._owners.items()}
         copies = [
-            (name, (known := self._proposers[name]).floor, dict(known.results))
+            (name, (known := self._proposers[name]).floor, dict(known.results), known.owner)
             for name in (*self._unowned, *self._owned.proposers)
         ]
         return (
-            Row(name, floor, [(s, encode_result(r)) for s, r in results.items()])
-            for name, floor, results in copies
+            Row(
+                name, floor, [(s, encode_result(r)) for s, r in results.items()], ends.get(owner, 0)
+            )
+            for name, floor, results, owner in copies
         )
 
     @classmethod
@@ -247,4 +264,5 @@ class AppliedRequests:
                     applied._count_large(row.proposer, sequence, len(data))
             if known.owner:
                 applied._use_owned(row.proposer, known.owner, len(known.results))
+                applied._owners[known.owner].ended_ms = row.ended_ms
         return applied

@@ -9,7 +9,7 @@ import msgspec
 
 from raftreg.raft.api import StateMachine
 from raftreg.raft.cluster_clock import ClusterClock
-from raftreg.raft.dedup import AppliedRequests, Row
+from raftreg.raft.dedup import SWEEP_EVERY_MS, AppliedRequests, Row
 from raftreg.raft.entries import decode_batch
 from raftreg.raft.metrics import NodeMetrics
 from raftreg.raft.proposals import Pending, ProposalQueue
@@ -61,6 +61,8 @@ class ReplicatedState:
             # Every server has the same bytes, so every server skips them.
             self._metrics.bad_entries_total += 1
             return 0
+        if batch.time_ms // SWEEP_EVERY_MS > self._time.stamp_ms // SWEEP_EVERY_MS:
+            self._requests.sweep(batch.time_ms, self._machine.has_ended)
         self._time.applied(batch.time_ms)
         requests, machine, time_ms = self._requests, self._machine, self._time.stamp_ms
         resolved: list[tuple[Pending, Any]] = []

@@ -20,6 +20,7 @@ from raftreg.core.view.delta import CatalogDelta
 from raftreg.errors import RaftregError
 from raftreg.raft.dedup import Forgotten
 from raftreg.server import kept_results
+from raftreg.server.access.bodies import is_uuid
 
 _log = structlog.get_logger(__name__)
 
@@ -148,6 +149,12 @@ class RegistryMachine:
         self._deltas.clear()
         for listener in self._listeners:
             listener((ALL,), (), self.state.index)
+
+    def has_ended(self, owner: str) -> bool:
+        """Return whether an owner of request ids is a deleted token. Other owners are no UUIDs."""
+        state = self.state
+        is_unknown = state.level >= levels.ENDED_OWNERS and owner not in state.acl.tokens
+        return is_unknown and is_uuid(owner)
 
     def result_bytes(self, result: Outcome) -> int:
         """Return an upper bound for the size of an encoded result."""

@@ -58,6 +58,10 @@ class CountingMachine:
         """See `StateMachine.restore`."""
         self.values = dict(msgspec.msgpack.decode(chunk, type=tuple[str, int]) for chunk in chunks)
 
+    def has_ended(self, owner: str) -> bool:
+        """Owners of request ids last."""
+        return False
+
     def result_bytes(self, result: int) -> int:
         """See `StateMachine.result_bytes`."""
         return 9

@@ -60,6 +60,10 @@ class Words:
             self.level, words = msgspec.msgpack.decode(chunk, type=tuple[int, list[bytes]])
             self.words += words
 
+    def has_ended(self, owner: str) -> bool:
+        """Owners of request ids last."""
+        return False
+
     def result_bytes(self, result: int) -> int:
         """See `StateMachine.result_bytes`."""
         return 9

@@ -80,6 +80,10 @@ class ListMachine:
                 self.commands.append(command)
                 self._world.invariants.applied(self._name, len(self.commands) - 1, command)
 
+    def has_ended(self, owner: str) -> bool:
+        """Owners of request ids last."""
+        return False
+
     def result_bytes(self, result: int) -> int:
         """See `StateMachine.result_bytes`."""
         return 9
