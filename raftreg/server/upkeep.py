@@ -76,7 +76,8 @@ class Upkeep:
         self._wake = asyncio.Event()
         #: (time, registry index at that time), the oldest first.
         self._marks: deque[tuple[float, int]] = deque()
-        self._reaped_index = 0
+        #: Tombstones up to the first index are old; those up to the second were deleted.
+        self._old_index = self._reaped_index = 0
         replica.on_role_change(self._role_changed)
         machine.on_change(self._changed)
 
@@ -130,9 +131,9 @@ class Upkeep:
 
     async def _step(self) -> None:
         """Do all work that is due, if this server leads. After an error `run` calls it again."""
+        self._mark()
         term = self._term
         if term is None:
-            self._marks.clear()
             return
         for name, part in (
             ("cluster id", self._write_identity),
@@ -171,14 +172,17 @@ class Upkeep:
                 _log.error("access_control_refused", reason=outcome.result.message)
                 return
 
-    async def _reap_tombstones(self, term: int) -> None:
-        """Delete the tombstones of keys that are older than any blocking query."""
+    def _mark(self) -> None:
+        """Note the age of indexes. Followers do so too, so that an election delays no deletion."""
         now = self._clock.monotonic()
         if not self._marks or now - self._marks[-1][0] >= MARK_EVERY_S:
             self._marks.append((now, self._machine.state.index))
-        up_to = 0
         while self._marks and self._marks[0][0] <= now - TOMBSTONE_AGE_S:
-            up_to = self._marks.popleft()[1]
+            self._old_index = self._marks.popleft()[1]
+
+    async def _reap_tombstones(self, term: int) -> None:
+        """Delete the tombstones of keys that are older than any blocking query."""
+        up_to = self._old_index
         if up_to > self._reaped_index and self._machine.state.kv.tombstones:
             self._reaped_index = up_to
             await self._propose(ReapTombstones(up_to_index=up_to), term)

@@ -23,7 +23,7 @@ from raftreg.durable import exists, sync_data, write_durably
 
 RECORD_BYTES_MAX = 4 << 20
 #: A file with fewer obsolete bytes is not rewritten.
-REWRITE_BYTES_MIN = 1 << 20
+REWRITE_BYTES_MIN = 16 << 10
 #: The file is rewritten when its obsolete bytes exceed the live ones by this factor.
 REWRITE_RATIO = 3
 

@@ -22,6 +22,8 @@ RECORDS_MS: Final = 30 * 86_400_000
 VALUES_MS: Final = 72 * 3_600_000
 SPANS_MAX: Final = 256
 _WAL_BYTES_MAX: Final = 4 << 20
+_CACHE_PAGES_MIN: Final = 32
+_CACHE_PAGES_MAX: Final = 96
 #: Records that one statement deletes or changes.
 _STEP_RECORDS: Final = 4096
 WITHHELD: Final = (
@@ -157,6 +159,8 @@ class HistoryFile:
             return
         self._pages_max, self._wal_bytes = pages_max, wal_bytes
         run, step = self.table.run, wal_bytes // PAGE_BYTES
+        # A file with a small share of the history has few writes, and needs no large cache.
+        run(f"PRAGMA cache_size = {min(max(pages_max // 256, _CACHE_PAGES_MIN), _CACHE_PAGES_MAX)}")
         run(f"PRAGMA wal_autocheckpoint = {step}")
         run(f"PRAGMA journal_size_limit = {wal_bytes}")
         self._trim()

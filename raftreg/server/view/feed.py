@@ -25,6 +25,8 @@ from raftreg.server.view.pieces import Piece
 
 RING_ROWS_MAX: Final = 100_000
 RING_BYTES_MAX: Final = 64 * 1024 * 1024
+#: Older changes stay only while the ring is smaller than the content, whose copy they would save.
+RECENT_MS: Final = 10 * 60_000
 BLOCK_BYTES: Final = 32 * 1024
 
 
@@ -34,9 +36,10 @@ class _Block:
     Attributes:
         indexes, frames: Index and encoded frames of each entry.
         piece: All frames. It may be used once the block takes no more of them.
+        time_ms: Cluster time of the last entry.
     """
 
-    __slots__ = ("frames", "indexes", "piece", "rows", "size_bytes")
+    __slots__ = ("frames", "indexes", "piece", "rows", "size_bytes", "time_ms")
 
     def __init__(self) -> None:
         self.indexes: list[int] = []
@@ -44,6 +47,7 @@ class _Block:
         self.piece = Piece(self.frames)
         self.rows = 0
         self.size_bytes = 0
+        self.time_ms = 0
 
 
 class ViewFeed:
@@ -209,6 +213,7 @@ class ViewFeed:
         block = self._ring[-1]
         block.indexes.append(index)
         block.frames.append(frames)
+        block.time_ms = self.state.time_ms
         block.rows += rows
         block.size_bytes += len(frames)
         self._ring_rows += rows
@@ -217,13 +222,19 @@ class ViewFeed:
 
     def _trim(self) -> None:
         """Remove the oldest changes above the limits. A view behind them can't be continued."""
-        while len(self._ring) > 1 and (
-            self._ring_rows > RING_ROWS_MAX or self._ring_bytes > RING_BYTES_MAX
-        ):
+        while len(self._ring) > 1 and self._is_too_long():
             oldest = self._ring.pop(0)
             self._ring_rows -= oldest.rows
             self._ring_bytes -= oldest.size_bytes
             self.floor = self._unchanged_since = oldest.indexes[-1]
+
+    def _is_too_long(self) -> bool:
+        if self._ring_rows > RING_ROWS_MAX or self._ring_bytes > RING_BYTES_MAX:
+            return True
+        state = self.state
+        content_bytes = state.catalog.size_bytes + state.config.size_bytes + state.acl.size_bytes
+        is_old = state.time_ms - self._ring[0].time_ms > RECENT_MS
+        return is_old and self._ring_bytes > content_bytes
 
 
 def _last_change(state: State) -> int:

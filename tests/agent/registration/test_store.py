@@ -19,7 +19,7 @@ from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.registration.definitions import load
 from raftreg_agent.registration.persistence import RegistrationPersistence
-from raftreg_agent.registration.record_log import REWRITE_BYTES_MIN, Key, RecordLog
+from raftreg_agent.registration.record_log import Key, RecordLog
 from raftreg_agent.registration.state import KnownStatus
 from raftreg_agent.registration.store import Store, Table
 
@@ -171,7 +171,7 @@ async def test_the_file_does_not_grow_for_ever(tmp_path: Path) -> None:
     for turn in range(400):
         store.put(Table.STATUSES, "c", KnownStatus("c", Status.WARNING, str(turn) * 10_000))
         await store.flush()
-    assert (tmp_path / "registrations.log").stat().st_size < 3 * REWRITE_BYTES_MIN
+    assert (tmp_path / "registrations.log").stat().st_size < 5 * 30_000
     await store.close()
     assert Store(tmp_path).open().statuses[0].output == "399" * 10_000
 

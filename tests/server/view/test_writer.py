@@ -280,3 +280,13 @@ async def test_a_view_behind_the_ring_is_left_to_another_server_and_then_copied(
     await rig.run(0.1)
     assert client.kinds[0] == "reset"
     assert rig.is_copy(client)
+
+
+@pytest.mark.parametrize(("nodes", "minutes_kept"), [(1, 11), (30, 30)])
+@in_manual_time
+async def test_the_ring_keeps_old_changes_only_up_to_the_size_of_the_content(nodes, minutes_kept):
+    rig = Rig()
+    for minute in range(30):
+        rig.machine.state.time_ms = minute * 60_000
+        rig.register(f"n{minute % nodes}", feed.BLOCK_BYTES // 2)
+    assert len(list(rig.feed.after(rig.feed.floor))) == minutes_kept
