@@ -18,7 +18,7 @@ from bench.soak.charts import draw
 from bench.soak.load import Load
 from bench.soak.samples import measure
 from bench.soak.site import SERVERS, Site
-from bench.soak.verdict import Measure, Sample, judge
+from bench.soak.verdict import BOUNDED, Measure, Sample, judge
 from jepsen_like.environment import loopback
 
 SAMPLES_FILE: Final = "samples.jsonl"
@@ -103,6 +103,9 @@ def report(folder: Path, *, is_well: bool) -> bool:
     for each in verdict.trends:
         means = "".join(f"{each.measure.text(mean):>14}" for mean in (each.second, each.last))
         print(f"{each.measure:<14}{each.name:<14}{means}{each.growth:>+10.1%}")
+    for bounded in BOUNDED:
+        largest = max(last.values[bounded].values(), default=0)
+        print(f"bounded, and not judged: {bounded}, now {bounded.text(largest)}")
     cpu_s = sum(last.values[Measure.CPU].values()) - sum(first.values[Measure.CPU].values())
     print(f"\n{last.at_s / 60:.1f} minutes at {cpu_s / last.at_s:.2f} core; see {folder}/soak.svg")
     faults = verdict.faults + ([] if is_well else ["`raftreg status` reports problems"])

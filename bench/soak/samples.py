@@ -5,14 +5,22 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gzip
+from collections import Counter
 from pathlib import Path
+from typing import Final
 
 import aiohttp
 import psutil
 
 from bench.soak.site import SERVERS, Site
 from bench.soak.verdict import Measure, Values
+from raftreg.core.snapshots.layout import FRAME, MAGIC
+from raftreg.core.snapshots.tables import Table
 from raftreg.errors import RaftregError
+from raftreg.raft.storage.snapshots import is_snapshot_name
+
+#: Length, checksum and kind of a chunk in a snapshot file of Raft.
+_CHUNK_HEAD_BYTES: Final = 9
 
 
 async def measure(site: Site) -> Values:
@@ -20,7 +28,9 @@ async def measure(site: Site) -> Values:
     values: Values = {each: {} for each in Measure}
     with contextlib.suppress(RaftregError):
         archive = await site.clients[SERVERS[0]].request("GET", "/v1/snapshot")
-        values[Measure.SNAPSHOT]["cluster"] = len(gzip.decompress(archive.body))
+        tables = _table_bytes(gzip.decompress(archive.body))
+        values[Measure.VERSIONS]["cluster"] = tables.pop(Table.CONFIG_HISTORY, 0)
+        values[Measure.SNAPSHOT]["cluster"] = tables.total()
     for name, watched in site.watched.items():
         process = watched.process
         with contextlib.suppress(psutil.Error, aiohttp.ClientError, TimeoutError):
@@ -28,7 +38,7 @@ async def measure(site: Site) -> Values:
                 continue
             values[Measure.MEMORY][name] = process.memory_info().rss
             values[Measure.DESCRIPTORS][name] = process.num_fds()
-            values[Measure.CPU][name] = sum(process.cpu_times()[:2])
+            values[Measure.CPU][name] = round(sum(process.cpu_times()[:2]), 2)
             if watched.data_dir:
                 data, history = await asyncio.to_thread(_sizes_bytes, watched.data_dir)
                 values[Measure.DATA][name] = data
@@ -43,9 +53,25 @@ async def measure(site: Site) -> Values:
 
 
 def _sizes_bytes(data_dir: Path) -> tuple[int, int]:
-    """Return the size of a data directory without its history and backups, and their size."""
-    sizes = [0, 0]
+    """Return the size of a data directory without all history and backups, and their size."""
+    data = history = 0
     for path in data_dir.rglob("*"):
         with contextlib.suppress(FileNotFoundError):
-            sizes[path.parent.name in ("history", "backups")] += path.stat().st_size
-    return sizes[0], sizes[1]
+            size, past = path.stat().st_size, 0
+            if path.parent.name in ("history", "backups"):
+                past = size
+            elif is_snapshot_name(path.name):
+                past = _table_bytes(path.read_bytes(), _CHUNK_HEAD_BYTES)[Table.CONFIG_HISTORY]
+            data, history = data + size - past, history + past
+    return data, history
+
+
+def _table_bytes(file: bytes, gap_bytes: int = 0) -> Counter[Table]:
+    """Return the size of each table in a file with a snapshot, whose frames follow gaps."""
+    sizes: Counter[Table] = Counter()
+    at = file.index(MAGIC) + len(MAGIC)
+    while Table.TRAILER not in sizes:
+        number, size, _ = FRAME.unpack_from(file, at + gap_bytes)
+        sizes[Table(number)] += size
+        at += gap_bytes + FRAME.size + size
+    return sizes

@@ -33,6 +33,7 @@ class Measure(enum.StrEnum):
     SNAPSHOT = "snapshot"
     DATA = "data"
     HISTORY = "history and backups"
+    VERSIONS = "versions of entries"
     CPU = "CPU seconds"
 
     def text(self, value: float) -> str:
@@ -42,7 +43,9 @@ class Measure(enum.StrEnum):
         return f"{value / MIB:,.1f} MiB" if value >= MIB else f"{value / 1024:,.0f} KiB"
 
 
-JUDGED: Final = tuple(each for each in Measure if each not in (Measure.HISTORY, Measure.CPU))
+#: These keep the past on purpose, up to a limit. `SNAPSHOT` and `DATA` leave them out.
+BOUNDED: Final = (Measure.HISTORY, Measure.VERSIONS)
+JUDGED: Final = tuple(each for each in Measure if each not in (*BOUNDED, Measure.CPU))
 #: These move between servers with the leadership and with agents' links, so their sum is judged.
 _SUMMED: Final = (Measure.DESCRIPTORS, Measure.SERIES)
 #: Values by measure and process.
