@@ -4,9 +4,9 @@ A round pings a few servers by `/v1/internal/ping`. The shortest of three reques
 counts, since delays of processes only add to the network's round-trip time. Rounds are frequent at
 first, so that a new host soon has a good coordinate, and rare later.
 
-The coordinate is reported (`Reporting`) if a server does not have it, if it moved by more than
-`MOVED_S`, and at intervals if it moved a little. The intervals are shorter at first, as other hosts
-compute with it. A host that stays where it is causes no writes.
+The coordinate is reported (`Reporting`) if a server does not have it, or if it has moved. A new
+host reports soon, as other hosts compute with it. Later a report waits the longer, the smaller the
+move is: jitter moves a coordinate in every round, and each report is a write on all servers.
 
 Above `SMALL_FLEET` hosts all intervals grow with the fleet, so the load of the servers does not.
 """
@@ -52,7 +52,8 @@ SPREAD = 0.2
 MOVED_S = 1e-3
 STIRRED_S = 50e-6
 STIRRED_ERROR = 0.1
-REPORT_EVERY_S = 60.0
+#: Time between reports of moves by `MOVED_S`. A move of twice that distance waits half as long.
+REPORT_EVERY_S = 600.0
 REPORT_YOUNG_EVERY_S = 4.0
 
 log = structlog.get_logger(__name__)
@@ -198,10 +199,12 @@ class Reporting:
         if self.last is None or not known:
             return True
         moved_s, since_s = movement_s(self.last, coordinate), now_s - self._reported_at_s
-        if moved_s > MOVED_S:
+        if young and moved_s > MOVED_S:
             return since_s >= REPORT_YOUNG_EVERY_S * (scale - 1)
         stirred = moved_s > STIRRED_S or abs(self.last.error - coordinate.error) > STIRRED_ERROR
-        every_s = REPORT_YOUNG_EVERY_S if young else REPORT_EVERY_S
+        every_s = (
+            REPORT_YOUNG_EVERY_S if young else REPORT_EVERY_S * MOVED_S / max(moved_s, STIRRED_S)
+        )
         return stirred and since_s >= every_s * scale
 
     def reported(self, coordinate: Coordinate, now_s: float) -> None:

@@ -46,6 +46,7 @@ class RegistryMachine:
         newest_level: Highest feature level that this version knows.
         state: The current state. A restore replaces the object.
         on_apply: Gets the index before each command, its bytes and its changes, and must not fail.
+        on_snapshot: Is called before each snapshot, and must not fail.
     """
 
     newest_level = levels.NEWEST
@@ -53,6 +54,7 @@ class RegistryMachine:
     def __init__(self) -> None:
         self.state = State()
         self.on_apply: Callable[[int, bytes, Sequence[Replaced]], None] = lambda *_: None
+        self.on_snapshot: Callable[[], None] = lambda: None
         self._listeners: list[Listener] = []
         self._topics: dict[Topic, None] = {}
         self._deltas: list[CatalogDelta] = []
@@ -136,6 +138,7 @@ class RegistryMachine:
 
     def snapshot(self) -> Iterator[bytes]:
         """Copy the tables now; encode them while the result is consumed."""
+        self.on_snapshot()
         return encoding.snapshot(self.state)
 
     def restore(self, chunks: Iterable[bytes]) -> None:

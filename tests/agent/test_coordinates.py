@@ -76,12 +76,13 @@ def keeper(network: Network, client: RegistryClient, *targets: str) -> Coordinat
     [
         (moved(0.0), 1e6, True, False, False),
         (moved(0.0), 0.0, False, False, True),
-        (moved(MOVED_S * 1.1), 0.0, True, False, True),
-        (moved(MOVED_S * 0.9), REPORT_EVERY_S - 1, True, False, False),
-        (moved(MOVED_S * 0.9), REPORT_EVERY_S, True, False, True),
+        (moved(MOVED_S * 1.1), 0.0, True, True, True),
+        (moved(MOVED_S * 0.9), REPORT_EVERY_S, True, False, False),
+        (moved(MOVED_S * 1.1), REPORT_EVERY_S, True, False, True),
+        (moved(0.041), 15.0, True, False, True),
         (moved(MOVED_S * 0.9), 5.0, True, True, True),
-        (moved(STIRRED_S * 0.9), REPORT_EVERY_S, True, False, False),
-        (moved(0.0, error=0.5), REPORT_EVERY_S, True, False, True),
+        (moved(STIRRED_S * 0.9), 1e6, True, False, False),
+        (moved(0.0, error=0.5), 4 * 3600, True, False, True),
     ],
 )
 def test_when_the_registry_is_told(
@@ -92,6 +93,16 @@ def test_when_the_registry_is_told(
     assert reporting.is_due(origin(), 5.0, known=True, young=False)
     reporting.reported(origin(), 5.0)
     assert reporting.is_due(coordinate, 5.0 + later_s, known=known, young=young) is due
+
+
+def test_jitter_causes_few_reports() -> None:
+    reporting, rng, reports = Reporting(), Random(1), 0
+    for now_s in range(0, 3600, 15):
+        coordinate = moved(rng.uniform(0, 0.003))
+        if reporting.is_due(coordinate, now_s, known=True, young=False):
+            reporting.reported(coordinate, now_s)
+            reports += 1
+    assert 1 < reports <= 18
 
 
 def test_rounds_become_rare() -> None:

@@ -132,13 +132,17 @@ class HistoryFile:
 
     def cover(self, span: Span) -> None:
         """Commit the added records, which are all that a span has."""
+        self.extend(span)
+        self._commit()
+
+    def extend(self, span: Span) -> None:
+        """Add a span to the head in memory. The next commit stores it."""
         head = self.head
         for new in spans.cut((span,), head.floor, span.to_ms):
             head.spans = spans.joined(head.spans, new)
         head.expired_index = min(head.expired_index, span.after)
         if len(head.spans) > SPANS_MAX:
             self.drop(head.spans[1].after, head.spans[1].from_ms)
-        self._commit()
 
     def _commit(self) -> None:
         has_grown = self.table.uncommitted_bytes > 0

@@ -13,7 +13,7 @@ from raftreg.core.changes import Replaced
 from raftreg.core.history.origin import Actor, Origin, origin_of
 from raftreg.core.history.records import Part, records_of
 from raftreg.core.history.rules import HistoryRules
-from raftreg.core.history.spans import Span
+from raftreg.core.history.spans import Span, Spans, joined
 from raftreg.server.history.file import HistoryFile
 from raftreg.server.history.table import check_sqlite
 
@@ -24,6 +24,7 @@ FREE_BYTES_MIN: Final = 16 << 20
 _SIXTEENTHS: Final[dict[Part, int]] = {"keys": 8, "catalog": 7, "other": 1}
 _MEASURE_EVERY_MS: Final = 500
 _EXPIRE_EVERY_MS: Final = 60_000
+_SAVE_EMPTY_EVERY_MS: Final = 900_000
 
 #: An applied command: the indexes before and after, its bytes, its changes, and whether former
 #: values were kept.
@@ -47,6 +48,9 @@ class Folder:
         self.size_bytes = self.bytes_max = self.now_ms = self._measured_ms = self._expired_ms = 0
         self.rules = HistoryRules()
         self.is_ahead = False
+        #: Spans without a record that the files have only in memory.
+        self._empty: Spans = ()
+        self._saved_ms = 0
 
     def measure(self, state_bytes: int, now_ms: int) -> None:
         """Set the limit, so that the log and two snapshots of a state always have room."""
@@ -78,6 +82,8 @@ class Folder:
                 self._path.mkdir(0o700, exist_ok=True)
                 self.files[part] = HistoryFile(self._path / f"{part}.db", self._owner)
                 self.files[part].open()
+                for span in self._empty:
+                    self.files[part].extend(span)
             self.files[part].limit(self.bytes_max * sixteenths // 16)
             if floor > self.files[part].head.floor:
                 self.files[part].drop(floor, now_ms)
@@ -104,13 +110,34 @@ class Folder:
         files, unknown = self.files, Origin(self.now_ms, Actor())
         for run in self._runs(commands):
             files["keys"].begin(self.rules.after(run[0][0]), self.now_ms)
+            is_empty = True
             for _, index, command, replaced, keeps_values in run:
                 origin = origin_of(command) or unknown
                 for part, record, former in records_of(index, origin, replaced, keeps_values):
                     files[part].add(record, former)
+                    is_empty = False
             first = origin_of(run[0][2]) or unknown
-            for file in files.values():
-                file.cover(Span(run[0][0], run[-1][1], first.time_ms, origin.time_ms))
+            span = Span(run[0][0], run[-1][1], first.time_ms, origin.time_ms)
+            if is_empty:
+                self._empty = joined(self._empty, span)
+                for file in files.values():
+                    file.extend(span)
+            else:
+                self._cover(span)
+
+    def save_empty(self, needed_index: int) -> None:
+        """Store the spans without a record if they begin before an index, and else only rarely.
+
+        That costs a page of each file, and the log's replay restores them after a crash.
+        """
+        is_due = abs(self.now_ms - self._saved_ms) >= _SAVE_EMPTY_EVERY_MS
+        if self._empty and (is_due or self._empty[0].after < needed_index):
+            self._cover(self._empty[-1])
+
+    def _cover(self, span: Span) -> None:
+        for file in self.files.values():
+            file.cover(span)
+        self._empty, self._saved_ms = (), self.now_ms
 
     def _runs(self, commands: list[Captured]) -> Iterator[list[Captured]]:
         """Yield the commands that some file lacks, in lists without a gap.

@@ -46,6 +46,8 @@ FAILED_QUERY_S: Final = 600.0
 #: The check of a suspect file reads all of it.
 _CHECK_EVERY_S: Final = 60.0
 _COMMAND_BYTES: Final = 512
+#: An idle thread still measures the disk, and shows that it is not stuck.
+_IDLE_S: Final = 1.0
 _STUCK_S: Final = 10.0
 _OFF: Final = "history is off: see the setting history.bytes_max"
 
@@ -97,7 +99,8 @@ class Recorder:
         self._machine, self._clock = machine, clock
         self._lock = threading.Lock()
         self._queue: list[Captured] = []
-        self._queued_bytes = self._floor = self._index = 0
+        self._queued_bytes = self._floor = self._index = self._needed_index = 0
+        self._has_work = threading.Event()
         self._backlog = Backlog()
         self._failed_query, self._failed_s = "", 0.0
         self._next_check_s: dict[Path, float] = {}
@@ -105,7 +108,7 @@ class Recorder:
         self._thread: threading.Thread | None = None
         self._coverage, self._alive_s = Coverage(), clock.monotonic()
         if self.is_on:
-            machine.on_apply = self._capture
+            machine.on_apply, machine.on_snapshot = self._capture, self._save_all
             machine.on_change(lambda _topics, _deltas, index: setattr(self, "_index", index))
 
     def start(self, owner: str) -> None:
@@ -118,7 +121,9 @@ class Recorder:
     async def stop(self) -> None:
         """Write the last records, unless that takes long: the log's replay has them too."""
         if self._thread is not None:
+            self._save_all()
             self._jobs.put(None)
+            self._has_work.set()
             await asyncio.to_thread(self._thread.join, QUERY_S)
 
     def coverage(self) -> Coverage:
@@ -142,6 +147,7 @@ class Recorder:
             raise Busy(f"{QUERIES_MAX} queries wait for the history already; retry later")
         result = Future[_T]()
         self._jobs.put((query, result))
+        self._has_work.set()
         try:
             async with asyncio.timeout(QUERY_S):
                 return await asyncio.wrap_future(result)
@@ -159,17 +165,26 @@ class Recorder:
                 self._queue, self._queued_bytes = [], 0
             self._queued_bytes += len(command) + _COMMAND_BYTES
             self._queue.append((before, state.index, command, replaced, state.history.keeps_values))
+        if not self._has_work.is_set():
+            self._has_work.set()
+
+    def _save_all(self) -> None:
+        """Have all applied commands stored, since the log may not repeat them."""
+        self._needed_index = self._machine.state.index
+        self._has_work.set()
 
     # -- in the thread -------------------------------------------------------------------------
 
     def _work(self, folder: Folder) -> None:
         self._catch_up(folder)
         while self.is_on:
+            if not self._queue and self._jobs.empty():
+                self._has_work.wait(_IDLE_S)
+            self._has_work.clear()
             try:
-                job = self._jobs.get(timeout=COMMIT_EVERY_S)
+                job = self._jobs.get(timeout=COMMIT_EVERY_S if self._queue else 0)
             except Empty:
-                if self._queue or self._clock.monotonic() - self._alive_s >= 1:
-                    self._catch_up(folder)
+                self._catch_up(folder)
                 continue
             self._catch_up(folder)
             if job is None:
@@ -212,6 +227,7 @@ class Recorder:
                 self._queued_bytes += size_bytes
             return
         folder.write(commands)
+        folder.save_empty(self._needed_index)
         with self._lock:
             self._backlog.forget(folder.rules.erased_index)
 

@@ -1,9 +1,11 @@
 """The files of servers that restart, lose records, and exchange them."""
 
+import shutil
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from random import Random
 from typing import get_args
+from unittest import mock
 
 import msgspec
 import pytest
@@ -16,8 +18,9 @@ from raftreg.core.history.rules import HistoryConfigure, HistoryErase
 from raftreg.core.identity import identity_entry
 from raftreg.server.history import exchange
 from raftreg.server.history.actors import by_servers
+from raftreg.server.history.folder import Folder
 from raftreg.server.history.recorder import Recorder
-from raftreg.server.history.table import PAGE_BYTES, Where
+from raftreg.server.history.table import PAGE_BYTES, Table, Where
 from raftreg.server.machine import RegistryMachine
 from raftreg.slices import Busy
 from tests.server.history.rig import catalog_command, delete_tree, key_command, on_disk, put
@@ -188,3 +191,37 @@ async def test_a_new_cluster_keeps_values_although_its_level_rises_late(tmp_path
         new.apply(commands.ConfigSet(entry=identity_entry("new", is_first=True)), put("a"))
         new.machine.raise_level(levels.NEWEST)
         assert new.machine.state.history.keeps_values
+
+
+NO_RECORD = commands.CoordinateUpdate(rows=())
+
+
+async def test_commands_without_a_record_are_stored_four_times_an_hour(tmp_path, monkeypatch):
+    monkeypatch.setitem(globals(), "CLOCK", ManualClock())
+    async with server(tmp_path) as one:
+        one.apply(put("a"))
+        await one.content()
+        with mock.patch.object(Table, "commit", autospec=True, side_effect=Table.commit) as commit:
+            for _ in range(60):
+                CLOCK.advance(60)
+                one.apply(NO_RECORD)
+                assert (await one.content())[0] == [(1, one.machine.state.index)]
+            assert commit.call_count == 4 * 3
+
+
+@pytest.mark.parametrize("event", ["crash", "snapshot and crash", "stop", "error"])
+async def test_commands_without_a_record_leave_no_gap(tmp_path, event):
+    log = put("a"), NO_RECORD, NO_RECORD
+    async with server(tmp_path / "stopped") as one:
+        for command in log:
+            one.apply(command)
+            whole = await one.content()
+        if event == "error":
+            await one.recorder.run(Folder.close)
+        if event == "snapshot and crash":
+            one.machine.snapshot()
+        assert await one.content() == whole
+        await one.recorder.run(lambda _: shutil.copytree(tmp_path / "stopped", tmp_path / "lost"))
+    async with server(tmp_path / ("lost" if "crash" in event else "stopped")) as again:
+        again.apply(*log, is_recorded=event == "crash")
+        assert await again.content() == whole
