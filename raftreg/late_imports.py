@@ -1,7 +1,8 @@
 """Imports in a running process, of code that most hosts never use.
 
-Such an import can fail where one at the start would not: file descriptors or memory have run out,
-or the installation was removed. Then only the request fails, and the next one tries again.
+Such an import can fail where one at the start would not: file descriptors or memory have run out.
+Then only the request fails, and the next one tries again. `raftreg_cli.imports` must list the code,
+so that it also loads after the installation has changed.
 """
 
 from __future__ import annotations

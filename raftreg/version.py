@@ -8,10 +8,12 @@ from importlib.metadata import PackageNotFoundError, version
 # newer because 1.12 added `?merge-central-config` and 1.13 added peers, which are missing here.
 CONSUL_API_VERSION = "1.11.11"
 
+try:
+    _BUILD = version("raftreg")
+except PackageNotFoundError:
+    _BUILD = "0.0.0"
+
 
 def build() -> str:
-    """Return the version of this program; "0.0.0" if the package is not installed."""
-    try:
-        return version("raftreg")
-    except PackageNotFoundError:
-        return "0.0.0"
+    """Return the version that this process has started with; "0.0.0" if it is not installed."""
+    return _BUILD

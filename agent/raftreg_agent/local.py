@@ -215,8 +215,8 @@ class LocalAgent:
         self._stopping: list[Callable[[], None]] = []
         self.watch = ProcessWatch(settings, self.state, self.registrations, self.now)
         self.scheduler.aimed = self.watch.addresses.aimed
-        self.problems.add_source(self.watch.problems)
-        self.problems.add_source(self.certificates.problems)
+        for part in (self.watch, self.requests.programs, self.certificates):
+            self.problems.add_source(part.problems)
 
     @property
     def node(self) -> Node:

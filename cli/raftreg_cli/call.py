@@ -28,6 +28,7 @@ from raftreg.client.options import Consistency, ParamValue, Read
 from raftreg.client.tls import ClientTls, TlsOptions, client_tls
 from raftreg.clock import SystemClock
 from raftreg.config import token_in
+from raftreg_cli import imports
 from raftreg_cli.durations import Duration
 from raftreg_cli.hidden_rows import EMPTY, explained, warn_of_old_copy
 from raftreg_cli.listener import check_listener
@@ -237,7 +238,8 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
             addresses = ""
         elif not addresses.strip(", "):
             raise click.UsageError("--http-addr is empty: write HOST:PORT")
-        is_local = context.command_path.partition(" ")[2] in _OF_THIS_HOST
+        name = context.command_path.partition(" ")[2]
+        is_local = name in _OF_THIS_HOST
         find = functools.partial(
             find_target,
             tls=_tls(options),
@@ -273,7 +275,8 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
                 call = Call(client, output, servers, connect, target.tls, target.file)
                 return await command(call, *args, **options)
 
-        if code := process.run(connected()):
+        stays = name in imports.LONG_RUNNING and imports.are_running()
+        if code := process.run(connected(), stays=stays):
             sys.exit(code)
 
     return run

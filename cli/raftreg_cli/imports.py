@@ -1,4 +1,4 @@
-"""Makes the imports of the program `raftreg` cheaper. They take most of the time of a start."""
+"""Imports of the program `raftreg`: few for a command, complete for a long-running process."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import gc
 import importlib
 import os
 import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Final
 
 #: Imports create more than 100,000 objects and hardly any garbage.
@@ -18,11 +20,60 @@ _FOR_AIOHTTP: Final = {
     # The compiled form of its few short lists would load the C++ library, which takes 1 MiB.
     "FROZENLIST_NO_EXTENSIONS": "1",
 }
+#: Commands with a client that call `finish`, like servers, agents and sidecars.
+LONG_RUNNING: Final = (
+    *("bridge run", "containers", "kubernetes run", "lock", "login", "run", "template", "watch"),
+)
+#: Small modules that `finish` imports, by the module whose users would import them on first use.
+_ON_FIRST_USE: Final = {
+    "asyncio": ("concurrent.futures.thread", "encodings.idna"),
+    "encodings": ("encodings.ascii", "encodings.latin_1", "encodings.unicode_escape"),
+    "datetime": ("_strptime",),
+    "raftreg_agent.local": ("glob", "pkgutil"),
+    "raftreg_cli.supervise.child": ("glob",),  # for psutil
+    "raftreg.client": (
+        *("raftreg.client.access.remedies", "raftreg.config.acl", "raftreg.config.authority"),
+        *("raftreg.config.certificates", "raftreg.config.files", "tempfile"),
+    ),
+}
+#: Large packages of which it keeps spare copies instead.
+_SPARE: Final = {
+    "raftreg.core.patterns": ("re2",),
+    "raftreg.server.login.jwts": ("jwt",),
+    "raftreg_agent.local": (
+        *("_cffi_backend", "cryptography", "grpc", "psutil"),
+        *("raftreg.tls", "raftreg.client.transport.dead_peers", "raftreg.mesh.blame"),
+        *("raftreg.mesh.local_upstreams", "raftreg_agent.mesh.xds"),
+    ),
+    "raftreg_cli.supervise.child": (
+        "psutil",
+        "raftreg_cli.supervise.pause",
+        "raftreg_cli.supervise.pause_guard",
+    ),
+}
 
 
 def begin() -> None:
     """Prepare the process for its imports; call it first."""
     gc.set_threshold(*_GC_THRESHOLDS)
+
+
+def finish() -> None:
+    """Secure all code that this process may need later, and note its installation (ADR 57)."""
+    from raftreg.problems.installation import Installation  # noqa: PLC0415  # not for commands
+    from raftreg_cli.processes.spare_files import SpareFiles  # noqa: PLC0415  # likewise
+
+    for name in _needed(_ON_FIRST_USE):
+        importlib.import_module(name)
+    spare = SpareFiles()
+    for name in _needed(_SPARE):
+        spare.keep(name)
+    sys.meta_path.insert(0, spare)
+    Installation.own = Installation(Path(sys.argv[0]))
+
+
+def _needed(table: Mapping[str, Sequence[str]]) -> list[str]:
+    return sorted({name for user, names in table.items() if user in sys.modules for name in names})
 
 
 def are_running() -> bool:

@@ -19,6 +19,7 @@ from raftreg.mesh.resilience.retry_planner import Plan
 from raftreg.mesh.stats.breaker_rows import BreakerRow
 from raftreg.mesh.stats.report import REPORT_PATH, ReportBuffer, Troubles, decode_plans
 from raftreg.mesh.stats.traffic import NAME_CHARS_MAX
+from raftreg.problems.installation import own_change
 
 REPORT_EVERY_S: Final = 2.0
 LAST_S: Final = 2.0
@@ -106,7 +107,7 @@ class Reporter:
             admin=self._admin,
             breakers=breakers,
         )
-        report = replace(report, troubles=self._troubles())
+        report = replace(report, troubles=replace(self._troubles(), installation=own_change()))
         try:
             response = await self._agent.ask("POST", REPORT_PATH, json=report)
         except RaftregError as error:

@@ -20,6 +20,7 @@ from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.mesh.proxy_config import ConfigRequest
 from raftreg.mesh.stats.report import REPORT_PATH
 from raftreg.mesh.types import Cause
+from raftreg.problems.installation import Installation
 from raftreg_agent.mesh.problems import ProxyProblems
 from raftreg_agent.mesh.roster import KnownProxy
 from tests.envoy.environment import Instance, OwnSidecar, environment
@@ -182,3 +183,13 @@ async def test_an_http_upstream_that_gets_only_other_protocols_is_named(monkeypa
 
         await eventually(only_redis_is_named)
         await eventually(lambda: not own(env))
+
+
+@pytest.mark.usefixtures("_hurried")
+async def test_an_outdated_sidecar_is_named(tmp_path, monkeypatch):
+    monkeypatch.setattr(Installation, "own", Installation(tmp_path / "raftreg"))
+    async with environment() as env:
+        await OwnSidecar(env, "web").start()
+        (tmp_path / "raftreg").touch()
+        key = ("process_outdated", "service web", "")
+        await eventually(lambda: key in [each.key for each in env.agent.local.problems.all()])

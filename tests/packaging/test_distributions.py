@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shutil
 import subprocess
 import tarfile
 import tomllib
@@ -36,16 +38,16 @@ def only(directory: Path, pattern: str) -> Path:
 
 
 def test_the_wheel_has_exactly_three_packages(distributions: Path) -> None:
-    """site-packages gets raftreg, raftreg_agent and raftreg_cli. The only other file is the manual
-    page, which `man` finds beside the command.
+    """site-packages gets raftreg, raftreg_agent and raftreg_cli. The other files are the message
+    for another Python, and the manual page, which `man` finds beside the command.
     """
     with zipfile.ZipFile(only(distributions, "*.whl")) as wheel:
         names = wheel.namelist()
     top = {name.split("/")[0] for name in names}
     info, data = (f"raftreg-{PROJECT['version']}.{kind}" for kind in ("dist-info", "data"))
     assert top == {"raftreg", "raftreg_agent", "raftreg_cli", info, data}
-    others = [name for name in names if name.startswith(data)]
-    assert others == [f"{data}/data/share/man/man1/raftreg.1"]
+    others = {name.removeprefix(f"{data}/data/") for name in names if name.startswith(data)}
+    assert others == {"bin/raftreg_cli/main.py", "share/man/man1/raftreg.1"}
     assert "raftreg/py.typed" in names
     assert f"{info}/licenses/LICENSE" in names
     assert not [name for name in names if name.endswith((".pyc", "~"))]
@@ -74,3 +76,15 @@ def test_the_installed_wheel_runs(installed: Path, tmp_path: Path) -> None:
 def test_one_command_is_installed() -> None:
     """There is one console script, `raftreg`."""
     assert PROJECT["scripts"] == {"raftreg": "raftreg_cli.main:main"}
+
+
+def test_another_python_gets_a_message_with_the_remedy(installed: Path, tmp_path: Path) -> None:
+    prefix = shutil.copytree(
+        installed.parent, tmp_path / "venv", symlinks=True, copy_function=os.link
+    )
+    only(prefix, "lib/python*").rename(prefix / "lib/python3.1")
+    command = [prefix / "bin/python", prefix / "bin/raftreg", "status"]
+    ran = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert ran.returncode == 1
+    assert ran.stderr.startswith(f"Error: raftreg in {prefix} was installed for python3.1, but ")
+    assert "Install raftreg again" in ran.stderr

@@ -20,6 +20,7 @@ from typing import Any
 from raftreg import resolver
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.extras import install_command
+from raftreg.late_imports import NotLoaded, late_import
 from raftreg.listening import stop_accepting
 from raftreg.model import Status
 from raftreg.schema.catalog.checks import CheckDefinition
@@ -98,7 +99,7 @@ class GrpcRunner:
                     return await _ask(f"unix:{path}", address, service, check)
         except TimeoutError:
             return critical(f"gRPC check {check.grpc}: no answer in {timeout_s(check):g}s", check)
-        except (OSError, ConfigurationError) as error:
+        except (OSError, ConfigurationError, NotLoaded) as error:
             return critical(f"gRPC check {check.grpc}: {reason(error)}", check)
 
 
@@ -111,9 +112,10 @@ async def _ask(address: str, authority: str, service: str, check: CheckDefinitio
         service: Name of the service to ask about.
         check: The definition.
     """
-    grpc = importlib.import_module("grpc")
+    with late_import("grpcio"):
+        grpc = importlib.import_module("grpc")
     options = [("grpc.enable_http_proxy", 0), ("grpc.default_authority", authority)]
-    channel = importlib.import_module("grpc.aio").insecure_channel(address, options=options)
+    channel = grpc.aio.insecure_channel(address, options=options)
     try:
         return await _call(channel, service, check)
     except grpc.RpcError as error:

@@ -15,6 +15,7 @@ from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, authorization_of
 from raftreg.http.operation import Param, operation
 from raftreg.http.request_options import options_of
 from raftreg.model import Status
+from raftreg.problems import installation
 from raftreg.schema import json
 from raftreg.schema.catalog import json as catalog_json
 from raftreg.schema.catalog.checks import CheckBody, CheckUpdateBody, check_definition
@@ -168,7 +169,9 @@ class CheckRoutes:
         if check_id != check_id_of(request.headers.get(SECRET_HEADER, "")):
             return json_response(request, False)
         wait_s = min(options_of(request).wait_s, HOLD_S)
-        return json_response(request, await self._local.requests.programs.hold(check_id, wait_s))
+        change = request.headers.get(installation.HEADER, "")
+        is_known = await self._local.requests.programs.hold(check_id, wait_s, change)
+        return json_response(request, is_known)
 
     async def _set_status(self, request: web.Request, status: Status, output: str) -> None:
         check_id = id_in_path(request, "check ID")

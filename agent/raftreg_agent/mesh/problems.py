@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from raftreg.mesh.stats.report import MeshReport
 from raftreg.problems import LOOK_EVERY_S, SETTLE_S, Problem
+from raftreg.problems.installation import installation_problems
 from raftreg_agent.mesh.roster import KnownProxy
 
 #: A trouble ends when it was not seen for this long.
@@ -47,6 +48,8 @@ class ProxyProblems:
             remedy = 'Set "Protocol": "tcp" in the service-defaults of the called service, or let '
             remedy += "the program send plain HTTP."
             self._see(service, Problem("sidecar_protocol_wrong", fact, remedy), now_s)
+        for problem in installation_problems(f"The sidecar of {service}", troubles.installation):
+            self._see(service, problem, now_s)
 
     def token_refused(self, service: str, now_s: float) -> None:
         """Note that the report of a proxy was refused."""

@@ -11,6 +11,7 @@ from raftreg.config import AgentSettings
 from raftreg.config.processes import ProcessSettings
 from raftreg.config.tls import TlsSettings
 from raftreg.problems import LOOK_EVERY_S, Problem
+from raftreg.problems.installation import installation_problems, own_change
 from raftreg.tls.reloading import certificate_files
 from raftreg_agent.process.limits import ProcessLimits, count_open_files
 from raftreg_agent.process.own_address import OwnAddress
@@ -68,6 +69,8 @@ class ProcessWatch:
         yield from self.addresses.problems()
         yield from self.limits.problems()
         yield from self.start_files.problems(self.reload_error)
+        process = "The server" if settings.server else "The agent"
+        yield from installation_problems(process, own_change())
         # In a server without HTTPS, `tls` may only repeat the files of the Raft port.
         if (settings.https_port >= 0 or not settings.server) and settings.tls != TlsSettings():
             yield from certificate_files(settings).problems()

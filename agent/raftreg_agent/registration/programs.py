@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -22,6 +22,8 @@ from raftreg.client.liveness.program_check import (
 )
 from raftreg.core.results import quoted
 from raftreg.errors import NotProposed, Rejected
+from raftreg.problems import Problem
+from raftreg.problems.installation import installation_problems
 from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.registration.causes import PROGRAM_ENDED
 from raftreg_agent.registration.registrations import Registrations
@@ -43,6 +45,7 @@ class _Owner:
 
     heard_s: float = 0.0
     holds: int = 0
+    installation: str = ""
     removal: asyncio.TimerHandle | None = None
 
 
@@ -126,8 +129,17 @@ class Programs:
         if owner is not None and (owner.holds or now_s - owner.heard_s < HEARD_S):
             check.machine.prolong(now_s)
 
-    async def hold(self, check_id: str, wait_s: float) -> bool:
+    def problems(self) -> Iterator[Problem]:
+        """Yield the owners whose installation has changed."""
+        for check_id, owner in self._owners.items():
+            id_ = self._state.checks[check_id].definition.service_id
+            process = f"The `raftreg run` of {quoted(id_)}"
+            yield from installation_problems(process, owner.installation, id_)
+
+    async def hold(self, check_id: str, wait_s: float, installation: str = "") -> bool:
         """Wait; if that is cancelled, remove the instance. False at once without such a program.
+
+        `installation` is the change that the owner reports.
 
         Raises:
             NotProposed: The agent is stopping.
@@ -135,6 +147,7 @@ class Programs:
         if not self.heard(check_id):
             return False
         owner = self._owners[check_id]
+        owner.installation = installation
         owner.holds += 1
         try:
             with contextlib.suppress(TimeoutError):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 import sys
+from asyncio.subprocess import Process
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any
@@ -15,6 +16,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.failures import LockLost
 from raftreg.client.lock import LOCK_FLAGS, BaseLock, LockOptions
 from raftreg.client.semaphore import HOLDERS_MAX, remove_unused
+from raftreg.clock import new_id
 from raftreg.errors import RaftregError
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
@@ -177,10 +179,13 @@ async def _run(
 ) -> int:
     """Acquire the lock, run the program, and release the lock. Return the program's exit code."""
     now, code = asyncio.get_running_loop().time, None
+    mark = f"RAFTREG_LOCK_{new_id().replace('-', '')}"
     try:
-        async with lock as held:
+        # The guard starts first: the wait for the lock may outlast this installation.
+        async with _guard(mark, lock.timing.grace_s) as guard, lock as held:
             until_s = now() + hold_s
-            program = await _run_program(held, command)
+            program = await _run_program(held, command, guard, mark)
+            _dismiss(guard)
             code = await program.wait()
             if hold_s and not program.ending:
                 with _cancelled_by_sigterm(terminated):
@@ -192,19 +197,19 @@ async def _run(
     return code
 
 
-async def _run_program(held: BaseLock, command: tuple[str, ...]) -> child.Child:
+async def _run_program(
+    held: BaseLock, command: tuple[str, ...], guard: Process, mark: str
+) -> child.Child:
     """Run the program until it has ended."""
-    mark, grace_s = f"RAFTREG_LOCK_{held.session.replace('-', '')}", held.timing.grace_s
+    grace_s = held.timing.grace_s
     environment = {
         "CONSUL_LOCK_HELD": "true",
         "RAFTREG_FENCING_TOKEN": str(held.fencing_token),
         mark: "1",
     }
-    async with (
-        _guard(mark, grace_s) as guard,
-        child.started(command, extra_env=environment, grace_s=grace_s) as program,
-    ):
-        guard.write(b"%d\n" % program.pid)
+    async with child.started(command, extra_env=environment, grace_s=grace_s) as program:
+        if guard.stdin and not guard.stdin.is_closing():
+            guard.stdin.write(b"%d\n" % program.pid)
         family = lock_guard.Family(program.pid, mark)
         try:
             await program.wait()
@@ -216,21 +221,24 @@ async def _run_program(held: BaseLock, command: tuple[str, ...]) -> child.Child:
 
 
 @asynccontextmanager
-async def _guard(mark: str, grace_s: float) -> AsyncIterator[asyncio.StreamWriter]:
-    """Run the process that ends the program if this process is killed; give its stdin."""
+async def _guard(mark: str, grace_s: float) -> AsyncIterator[Process]:
+    """Run the process that ends the program if this process is killed."""
     guard = await asyncio.create_subprocess_exec(
         *(sys.executable, "-P", lock_guard.__file__, mark, str(grace_s)),
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.DEVNULL,
         start_new_session=True,  # signals from the terminal are not for it
     )
-    assert guard.stdin is not None
     try:
-        yield guard.stdin
+        yield guard
     finally:
-        with suppress(ProcessLookupError):
-            guard.kill()
+        _dismiss(guard)
         await guard.wait()
+
+
+def _dismiss(guard: Process) -> None:
+    with suppress(ProcessLookupError):
+        guard.kill()
 
 
 @contextmanager

@@ -44,6 +44,7 @@ def run(main: Coroutine[Any, Any, _T], *, stays: bool = False, stop_s: float | N
     if stays:
         from raftreg.background import sweep_caches  # noqa: PLC0415  # heavy; not for commands
 
+        imports.finish()
         runner.get_loop().create_task(sweep_caches())  # the runner cancels it
     if stop_s is None:
         with runner:

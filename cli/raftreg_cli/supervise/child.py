@@ -9,6 +9,7 @@ import signal
 import sys
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from types import TracebackType
+from typing import NamedTuple
 
 from raftreg_cli.supervise import die_with_parent
 
@@ -27,6 +28,19 @@ ENDING = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 _FROM_TERMINAL = (signal.SIGINT, signal.SIGQUIT)
 
 
+class _NotStarted(NamedTuple):
+    """A program that could not be started, as a process that has ended."""
+
+    returncode: int
+    pid: int = 0
+
+    async def wait(self) -> int:
+        return self.returncode
+
+    def send_signal(self, number: int) -> None:
+        raise ProcessLookupError(number)
+
+
 class Child:
     """A running program.
 
@@ -39,14 +53,14 @@ class Child:
             that forwards it. None: it is forwarded at once.
     """
 
-    def __init__(self, process: asyncio.subprocess.Process) -> None:
+    def __init__(self, process: asyncio.subprocess.Process | _NotStarted) -> None:
         self._process = process
         self.ending = False
         self.before_end: Callable[[Callable[[], None]], object] | None = None
 
     @property
     def pid(self) -> int:
-        """Process id."""
+        """Process id; 0 if the program could not be started."""
         return self._process.pid
 
     @property
@@ -94,11 +108,15 @@ async def started(
         forwards: Forward signals to the program. False: the caller handles them.
         files_max: Its soft limit of open files; None: that of this process.
     """
-    process = await asyncio.create_subprocess_exec(
-        *die_with_parent.command(arguments, files_max=files_max),
-        env={**os.environ, **(extra_env or {})},
-    )
-    child = Child(process)
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *arguments,
+            env={**os.environ, **(extra_env or {})},
+            preexec_fn=die_with_parent.before_exec(files_max),
+        )
+        child = Child(process)
+    except OSError as error:
+        child = Child(_NotStarted(die_with_parent.report_failure(arguments, error)))
     with _Forwarding(child) if forwards else contextlib.nullcontext():
         try:
             yield child

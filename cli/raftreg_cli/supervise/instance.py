@@ -17,6 +17,7 @@ from raftreg.client.options import segment
 from raftreg.clock import new_id
 from raftreg.errors import NotFound, RaftregError, Rejected
 from raftreg.model import Status
+from raftreg.problems import installation
 
 #: Longest wait for the agent before the program is started or signalled.
 WAIT_S: Final = 2.0
@@ -144,7 +145,10 @@ class Instance:
             "PUT",
             f"/v1/agent/check/hold/{segment(self._check_id)}",
             params={"wait": f"{wait_s:g}s"},
-            headers={program_check.SECRET_HEADER: self._secret},
+            headers={
+                program_check.SECRET_HEADER: self._secret,
+                installation.HEADER: installation.own_change(),
+            },
             idempotent=False,
             repeat_s=0.0,
             wait_s=_HOLD_LIMIT_S,

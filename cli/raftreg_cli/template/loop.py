@@ -13,6 +13,7 @@ from contextlib import suppress
 from random import Random
 from typing import assert_never
 
+import jinja2.debug  # noqa: F401  # Jinja would import it at the first error in a template
 import structlog
 
 from raftreg.client.api import RegistryClient

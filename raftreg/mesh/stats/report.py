@@ -47,11 +47,13 @@ class Troubles(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True)
         registration: Reason for which it can't register.
         ports: Addresses at which it can't listen, with the reasons.
         not_http: HTTP upstreams that its program calls by another protocol.
+        installation: Change of its installation since its start: "replaced", "deleted" or "python".
     """
 
     registration: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
     ports: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
     not_http: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
+    installation: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
 
     @classmethod
     def of(cls, registration: str, ports: str = "", not_http: str = "") -> Troubles:

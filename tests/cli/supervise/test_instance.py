@@ -13,6 +13,7 @@ from raftreg.clock import ManualClock
 from raftreg.config import AccessSettings
 from raftreg.config.acl import AclTokens
 from raftreg.model import Status
+from raftreg.problems.installation import Installation
 from raftreg_agent.checks.routes import CheckRoutes
 from raftreg_agent.registration import persistence
 from raftreg_cli.supervise.instance import Instance
@@ -174,3 +175,19 @@ async def test_each_process_is_probed_anew_and_soon(settings):
             instance.report(output)
             await instance.reported()
             assert not passing(app)
+
+
+async def test_an_outdated_owner_is_a_warning_until_it_ends(settings, tmp_path, monkeypatch):
+    monkeypatch.setattr(Installation, "own", Installation(tmp_path / "raftreg"))
+    async with running(settings) as app:
+
+        def found():
+            return [(it.code, it.warning) for it in app.local.problems.all() if it.part == "web"]
+
+        async with owner(settings):
+            await asyncio.sleep(3)
+            assert not found()
+            (tmp_path / "raftreg").touch()
+            await asyncio.sleep(21)
+            assert found() == [("process_outdated", True)]
+        await eventually(lambda: not found())

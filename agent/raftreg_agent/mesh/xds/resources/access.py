@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Sequence
-from importlib.resources import files
+from pkgutil import get_data
 from typing import Final
 from urllib.parse import quote
 
@@ -30,6 +30,7 @@ _PATHS: Final = "raftreg.paths"
 #: Headers to which `paths.lua` writes both forms of the path.
 PATH_HEADER: Final = "x-raftreg-path"
 READ_HEADER: Final = "x-raftreg-path-read"
+_CODE: Final = (get_data(__name__, "paths.lua") or b"").decode()
 _LUA: Final = f"{FILTERS}.http.lua.v3"
 _HTTP: Final = f"{FILTERS}.http.rbac.v3"
 _INPUTS: Final = "envoy.extensions.matching.common_inputs.ssl.v3.UriSanInput"
@@ -43,8 +44,7 @@ def intentions_filters() -> list[Json]:
     Their rules come with the routes (`intentions_of`), since Envoy closes connections when a
     listener changes. The routes also enable the two disabled filters, which only permissions need.
     """
-    code = files("raftreg_agent.mesh.xds.resources").joinpath("paths.lua").read_text("utf-8")
-    config = typed(f"{_LUA}.Lua", default_source_code={"inline_string": code})
+    config = typed(f"{_LUA}.Lua", default_source_code={"inline_string": _CODE})
     rules = typed(f"{_HTTP}.RBAC")
     return [
         {"name": _PATHS, "disabled": True, "typed_config": config},

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from importlib.resources import files
+from pkgutil import get_data
 from typing import Final
 
 from raftreg.core.config.entries.mesh_settings import BreakerSettings, WindowKind
@@ -10,13 +10,13 @@ from raftreg.mesh.blame import short_below_s
 from raftreg_agent.mesh.xds.resources.messages import FILTERS, Json, typed
 
 NAME: Final = "raftreg.breaker"
+_CODE: Final = (get_data(__name__, "breaker.lua") or b"").decode()
 _LUA: Final = f"{FILTERS}.http.lua.v3"
 
 
 def breaker_filter() -> Json:
     """Return the filter. It does nothing on routes without settings."""
-    code = files("raftreg_agent.mesh.xds.resources").joinpath("breaker.lua").read_text("utf-8")
-    config = typed(f"{_LUA}.Lua", default_source_code={"inline_string": code})
+    config = typed(f"{_LUA}.Lua", default_source_code={"inline_string": _CODE})
     return {"name": NAME, "disabled": True, "typed_config": config}
 
 
