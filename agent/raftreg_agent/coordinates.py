@@ -55,6 +55,9 @@ STIRRED_ERROR = 0.1
 #: Time between reports of moves by `MOVED_S`. A move of twice that distance waits half as long.
 REPORT_EVERY_S = 600.0
 REPORT_YOUNG_EVERY_S = 4.0
+#: Rounds in a row that repeat a missing coordinate. Pings have no token, so with access control
+#: the servers call it missing for ever.
+REPEATS_MAX = 3
 
 log = structlog.get_logger(__name__)
 
@@ -183,11 +186,12 @@ class Reporting:
     def __init__(self) -> None:
         self.last: Coordinate | None = None
         self._reported_at_s = -math.inf
+        self._unknown_rounds = 0
 
     def is_due(
         self, coordinate: Coordinate, now_s: float, *, known: bool, young: bool, scale: float = 1.0
     ) -> bool:
-        """Return whether the coordinate has to be reported.
+        """Return whether the coordinate has to be reported. Call it once in each round.
 
         Args:
             coordinate: The present coordinate.
@@ -196,9 +200,12 @@ class Reporting:
             young: True if this host has only begun to measure.
             scale: See `scale_of`.
         """
-        if self.last is None or not known:
+        self._unknown_rounds = 0 if known else self._unknown_rounds + 1
+        if self.last is None or 0 < self._unknown_rounds <= REPEATS_MAX:
             return True
         moved_s, since_s = movement_s(self.last, coordinate), now_s - self._reported_at_s
+        if not known and (young or since_s >= REPORT_EVERY_S * scale):
+            return True
         if young and moved_s > MOVED_S:
             return since_s >= REPORT_YOUNG_EVERY_S * (scale - 1)
         stirred = moved_s > STIRRED_S or abs(self.last.error - coordinate.error) > STIRRED_ERROR

@@ -95,14 +95,15 @@ def test_when_the_registry_is_told(
     assert reporting.is_due(coordinate, 5.0 + later_s, known=known, young=young) is due
 
 
-def test_jitter_causes_few_reports() -> None:
+@pytest.mark.parametrize(("jitter_s", "known"), [(0.003, True), (0.0, False)])
+def test_jitter_and_access_control_cause_few_reports(jitter_s: float, known: bool) -> None:
     reporting, rng, reports = Reporting(), Random(1), 0
     for now_s in range(0, 3600, 15):
-        coordinate = moved(rng.uniform(0, 0.003))
-        if reporting.is_due(coordinate, now_s, known=True, young=False):
+        coordinate = moved(rng.uniform(0, jitter_s))
+        if reporting.is_due(coordinate, now_s, known=known, young=False):
             reporting.reported(coordinate, now_s)
             reports += 1
-    assert 1 < reports <= 18
+    assert 6 <= reports <= 18
 
 
 def test_rounds_become_rare() -> None:
@@ -125,7 +126,7 @@ def test_hosts_of_a_large_fleet_report_less_often(distance_s: float) -> None:
     reporting = Reporting()
     reporting.reported(origin(), 0.0)
     due = [
-        reporting.is_due(moved(distance_s), now_s, known=True, young=True, scale=scale_of(10_000))
+        reporting.is_due(moved(distance_s), now_s, known=known, young=True, scale=scale_of(10_000))
         for now_s in (60.0, 100.0)
     ]
     assert due == [False, True]
