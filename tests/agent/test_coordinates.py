@@ -126,7 +126,7 @@ def test_hosts_of_a_large_fleet_report_less_often(distance_s: float) -> None:
     reporting = Reporting()
     reporting.reported(origin(), 0.0)
     due = [
-        reporting.is_due(moved(distance_s), now_s, known=known, young=True, scale=scale_of(10_000))
+        reporting.is_due(moved(distance_s), now_s, known=True, young=True, scale=scale_of(10_000))
         for now_s in (60.0, 100.0)
     ]
     assert due == [False, True]
