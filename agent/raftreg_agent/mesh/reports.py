@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from raftreg.caches import KIB, Cache
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock, new_id
 from raftreg.errors import RaftregError
@@ -36,8 +37,8 @@ from raftreg_agent.mesh.problems import ProxyProblems
 PATH: Final = "/v1/internal/mesh/report"
 FORWARD_S: Final = REPORT_EVERY_S
 DEADLINE_S: Final = 3.0
-#: Number of proxies whose last report number is kept.
-REPORTERS_MAX: Final = 4096
+#: For the number of the last report of each proxy.
+REPORTERS_BYTES_MAX: Final = 512 * KIB
 #: Retry plans of a service are fetched for this time after a proxy has wanted them.
 WANTED_S: Final = 60.0
 #: Urgent news is sent within this share of the pause. All agents may have it at the same moment.
@@ -75,7 +76,7 @@ class ReportForwarder:
         self._clock = clock
         self._rng = rng
         self._unsent = ReportBuffer(new_id(rng), clock.monotonic(), KEYS_MAX)
-        self._last: OrderedDict[str, int] = OrderedDict()
+        self._last = Cache[str, int]("reporters", REPORTERS_BYTES_MAX)
         self._wanted: OrderedDict[str, float] = OrderedDict()
         self._plans: dict[str, Plan | None] = {}
         self._breakers = BreakerTable(AGENT_ROWS_MAX)
@@ -103,10 +104,7 @@ class ReportForwarder:
                 [msgspec.structs.replace(row, caller=report.service) for row in report.breakers],
                 self._clock.monotonic(),
             )
-        self._last[sender] = max(sequence, last)
-        self._last.move_to_end(sender)
-        if len(self._last) > REPORTERS_MAX:
-            self._last.popitem(last=False)
+        self._last.put(sender, max(sequence, last))
         self._want(report.wanted)
         known = {name: self._plans[name] for name in report.wanted if name in self._plans}
         return MeshPlans(plans=known)

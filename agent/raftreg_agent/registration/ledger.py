@@ -300,8 +300,6 @@ class SyncLedger:
                 self._hold_check(check_id, None)
         for check_id in command.remove_checks:
             self._hold_check(check_id, None)
-            self._sent_s.pop(check_id, None)
-            self._paid_s.pop(check_id, None)
         self._services.update((service.id, service) for service in command.services)
         for check in command.checks:
             self._hold_check(check.check_id, check)
@@ -317,10 +315,14 @@ class SyncLedger:
                 del self._groups[group]
         if row is not None:
             self._checks[check_id] = self._groups.setdefault(group_of(row), {})[check_id] = row
+        else:
+            self._sent_s.pop(check_id, None)
+            self._paid_s.pop(check_id, None)
 
     def _start_again(self) -> None:
         self.full = False
         self._services, self._checks, self._groups, self._digest = {}, {}, {}, None
+        self._sent_s, self._paid_s = {}, {}
 
     def _forget_refusals(self, service_ids: Iterable[str], check_ids: Iterable[str]) -> None:
         for key in (*map(service_key, service_ids), *map(check_key, check_ids)):

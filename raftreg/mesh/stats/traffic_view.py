@@ -6,18 +6,18 @@ arrived, by the clock of the registry.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from typing import Annotated, Final
 
 from msgspec import Meta as Limits
 
+from raftreg.caches import MIB, Cache
 from raftreg.core.config.entries.settings import Settings
 from raftreg.mesh.stats.traffic import KEYS_MAX, CodeClass, Report, Sums, Traffic
 from raftreg.mesh.stats.traffic_json import TrafficRowJson, milliseconds
 from raftreg.mesh.time_slots import TimeSlots
 
-#: Sidecars whose last report number is stored. The one without reports for longest is dropped.
-REPORTERS_MAX: Final = 10_000
+#: For the number of the last report of each agent.
+REPORTERS_BYTES_MAX: Final = 4 * MIB
 
 
 class TrafficSettings(Settings, frozen=True, kw_only=True):
@@ -46,7 +46,7 @@ class TrafficView:
     def __init__(self, settings: TrafficSettings) -> None:
         self._settings = settings
         self._slots = TimeSlots(settings.slot_s, settings.slots, lambda: Traffic(settings.keys_max))
-        self._last: OrderedDict[str, int] = OrderedDict()
+        self._last = Cache[str, int]("reporters", REPORTERS_BYTES_MAX)
 
     def add(self, reporter: str, report: Report, now_s: float) -> bool:
         """Add a report, unless it was added before.
@@ -62,10 +62,7 @@ class TrafficView:
         """
         if report.sequence <= self._last.get(reporter, -1):
             return False
-        self._last[reporter] = report.sequence
-        self._last.move_to_end(reporter)
-        if len(self._last) > REPORTERS_MAX:
-            self._last.popitem(last=False)
+        self._last.put(reporter, report.sequence)
         self._slots.present(now_s).merge(report.sums())
         return True
 

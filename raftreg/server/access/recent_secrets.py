@@ -6,6 +6,7 @@ its secret. So the leader remembers it for a few minutes.
 
 from __future__ import annotations
 
+import asyncio
 from functools import cache
 from typing import Final
 
@@ -68,6 +69,7 @@ class RecentSecrets:
         if len(self._kept) >= SECRETS_MAX:
             return False
         self._kept.setdefault(hash_secret(secret), (secret, self._clock.monotonic() + self._kept_s))
+        asyncio.get_running_loop().call_later(self._kept_s + 1, self._forget_old)
         return True
 
     async def _tell(self, secret_hash: bytes) -> str:

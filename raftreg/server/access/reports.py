@@ -221,6 +221,7 @@ class AccessReports:
         """Report regularly, and soon after old agents have come or gone, until cancelled."""
         while True:
             self._wake.clear()
+            self._forget_old()
             if self._machine.state.acl.is_on:
                 try:
                     await self.send(self._own())
@@ -257,10 +258,16 @@ class AccessReports:
         _, report = self._reports.pop(key)
         self._rows -= _size(report)
 
+    def _forget_old(self) -> None:
+        """Drop the reports of silent nodes; those with denials after `KEPT_S`."""
+        now_s = self._clock.monotonic()
+        for key, (at_s, report) in list(self._reports.items()):
+            if now_s - at_s > (KEPT_S if report.denials or report.server else SILENT_S):
+                self._forget(key)
+
     async def _known(self, _: None) -> Known:
         now_s = self._clock.monotonic()
-        for key in [key for key, (at_s, _) in self._reports.items() if now_s - at_s > KEPT_S]:
-            self._forget(key)
+        self._forget_old()
         recent = {key for key, (at_s, _) in self._reports.items() if now_s - at_s <= SILENT_S}
         servers = self._replica.status().servers
         reports = [report for _, report in self._reports.values()]

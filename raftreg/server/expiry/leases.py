@@ -249,6 +249,8 @@ class Leases:
                 if self._term is not None:
                     self._follow_node(name)
                     self._follow_restart(name)
+                elif name not in self._machine.state.catalog.nodes:
+                    self._node_ttls_s.pop(name, None)
             elif kind == "session" and self._term is not None:
                 self._follow_session(name)
 

@@ -27,6 +27,8 @@ from raftreg.slices import finish, listed
 
 _CALLERS: Final = LeaderRequest(b"callers\n", type(None), list[Called])
 _CALLERS_S: Final = 1.0
+#: All results are computed again after this time, so that those of former services end.
+_KEPT_S: Final = 300.0
 _UNKNOWN: Final = "It is unknown whether the targets have instances: that needs read on all nodes."
 
 
@@ -36,10 +38,14 @@ class MeshReach:
     def __init__(self, context: Context, records: CallRecords, remotes: Remotes) -> None:
         self._context, self._records, self._remotes = context, records, remotes
         self._kept, self._departures = Kept(), Departures(context.machine)
+        self._kept_since_s = context.clock.monotonic()
         context.leader.handle(_CALLERS, lambda _: finish(listed(records.callers())))
 
     def problems(self, moment: Moment) -> Found:
         """Yield the present problems, on the leader."""
+        now_s = self._context.clock.monotonic()
+        if now_s - self._kept_since_s > _KEPT_S:
+            self._kept, self._kept_since_s = Kept(), now_s
         return reach_problems(self._reach(moment.state, self._kept), self._records.callers())
 
     async def of_revision(self, revision: int, rights: Rights) -> list[str]:
