@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import json
+import os
 import ssl
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
@@ -27,6 +28,8 @@ from raftreg.config import (
 from raftreg.config.acl import AclTokens
 from raftreg.config.tls import TlsSettings
 from raftreg.raft.api import Role
+from raftreg.raft.storage import real_disk
+from raftreg.server.history import recorder
 from raftreg.tls.own_certificates import new_authority
 from raftreg_agent.app import AgentApp
 from raftreg_agent.process.reloading import SettingsReloader
@@ -97,8 +100,14 @@ class Site:
     async def skip(self, *steps_s):
         """Move the clocks, with some seconds of normal time after each step."""
         for step_s in steps_s:
+            await eventually(self._is_log_quiet)
             self._clock.advance(step_s)
             await asyncio.sleep(2.5)
+
+    def _is_log_quiet(self):
+        logs = [it.replica.status() for it in self.servers]
+        indexes = {index for it in logs for index in (it.last_log_index, it.commit_index)}
+        return len(indexes) == 1 or not self.with_role(Role.LEADER)
 
     @asynccontextmanager
     async def running_agent(self, node, token=MANAGEMENT, **settings):
@@ -158,6 +167,22 @@ async def _end(task):
     await asyncio.wait([task])
 
 
+def _without_threads(monkeypatch):
+    """Run jobs at once: one that lasted across a step would be a disk that hangs for days."""
+    loop = asyncio.get_running_loop()
+
+    async def run(job, arguments):
+        return job(*arguments)
+
+    monkeypatch.setattr(
+        loop, "run_in_executor", lambda _, job, *rest: loop.create_task(run(job, rest))
+    )
+    monkeypatch.setattr(real_disk._Worker, "submit", real_disk._Worker._run_job)
+    monkeypatch.setattr(recorder, "QUERY_S", 600)  # its thread stays, and runs in real time
+    monkeypatch.setattr(os, "fsync", lambda _: None)
+    monkeypatch.setattr(os, "fdatasync", lambda _: None, raising=False)
+
+
 @asynccontextmanager
 async def running_site(directory, clock, monkeypatch):
     """Run a site by the clock of the fixture `virtual_time`."""
@@ -167,6 +192,7 @@ async def running_site(directory, clock, monkeypatch):
         context.verify_flags |= _ANY_TIME
         load(context, *arguments, **options)
 
+    _without_threads(monkeypatch)
     clock.jump_wall(SystemClock().wall() - clock.wall())
     monkeypatch.setattr(SystemClock, "wall", clock.wall)
     monkeypatch.setattr(ssl.SSLContext, "load_verify_locations", load_for_any_time)
