@@ -31,7 +31,7 @@ def draw(samples: Sequence[Sample]) -> str:
 
 def _chart(samples: Sequence[Sample], measure: Measure, colours: dict[str, str]) -> Iterator[str]:
     axis, base = TimeAxis(round(samples[-1].at_s * _S)), HEIGHT - BOTTOM
-    rows = [(axis.x(each.at_s * _S), each.values[measure]) for each in samples]
+    rows = [(axis.x(each.at_s * _S), each.totals(measure)) for each in samples]
     highest = max((value for _, row in rows for value in row.values()), default=0) or 1
 
     def y(value: float) -> float:

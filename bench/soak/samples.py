@@ -18,9 +18,12 @@ from raftreg.core.snapshots.layout import FRAME, MAGIC
 from raftreg.core.snapshots.tables import Table
 from raftreg.errors import RaftregError
 from raftreg.raft.storage.snapshots import is_snapshot_name
+from raftreg_agent.registration.store import LOG_NAME, RESULTS_NAME
 
 #: Length, checksum and kind of a chunk in a snapshot file of Raft.
 _CHUNK_HEAD_BYTES: Final = 9
+#: Parts of the names of files that grow and are then compacted, each with a period of its own.
+_LOGS: Final = (".seg", LOG_NAME, RESULTS_NAME)
 
 
 async def measure(site: Site) -> Values:
@@ -41,7 +44,7 @@ async def measure(site: Site) -> Values:
             values[Measure.CPU][name] = round(sum(process.cpu_times()[:2]), 2)
             if watched.data_dir:
                 data, history = await asyncio.to_thread(_sizes_bytes, watched.data_dir)
-                values[Measure.DATA][name] = data
+                values[Measure.DATA] |= {f"{name}/{kind}": size for kind, size in data.items()}
                 if history:
                     values[Measure.HISTORY][name] = history
             if watched.metrics:
@@ -52,9 +55,9 @@ async def measure(site: Site) -> Values:
     return values
 
 
-def _sizes_bytes(data_dir: Path) -> tuple[int, int]:
-    """Return the size of a data directory without all history and backups, and their size."""
-    data = history = 0
+def _sizes_bytes(data_dir: Path) -> tuple[Counter[str], int]:
+    """Return the size of each kind of file without history and backups, and the size of those."""
+    data, history = Counter[str](), 0
     for path in data_dir.rglob("*"):
         with contextlib.suppress(FileNotFoundError):
             size, past = path.stat().st_size, 0
@@ -62,7 +65,8 @@ def _sizes_bytes(data_dir: Path) -> tuple[int, int]:
                 past = size
             elif is_snapshot_name(path.name):
                 past = _table_bytes(path.read_bytes(), _CHUNK_HEAD_BYTES)[Table.CONFIG_HISTORY]
-            data, history = data + size - past, history + past
+            data[next((kind for kind in _LOGS if kind in path.name), "other")] += size - past
+            history += past
     return data, history
 
 

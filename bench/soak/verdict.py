@@ -2,13 +2,15 @@
 
 A quarter of a curve has three levels: its floor, its mean and its peak. A curve's growth is the
 median of their growths. A leak raises all three. The phase of a sawtooth moves only the mean, and a
-short burst moves no floor.
+short burst moves no floor. A sum of sawtooth curves has no steady floor or peak, so the levels of
+a data directory are the sums of those of its parts.
 """
 
 from __future__ import annotations
 
 import enum
 import statistics
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Final, TypeAlias
@@ -48,7 +50,7 @@ BOUNDED: Final = (Measure.HISTORY, Measure.VERSIONS)
 JUDGED: Final = tuple(each for each in Measure if each not in (*BOUNDED, Measure.CPU))
 #: These move between servers with the leadership and with agents' links, so their sum is judged.
 _SUMMED: Final = (Measure.DESCRIPTORS, Measure.SERIES)
-#: Values by measure and process.
+#: Values by measure, and by "PROCESS" or "PROCESS/PART".
 Values: TypeAlias = dict[Measure, dict[str, float]]
 
 
@@ -59,6 +61,13 @@ class Sample(msgspec.Struct, frozen=True):
     values: Values
     done: dict[str, int]
     failed: dict[str, int]
+
+    def totals(self, measure: Measure) -> dict[str, float]:
+        """Return the value of each process, as the sum of its parts."""
+        totals: dict[str, float] = defaultdict(float)
+        for name, value in self.values[measure].items():
+            totals[name.partition("/")[0]] += value
+        return totals
 
 
 class Trend(msgspec.Struct, frozen=True):
@@ -92,22 +101,23 @@ def judge(samples: Sequence[Sample]) -> Verdict:
         if not groups:
             faults.append(f"{measure}: no samples")
         for name, members in groups.items():
-            second, last = (_sums(quarters[k], measure, members) for k in (1, 3))
+            second, last = (_rows(quarters[k], measure, members) for k in (1, 3))
             if min(len(second), len(last)) < QUARTER_SAMPLES_MIN:
                 faults.append(f"{measure} of {name}: too few samples")
                 continue
-            share = growth(second, last)
-            before, after = statistics.fmean(second), statistics.fmean(last)
-            trends.append(Trend(measure, name, before, after, share))
+            before, after = _summed_levels(second), _summed_levels(last)
+            pairs = zip(before, after, strict=True)
+            share = statistics.median((new - old) / max(old, 1) for old, new in pairs)
+            trends.append(Trend(measure, name, before[1], after[1], share))
             if share > GROWTH_MAX:
                 faults.append(f"{measure} of {name} grew by {share:.1%}")
     return Verdict(trends, faults)
 
 
-def growth(before: Sequence[float], after: Sequence[float]) -> float:
-    """Return the share by which a curve has grown between two of its parts."""
-    pairs = zip(_levels(before), _levels(after), strict=True)
-    return statistics.median((new - old) / max(old, 1) for old, new in pairs)
+def _summed_levels(rows: Sequence[dict[str, float]]) -> list[float]:
+    parts = sorted({part for row in rows for part in row})
+    levels = (_levels([row.get(part, 0) for row in rows]) for part in parts)
+    return [sum(level) for level in zip(*levels, strict=True)]
 
 
 def _levels(values: Sequence[float]) -> tuple[float, float, float]:
@@ -118,7 +128,7 @@ def _levels(values: Sequence[float]) -> tuple[float, float, float]:
 
 def names(samples: Sequence[Sample], measure: Measure) -> list[str]:
     """Return the processes that have a value of a measure in any sample."""
-    return list(dict.fromkeys(name for each in samples for name in each.values[measure]))
+    return list(dict.fromkeys(name for each in samples for name in each.totals(measure)))
 
 
 def _groups(samples: Sequence[Sample], measure: Measure) -> dict[str, list[str]]:
@@ -130,16 +140,26 @@ def _groups(samples: Sequence[Sample], measure: Measure) -> dict[str, list[str]]
     return groups
 
 
-def _sums(samples: Sequence[Sample], measure: Measure, members: list[str]) -> list[float]:
-    rows = (each.values[measure] for each in samples)
-    return [sum(row[name] for name in members) for row in rows if row.keys() >= set(members)]
+def _rows(
+    samples: Sequence[Sample], measure: Measure, members: list[str]
+) -> list[dict[str, float]]:
+    """Return the sums of some processes by part, for each sample that has all of them."""
+    rows: list[dict[str, float]] = []
+    for each in samples:
+        if each.totals(measure).keys() >= set(members):
+            rows.append(defaultdict(float))
+            for name, value in each.values[measure].items():
+                process, _, part = name.partition("/")
+                if process in members:
+                    rows[-1][part] += value
+    return rows
 
 
 def _process_faults(samples: Sequence[Sample]) -> Iterator[str]:
     for name in names(samples, Measure.MEMORY):
         if name not in samples[-1].values[Measure.MEMORY]:
             yield f"{name} has ended"
-        peak = max(_sums(samples, Measure.MEMORY, [name]))
+        peak = max(each.values[Measure.MEMORY].get(name, 0) for each in samples)
         if name.startswith("agent") and peak >= AGENT_BYTES_MAX:
             yield f"{name} reached {peak / MIB:.1f} MiB; its limit is {AGENT_BYTES_MAX // MIB} MiB"
 

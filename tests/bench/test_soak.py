@@ -43,6 +43,17 @@ def test_a_sawtooth_passes_in_each_phase_and_hides_no_leak(period_s):
         assert judge(hour(leak.__getitem__)).faults
 
 
+@pytest.mark.parametrize("leak", [0, 10])
+def test_two_logs_may_drift_into_the_same_phase(leak):
+    for period_s in range(240, 300, 10):
+        samples = hour()
+        for each in samples:
+            t = each.at_s
+            parts = {"a": t % 230 / 3, "b": t % period_s / 3, "other": 50 + leak * t / 1800}
+            each.values[Measure.DATA] = {f"agent-1/{k}": value for k, value in parts.items()}
+        assert bool(judge(samples).faults) is bool(leak)
+
+
 def test_warming_up_and_a_burst_pass_but_a_burst_hides_no_leak():
     assert not judge(hour(lambda t: min(t, 900))).faults
     assert not judge(hour(lambda t: 100 + 50 * (3000 < t < 3030))).faults
@@ -117,5 +128,5 @@ async def test_each_kind_of_churn_works_and_each_process_is_measured(tmp_path, m
         for number in range(2):
             await asyncio.gather(*(kind.take_step(number) for kind in kinds))
         assert [kind.name for kind in kinds if kind.done != 2] == []
-        values = await measure(site)
-    assert [sum(map(bool, values[each].values())) for each in JUDGED] == [9, 9, 7, 1, 5]
+        sample = Sample(0, await measure(site), {}, {})
+    assert [sum(map(bool, sample.totals(each).values())) for each in JUDGED] == [9, 9, 7, 1, 5]
