@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import shlex
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
@@ -94,7 +95,11 @@ class ChangingSite(sites.Site):
         """Run a command of raftreg that must succeed, and return its output."""
         address = self.servers[0].settings.local_http
         runner = CliRunner(env={"RAFTREG_HTTP_ADDR": address, "RAFTREG_HTTP_TOKEN": MANAGEMENT})
-        result = await asyncio.to_thread(runner.invoke, cli, shlex.split(line))
+        with ThreadPoolExecutor(1) as thread:
+            job = thread.submit(runner.invoke, cli, shlex.split(line))
+            while not wait([job], 0.005).done:  # noqa: ASYNC110 - virtual time must not run ahead
+                await asyncio.sleep(0.002)
+        result = job.result()
         assert result.exit_code == 0, (line, result.output, result.exception)
         return result.output
 
