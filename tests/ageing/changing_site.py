@@ -8,6 +8,8 @@ import shlex
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from itertools import count
+from random import Random
 
 from click.testing import CliRunner
 
@@ -65,10 +67,10 @@ class ChangingSite(sites.Site):
 
     async def start(self, *settings):
         """Start servers."""
-        count = len(self.servers) + len(settings)
+        wanted = len(self.servers) + len(settings)
         for each in settings:
             self.spawn(run_server.run_server(each))
-        await eventually(lambda: len(self.servers) == count)
+        await eventually(lambda: len(self.servers) == wanted)
         await self.leader()
 
     async def restart(self, *servers, down_s=0):
@@ -115,6 +117,8 @@ async def changing_site(directory, clock, monkeypatch, more=lambda _node: {}):
     def settings(*, election_timeout_s, **given):
         return ServerSettings(**given, **more(given["node"]))
 
+    starts = count()  # with its former seed, a restarted agent would repeat request ids
+    monkeypatch.setattr(sites, "Random", lambda node: Random(f"{node} {next(starts)}"))
     monkeypatch.setattr(sites, "Site", ChangingSite)
     monkeypatch.setattr(sites, "ServerSettings", settings)
     async with sites.running_site(directory, clock, monkeypatch) as site:
