@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, TypeVar
 
 from raftreg_cli import imports
+from raftreg_cli.processes.heap import Heap
 
 #: With Python's default of 700 the collector runs every few hundred requests, and every few seconds
 #: over all modules, which takes 0.1 s: as long as some heartbeats. It does not track msgspec's
@@ -22,7 +23,6 @@ STOP_S = 20.0
 #: Time limit for the stop of a sidecar and its program, in addition to its `drain_s`.
 AFTER_DRAIN_S = 13.0
 
-_M_ARENA_MAX = -8
 _T = TypeVar("_T")
 
 
@@ -46,6 +46,7 @@ def run(main: Coroutine[Any, Any, _T], *, stays: bool = False, stop_s: float | N
 
         imports.finish()
         runner.get_loop().create_task(sweep_caches())  # the runner cancels it
+    Heap().trim_regularly(runner.get_loop())
     if stop_s is None:
         with runner:
             return runner.run(main)
@@ -62,18 +63,6 @@ def run(main: Coroutine[Any, Any, _T], *, stays: bool = False, stop_s: float | N
 
     with contextlib.closing(deadline), runner:
         return runner.run(watched())
-
-
-def share_one_heap() -> None:
-    """Let all later threads use the main heap, if the C library is glibc (mallopt(3)).
-
-    Each thread would reserve 64 MiB of address space, so that a limit on it is reached with an
-    empty store. Threads gain nothing from heaps of their own: they share the interpreter's lock.
-    """
-    with contextlib.suppress(ImportError, OSError, AttributeError):
-        import ctypes  # noqa: PLC0415  # not for commands
-
-        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:

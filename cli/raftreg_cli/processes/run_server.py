@@ -14,7 +14,6 @@ from raftreg.config.processes import ProcessSettings
 from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.durable import for_this_process
 from raftreg.problems import Problem
-from raftreg.raft.api import Role
 from raftreg.raft.network.problems import refused_peers
 from raftreg.raft.replica import open_replica
 from raftreg.server.machine import RegistryMachine
@@ -67,6 +66,7 @@ async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | N
         if certificates.is_rotating:
             yield _ROTATING
 
+    collections = ShortCollections(replica, settings.election_timeout_s[0], clock.monotonic)
     parts = ServerParts(
         settings=settings,
         replica=replica,
@@ -81,20 +81,18 @@ async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | N
         collectors=[RaftCertificateCollector(replica.certificate_ends, clock)],
         start_checks=[_check_raft_files],
         data=[raft_directory(settings.data_dir)],
-        loops={"own certificates": lambda: certificates.run(replica.reload)},
+        loops={
+            "own certificates": lambda: certificates.run(replica.reload),
+            "garbage": lambda: collections.run(rng),
+        },
         reloader=reloader,
         failed=lambda: replica.failed,
     )
-    collections = ShortCollections(clock.monotonic)
-
-    def role_changed(role: Role, _: int) -> None:
-        collections.leads = role is Role.LEADER
 
     def hold_level(new: ProcessSettings) -> None:
         assert isinstance(new, ServerSettings)
         replica.hold_level(new.feature_level_max)
 
-    replica.on_role_change(role_changed)
     if reloader is not None:
         reloader.on(("feature_level_max",), hold_level)
     with for_this_process(settings.agent().data_dir), collections.installed():

@@ -12,7 +12,7 @@ from raftreg.config import AgentSettings, DevSettings, ServerSettings
 from raftreg.config.descriptors import raise_descriptor_limit
 from raftreg.config.processes import ProcessSettings
 from raftreg_cli import imports
-from raftreg_cli.processes import process
+from raftreg_cli.processes import heap, process
 from raftreg_cli.processes.settings_options import settings_options
 
 if TYPE_CHECKING:
@@ -76,7 +76,7 @@ def _prepare(settings: ProcessSettings, read: Callable[[], ProcessSettings]) -> 
     from raftreg_agent.process.reloading import SettingsReloader  # noqa: PLC0415  # heavy; not for --help
     from raftreg_cli.processes import logs  # noqa: PLC0415
 
-    process.share_one_heap()
+    heap.share_one_heap()
     logs.configure(settings.log_format, settings.log_level)
     reloader = SettingsReloader(settings, read, click.get_current_context().params["config_file"])
     reloader.on(("log_level",), lambda new: logs.use_level(new.log_level))
