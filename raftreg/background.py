@@ -19,6 +19,7 @@ import structlog
 from raftreg import caches
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
+from raftreg.tracebacks import without_frames
 
 RESTART_AFTER_S: Final = 1.0
 #: An unused entry of a cache expires after one to two such periods.
@@ -89,6 +90,9 @@ async def run_logged(name: str, work: Awaitable[None]) -> None:
     """Run a task once. An error is logged, and does not reach the task group."""
     try:  # not `logged_errors`, which takes longer: the fast path starts a task for each write
         await work
+    except asyncio.CancelledError as error:
+        without_frames(error)  # the task keeps it
+        raise
     except Exception:  # noqa: BLE001 - see the module's docstring
         _log.exception("background_task_failed", task=name)
 

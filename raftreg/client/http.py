@@ -28,6 +28,7 @@ from raftreg.client.transport.pool import ConnectionPool
 from raftreg.client.transport.progress import Progress
 from raftreg.client.transport.request import SAFE_METHODS, Body, Request, failure_of
 from raftreg.errors import TooLarge
+from raftreg.tracebacks import without_frames
 
 if TYPE_CHECKING:
     import aiohttp
@@ -226,6 +227,7 @@ class HttpTransport:
                     raise
                 if not idle or connection.received or request.method not in SAFE_METHODS:
                     raise failure_of(error, base, self._tls) from error
+                without_frames(error)
             idle = None
 
 

@@ -51,6 +51,7 @@ from raftreg.errors import (
     UnknownOutcome,
     Unreachable,
 )
+from raftreg.tracebacks import without_frames
 
 T = TypeVar("T")
 _Answer = TypeVar("_Answer", Response, Stream)
@@ -146,11 +147,16 @@ class _Attempts:
         """Record the failure of the current attempt, and mark the error as that of a read."""
         self.server = ""
         self._longest_s = max(self._longest_s, _now() - self._began_at)
-        error.of_read = self._reads
+        without_frames(error).of_read = self._reads
         if self._last is None or not isinstance(error, Unreachable):
             self._last = error  # a server's own error tells more than an unreachable server
         if error.may_have_taken_effect:
             self._indefinite = error
+
+    def end(self) -> None:
+        """Forget the errors, whose tracebacks refer to this object."""
+        without_frames(self._last)
+        self._last = self._indefinite = None
 
     def final_error(self) -> RaftregError:
         """Return the error to raise when no further attempt is possible."""
@@ -420,7 +426,9 @@ class Requester:
         except TimeoutError as error:
             if attempts.server:
                 self._pool.failed(attempts.server, self.clock.monotonic(), silent=True)
-            raise attempts.timeout_error() from error
+            raise attempts.timeout_error() from without_frames(error)
+        finally:
+            attempts.end()
         raise AssertionError("rounds never end")
 
     def _failed(self, error: RaftregError, request: Request, attempts: _Attempts) -> None:

@@ -14,6 +14,7 @@ from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates, W
 from raftreg.mesh.route import Target
 from raftreg.mesh.types import Cause, Instance
 from raftreg.tls.transport import TlsChannel, TlsTransport
+from raftreg.tracebacks import without_frames
 
 HANDSHAKE_S: Final = 10.0
 #: Limits on a DNS name and on its labels (RFC 1035, section 2.3.4).
@@ -45,8 +46,9 @@ def protocol_handler(factory: Callable[[], asyncio.Protocol]) -> SocketHandler:
         try:
             async with asyncio.timeout(HANDSHAKE_S):
                 await secured.ready
-        except BaseException:
+        except BaseException as error:
             secured.abort()
+            without_frames(error)
             raise
 
     return handle
@@ -89,6 +91,7 @@ async def connect(
         identity.check(channel.certificate, target.service, target.peer)
     except BaseException as error:
         secured.abort()
+        without_frames(error)
         if isinstance(error, TimeoutError):
             raise HandshakeStalled from error
         raise

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import struct
 from collections.abc import Iterator, Sequence
 from random import Random
@@ -24,6 +23,7 @@ from raftreg.dns.lookup import as_ip
 from raftreg.dns.problems import RecursorFailures
 from raftreg.errors import ConfigurationError
 from raftreg.problems import Problem
+from raftreg.tracebacks import Ignored
 
 PORT = 53
 _REPLY_BYTES_MAX = 65_535
@@ -158,7 +158,7 @@ class Recursors:
         for host, port in addresses:
             request = struct.pack("!H", self._rng.getrandbits(16)) + query[2:]
             # An invalid reply is treated like a timeout.
-            with contextlib.suppress(OSError, asyncio.IncompleteReadError):
+            with Ignored(OSError, asyncio.IncompleteReadError):
                 async with asyncio.timeout(self._timeout_s):
                     reply = await exchange(request, host, port)
                 if _is_reply_to(request, reply):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import struct
 
 import structlog
@@ -11,6 +10,7 @@ import structlog
 from raftreg.dns.answer import HEADER_BYTES, Transport
 from raftreg.dns.responder import ClientQuery, Pending, Responder
 from raftreg.listening.turns import StepQueue
+from raftreg.tracebacks import Ignored, without_frames
 
 QUERY_BYTES_MAX = 4_096
 
@@ -58,15 +58,15 @@ class Stream:
             if self._waiting:  # the client sends no more, but still gets its answers
                 await asyncio.wait(self._waiting)
             await self._drained()
-        except (OSError, asyncio.IncompleteReadError):
-            pass  # the client disconnected or was idle (TimeoutError)
+        except (OSError, asyncio.IncompleteReadError) as error:
+            without_frames(error)  # the client disconnected or was idle (TimeoutError)
         except Exception:  # noqa: BLE001 (a bug must not stop the DNS server)
             _log.exception("dns_connection_failed")
         finally:
             for task in self._waiting:
                 task.cancel()
             self._writer.close()
-            with contextlib.suppress(OSError):
+            with Ignored(OSError):
                 await self._writer.wait_closed()
 
     def abort(self) -> None:

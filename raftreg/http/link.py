@@ -147,7 +147,7 @@ class Link(asyncio.Protocol):
                 self.send(CLOSE, stream_id)
             raise
         finally:
-            del self._asked[stream_id]
+            del self._asked[stream_id], opened  # its error refers to this frame
 
     def _next_id(self) -> int:
         while True:
@@ -371,6 +371,7 @@ class LinkStream(asyncio.Transport):
         self._unsent, self._unsent_bytes = None, 0
         del self._link.streams[self._id]
         asyncio.get_running_loop().call_soon(self._protocol.connection_lost, error)
+        self._protocol = asyncio.Protocol()  # it may refer to this stream
 
     def _deliver(self, data: bytes) -> None:
         self._consumed_bytes += len(data)

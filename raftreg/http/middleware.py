@@ -27,6 +27,7 @@ from raftreg.http.error_responses import (
 )
 from raftreg.http.reads.lookups import HttpLookups
 from raftreg.http.reply import Reply
+from raftreg.tracebacks import without_frames
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -136,31 +137,33 @@ async def _call(
         response = await handler(request)
         status = response.status
     except RaftregError as error:
-        response = response_for(error, _refused_token(error, authorizer, request))
+        response = response_for(without_frames(error), _refused_token(error, authorizer, request))
         status = response.status
     except (web.HTTPException, web.RequestPayloadError) as error:
-        response = _framework_problem(request, error)
+        response = _framework_problem(request, without_frames(error))
         status = response.status
-    except asyncio.CancelledError:
+    except asyncio.CancelledError as error:
+        without_frames(error)  # the task keeps it
         raise
-    except ConnectionError:
+    except ConnectionError as error:
         if BEGUN in request:
             response = request[BEGUN]
         elif request.transport is None or request.transport.is_closing():
             response = web.Response(status=status)  # no client is left to read it
         else:
             raise
+        without_frames(error)
     except Exception:  # noqa: BLE001 - one request must not end the process; logged in full
         _log.exception("request_failed", method=request.method, path=request.path)
         response = text_response(INTERNAL_ERROR_TEXT, 500)
         status = 500
     finally:
+        begun = request.pop(BEGUN, None)  # it refers to the request
         authorization_of(request).count_hidden()
         # The wait of a blocking query is no latency.
         seconds = 0.0 if UNTIMED in request else now() - start_s
         meter.observe(route := route_of(request), request.method, status, seconds)
     meter.lookups.note_request(request, route, status)
-    begun = request.get(BEGUN)
     return response if begun is None or status < 400 else _abort_response(request, begun)
 
 

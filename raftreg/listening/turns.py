@@ -126,6 +126,7 @@ class StepQueue(TurnBudget):
                 yield awaited
             except BaseException as thrown:  # noqa: BLE001 - raised in the work
                 error = thrown
+            del awaited  # its error would refer to this frame
 
     def _delay(
         self, error: BaseException | None, kind: Hashable, *, is_first: bool

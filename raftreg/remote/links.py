@@ -26,6 +26,7 @@ from raftreg.core.expiry.hold import SMALL_FLEET
 from raftreg.errors import RaftregError
 from raftreg.http.link import ALIVE, ALIVE_EVERY_S, Factory, Link, upgrade_request
 from raftreg.tls.transport import TlsChannel, TlsTransport
+from raftreg.tracebacks import without_frames
 
 #: Time limit for the TCP connection, and for the whole dial: a busy server queues handshakes.
 CONNECT_S: Final = 1.0
@@ -281,7 +282,7 @@ class Links:
                         return None
                     wait_s *= 2
         except (OSError, ValueError, RaftregError) as error:
-            return error
+            return without_frames(error)
 
     async def _dial(self, url: str) -> None:
         """Open a link, or note that the server has none.

@@ -16,6 +16,8 @@ import ssl
 from collections.abc import Callable, Iterable
 from typing import Any, cast
 
+from raftreg.tracebacks import without_frames
+
 _READ_BYTES = 16 * 1024  #: the largest record (RFC 8446, section 5.1)
 
 
@@ -190,6 +192,8 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
             self._above.connection_lost(exc or self._error)
         else:
             self._fail_handshake(exc or ConnectionResetError("closed during the TLS handshake"))
+        # Both may refer to this transport. asyncio's transports drop their protocol too.
+        self._above, self._factory = asyncio.Protocol(), asyncio.Protocol
 
     def pause_writing(self) -> None:
         """Pause the protocol above: the peer reads too slowly."""
@@ -285,6 +289,7 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
 
     def _fail(self, error: ssl.SSLError) -> None:
         """Close the connection after a TLS error, and send the alert that explains it."""
+        without_frames(error)
         if not self._raw.is_closing():
             self._raw.write(self._channel.outgoing())
         if self.ready.done():  # with TLS 1.3 a server refuses a client after the client's handshake

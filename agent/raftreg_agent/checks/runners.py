@@ -11,6 +11,7 @@ from typing import Protocol
 
 from raftreg.model import Status
 from raftreg.schema.catalog.checks import CheckDefinition
+from raftreg.tracebacks import without_frames
 from raftreg_agent.checks.machine import CheckResult
 
 TIMEOUT_DEFAULT_S = 10.0
@@ -59,16 +60,18 @@ async def hang_up(writer: asyncio.StreamWriter) -> None:
     try:
         async with asyncio.timeout(CLOSE_WAIT_S):
             await writer.wait_closed()
-    except OSError:  # also the timeout; the probe has its result
+    except OSError as error:  # also the timeout; the probe has its result
+        without_frames(error)
         writer.transport.abort()
 
 
 def reason(error: BaseException) -> str:
-    """Return the text of a probe's exception.
+    """Return the text of a probe's exception, and drop its traceback.
 
     The same failure has the same text at each probe. Errors of the system have the system's text,
     without the wrappers of asyncio and aiohttp, which contain addresses of objects.
     """
+    without_frames(error)
     root = error.__cause__ if isinstance(error.__cause__, OSError) else error
     if not isinstance(root, OSError):
         return str(root) or type(root).__name__

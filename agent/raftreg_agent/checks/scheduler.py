@@ -15,6 +15,7 @@ from raftreg.clock import Clock
 from raftreg.config.descriptors import descriptor_limit
 from raftreg.model import Status
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind, with_host
+from raftreg.tracebacks import forget_cancellation
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import Runner, critical, reason
 from raftreg_agent.checks.schedule import Schedule
@@ -170,6 +171,7 @@ class CheckScheduler:
         if self._tasks is None:
             raise RuntimeError("probes run only within run()")
         probe = self._tasks.create_task(self._probe(check), name=f"check {check_id}")
+        probe.add_done_callback(forget_cancellation)
         self._running[check_id] = probe
         if check.kind in PROGRAMS:
             self._programs.add(check_id)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from http import HTTPStatus
 from ipaddress import ip_address, ip_network
 from typing import Final
@@ -23,6 +22,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.http.guard import Guard
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE
 from raftreg.slices import finish
+from raftreg.tracebacks import Ignored
 from raftreg_agent.metrics.instances import instances_page
 from raftreg_agent.registration.own_rows import METRICS_PORT_META
 
@@ -99,7 +99,7 @@ class MetricsListener:
         is_permitted = bool(peer) and self.permits(peer[0])
         self._connections[is_permitted] += 1
         try:
-            with suppress(OSError, EOFError, asyncio.LimitOverrunError, h11.ProtocolError):
+            with Ignored(OSError, EOFError, asyncio.LimitOverrunError, h11.ProtocolError):
                 if self._connections[is_permitted] <= CONNECTIONS_MAX:
                     async with asyncio.timeout(TIMEOUT_S):
                         head = await reader.readuntil(b"\r\n\r\n")

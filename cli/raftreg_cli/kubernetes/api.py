@@ -18,6 +18,7 @@ from aiohttp.http import HttpProcessingError
 
 from raftreg.config import token_in
 from raftreg.errors import RaftregError
+from raftreg.tracebacks import without_frames
 from raftreg_cli.kubernetes.objects import Key, Metadata, Object
 
 SERVICES: Final = "/api/v1{}/services"
@@ -199,7 +200,7 @@ class Kubernetes:
                 yield response
         except (aiohttp.ClientError, HttpProcessingError, OSError, ValueError) as error:
             reason = _REASONS.get(type(error), error)
-            raise KubernetesError(f"{method} {path}: {reason}") from error
+            raise KubernetesError(f"{method} {path}: {reason}") from without_frames(error)
 
 
 @asynccontextmanager

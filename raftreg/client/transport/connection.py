@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 import zlib
 from collections.abc import AsyncIterable, Callable, Mapping
-from contextlib import suppress
 from typing import Final, Protocol, cast
 
 import h11
 from multidict import CIMultiDict, CIMultiDictProxy
+
+from raftreg.tracebacks import Ignored
 
 HEAD_BYTES_MAX: Final = 64 * 1024
 #: Reading pauses when this much has arrived unread. It also limits a decompressed piece.
@@ -124,7 +126,7 @@ class Connection(asyncio.Protocol):
             )
         )
         is_packed = self.headers.get("Content-Encoding", "").lower() in {"gzip", "deflate"}
-        self._unpacked = _Unpacked(self) if is_packed else None
+        self._unpacked = _Unpacked(weakref.proxy(self)) if is_packed else None
 
     async def readany(self) -> bytes:
         """See `Content`; these bytes are not decompressed."""
@@ -255,7 +257,7 @@ class Connection(asyncio.Protocol):
             raise self._error
         if self._error is None:
             self._http.receive_data(b"")
-            with suppress(h11.RemoteProtocolError):
+            with Ignored(h11.RemoteProtocolError):
                 if isinstance(event := self._http.next_event(), h11.EndOfMessage):
                     return event
         raise ConnectionResetError("the server has closed it") from self._error

@@ -10,6 +10,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Generic, Self, TypeVar
 
+from raftreg.tracebacks import without_frames
+
 T = TypeVar("T")
 
 
@@ -44,7 +46,8 @@ class Hedge(Generic[T]):
     async def __aexit__(self, *_: object) -> None:
         self._cancel_others()
         ended = asyncio.gather(*self._servers, return_exceptions=True)  # retrieves the errors
-        if not all(task.done() for task in self._servers):  # it would cost two turns of the loop
+        tasks, self._servers, self._decided = self._servers, {}, None  # their errors refer to this
+        if not all(task.done() for task in tasks):  # it would cost two turns of the loop
             await ended
 
     async def add(self, server: str, wait_s: float) -> T:
@@ -68,7 +71,7 @@ class Hedge(Generic[T]):
         try:
             result = await self._attempt(server)
         except Exception as error:
-            if self._is_final(error):
+            if self._is_final(without_frames(error)):
                 self._decide()
             raise
         self._decide()

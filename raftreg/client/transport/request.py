@@ -19,6 +19,7 @@ from raftreg.client.tls import ClientTls, tls_failure
 from raftreg.client.transport.connection import MalformedHead
 from raftreg.client.transport.progress import Progress
 from raftreg.errors import ConnectionLost, InvalidRequest, RaftregError, Unreachable
+from raftreg.tracebacks import without_frames
 
 SAFE_METHODS = frozenset({"GET", "HEAD"})
 Body = bytes | AsyncIterable[bytes] | None
@@ -102,6 +103,7 @@ def failure_of(
         tls: TLS of the client, for errors of connections that it has opened.
         connected: There was a connection, so the request may have been sent.
     """
+    without_frames(error)  # its connection keeps it
     if tls is not None and base.startswith("https:"):
         failed = tls_failure(error, base, tls, connected=connected)
         if failed is not None:

@@ -148,29 +148,31 @@ def flatten(nodes: dict[str, ChainNode], spend: Callable[[int], None]) -> None:
         ChainError: There are too many splits.
     """
     flat: set[str] = set()
-
-    def splits_of(key: str) -> list[ChainSplit]:
-        """Return the flattened splits of a splitter."""
-        node = nodes[key]
-        if key in flat:
-            return node["Splits"]
-        splits: list[ChainSplit] = []
-        for split in node["Splits"]:
-            if nodes[split["NextNode"]]["Type"] != "splitter":
-                splits.append(split)
-            else:
-                inner = splits_of(split["NextNode"])
-                spend(len(inner))
-                splits += [_merged(split, each) for each in inner]
-            if len(splits) > SPLITS_MAX:
-                raise ChainError(f"the splitters of {key} expand to more than {SPLITS_MAX} splits")
-        flat.add(key)
-        node["Splits"] = splits
-        return splits
-
     for key, node in nodes.items():
         if node["Type"] == "splitter":
-            splits_of(key)
+            _splits_of(key, nodes, flat, spend)
+
+
+def _splits_of(
+    key: str, nodes: dict[str, ChainNode], flat: set[str], spend: Callable[[int], None]
+) -> list[ChainSplit]:
+    """Return the flattened splits of a splitter, and add its key to `flat`."""
+    node = nodes[key]
+    if key in flat:
+        return node["Splits"]
+    splits: list[ChainSplit] = []
+    for split in node["Splits"]:
+        if nodes[split["NextNode"]]["Type"] != "splitter":
+            splits.append(split)
+        else:
+            inner = _splits_of(split["NextNode"], nodes, flat, spend)
+            spend(len(inner))
+            splits += [_merged(split, each) for each in inner]
+        if len(splits) > SPLITS_MAX:
+            raise ChainError(f"the splitters of {key} expand to more than {SPLITS_MAX} splits")
+    flat.add(key)
+    node["Splits"] = splits
+    return splits
 
 
 def _merged(outer: ChainSplit, inner: ChainSplit) -> ChainSplit:

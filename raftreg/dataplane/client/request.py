@@ -31,6 +31,7 @@ from raftreg.mesh.decide import Mesh
 from raftreg.mesh.resilience.retry_on import NOT_BEGUN
 from raftreg.mesh.steps import Send
 from raftreg.mesh.types import Call, Cause, Failure, Outcome
+from raftreg.tracebacks import without_frames
 
 #: DNS domains of the registry, which are allowed after a service name.
 DOMAINS: Final = (".service.consul", ".connect.consul", ".virtual.consul")
@@ -184,7 +185,7 @@ class Request:
         except aiohttp.InvalidURL as error:
             raise _unsendable(error) from error
         except (aiohttp.ClientError, OSError, RaftregError) as error:
-            return self._failed(step, error, began_s)
+            return self._failed(step, without_frames(error), began_s)
         except (ValueError, TypeError) as error:  # last: some TLS errors are ValueErrors too
             raise _unsendable(error) from error
         self.may_have_acted = True

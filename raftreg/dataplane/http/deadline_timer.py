@@ -56,6 +56,7 @@ class DeadlineTimer:
         """Disable the timer for good: later calls of `set` have no effect."""
         self.due_s = math.inf
         self._armed_s = -math.inf
+        self._callback = lambda: None  # the former one refers to the owner of this timer
         if self._handle is not None:
             self._handle.cancel()
             self._handle = None

@@ -208,7 +208,7 @@ class DownstreamConnection(asyncio.Protocol):
         self.stall_s = proxy.limits.stall_s
         self._idle_s = proxy.limits.idle_s
         self.pools = proxy.pools
-        self.wake = self._wake
+        self.wake: Callable[[], None] = self._wake
         self.source = self.address = ""
         self.active: ActiveRequest | None = None
         self._buffer = b""  # an incomplete request, or requests behind the active one
@@ -271,6 +271,7 @@ class DownstreamConnection(asyncio.Protocol):
         if active is not None:
             active.client_disconnected()
         self._proxy.closed(self)
+        self.wake = lambda: None  # the bound method refers to this connection
 
     def pause_writing(self) -> None:
         """Pause the response: the client reads more slowly than the proxy writes."""

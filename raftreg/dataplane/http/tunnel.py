@@ -99,6 +99,7 @@ class Tunnel:
         else:
             self._timer.stop()
             self._on_closed()
+            self._on_closed = lambda: None  # the former one may refer to this tunnel
 
 
 class _TunnelEnd(asyncio.Protocol):

@@ -6,7 +6,6 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from email.utils import formatdate
 from http import HTTPStatus
 from typing import Final
@@ -17,6 +16,7 @@ import msgspec
 from raftreg.dataplane.listener import Listener
 from raftreg.dataplane.log import get_logger
 from raftreg.http.connection_kind import ConnectionKind, connection_kind
+from raftreg.tracebacks import Ignored, without_frames
 
 #: Time limit for open requests when the port closes.
 SHUTDOWN_S: Final = 1.0
@@ -78,7 +78,7 @@ class AdminServer:
             oldest.abort()
         self._connections[connection] = None
         try:
-            with suppress(OSError):  # also the timeout
+            with Ignored(OSError):  # also the timeout
                 while not self._is_closing:
                     async with asyncio.timeout(REQUEST_S):
                         if not await connection.exchange(self._respond):
@@ -123,7 +123,7 @@ class _Connection:
         try:
             request = await self._read()
         except h11.RemoteProtocolError as error:
-            await self._send(Response(error.error_status_hint, b""))
+            await self._send(Response(without_frames(error).error_status_hint, b""))
             return False
         if request is None:
             return False

@@ -75,7 +75,7 @@ class Stream(asyncio.Protocol):
         if self._write_paused:
             sink.set_flow(on=False)
         if self._transport is None:
-            sink.lost()
+            self.connection_lost(None)
         else:
             self._transport.resume_reading()
 
@@ -147,8 +147,9 @@ class Stream(asyncio.Protocol):
         """Report the end of the connection."""
         del exc
         self._transport = None
-        if self._sink is not None:
-            self._sink.lost()
+        sink, self._sink = self._sink, None  # it refers to this stream
+        if sink is not None:
+            sink.lost()
 
     def pause_writing(self) -> None:
         """Report that the peer reads too slowly."""

@@ -40,6 +40,7 @@ from raftreg.http.link import asks_for_link
 from raftreg.http.overload.admission import REASON, Admission
 from raftreg.http.overload.kinds import kind_of, split_head
 from raftreg.listening.turns import TurnBudget
+from raftreg.tracebacks import without_frames
 
 #: Bytes that may wait behind a request in progress before reading pauses. The largest request that
 #: must be complete before it is answered has to fit.
@@ -419,7 +420,7 @@ class Connection(asyncio.Protocol):
         if self._handed_over:
             assert self._aiohttp is not None
             waited = _is_waiting(self._aiohttp)
-            self._aiohttp.data_received(data)
+            _pass_on(self._aiohttp, data)
             if waited and not _is_waiting(self._aiohttp):
                 self.progressed = True  # a request is complete
             return
@@ -475,7 +476,7 @@ class Connection(asyncio.Protocol):
             self._body_left_bytes -= len(piece)
             if not self._is_refused:
                 assert self._aiohttp is not None
-                self._aiohttp.data_received(piece)
+                _pass_on(self._aiohttp, piece)
             return True
         if self._write_paused and self._aiohttp is None:
             return False
@@ -547,7 +548,7 @@ class Connection(asyncio.Protocol):
             self._hand_over()
             return False
         self._body_left_bytes, self._is_refused = fields.length_bytes, False
-        self._aiohttp_protocol().data_received(with_one_content_type(self._take(size)))
+        _pass_on(self._aiohttp_protocol(), with_one_content_type(self._take(size)))
         return True
 
     def _upgrade(self, head: bytes) -> bool:
@@ -585,7 +586,7 @@ class Connection(asyncio.Protocol):
             self._pause_or_resume_reading()
         aiohttp = self._aiohttp_protocol()
         if data:
-            aiohttp.data_received(data)
+            _pass_on(aiohttp, data)
 
     def _aiohttp_protocol(self) -> RequestHandler:
         """Return aiohttp's protocol for a new request, which counts as progress.
@@ -613,6 +614,14 @@ class Connection(asyncio.Protocol):
         elif self._read_paused and not pause:
             self._transport.resume_reading()
         self._read_paused = pause
+
+
+def _pass_on(aiohttp: RequestHandler, data: bytes) -> None:
+    """Give bytes to aiohttp, which queues the error of a malformed request like a request."""
+    aiohttp.data_received(data)
+    messages = aiohttp._messages  # noqa: SLF001 - see `_is_waiting`
+    if messages and (error := getattr(messages[-1][0], "exc", None)):
+        without_frames(error)
 
 
 def _is_waiting(aiohttp: RequestHandler) -> bool:

@@ -71,7 +71,7 @@ class HttpsConnection(TlsTransport):
     def __init__(
         self, owner: HandshakeOwner, context: ssl.SSLContext, queue: HandshakeQueue
     ) -> None:
-        super().__init__(TlsChannel(context, server=True), self._established)
+        super().__init__(TlsChannel(context, server=True), asyncio.Protocol)
         self._owner = owner
         self._timer: asyncio.TimerHandle | None = None  # None except during the handshake
         self._queue = queue
@@ -84,6 +84,7 @@ class HttpsConnection(TlsTransport):
         """Wait for the client's handshake, unless the owner refuses the connection."""
         self._raw = cast(asyncio.Transport, transport)  # uvloop's class is no subclass
         if self._owner.handshake_began(self, self._raw):
+            self._factory = self._established
             self._limit(0.0)
 
     def data_received(self, data: bytes) -> None:
@@ -137,6 +138,7 @@ class HttpsConnection(TlsTransport):
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+            self._factory = asyncio.Protocol  # a dismissed connection gets no `connection_lost`
             self._queue.discard(self)
             self._owner.handshake_ended(self)
 

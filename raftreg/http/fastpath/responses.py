@@ -17,6 +17,7 @@ from raftreg.http.error_responses import INTERNAL_ERROR_TEXT, text_for_client
 from raftreg.http.overload.signs import RETRY_AFTER_S, Overloaded
 from raftreg.http.reads.discovery import INDEX_LINE
 from raftreg.http.reply import TEXT, head_bytes
+from raftreg.tracebacks import without_frames
 
 #: Smaller bodies are copied behind the head: that costs less than a second buffer to write.
 LARGE_BYTES_MIN: Final = 32 * 1024
@@ -71,6 +72,7 @@ def prepared_error(error: RaftregError, head: bytes = b"") -> PreparedResponse:
         error: The error.
         head: Further header lines, each ended by CRLF.
     """
+    without_frames(error)
     if isinstance(error, Overloaded):
         head += b"Retry-After: %d\r\n" % RETRY_AFTER_S
     head += b"X-Raftreg-Error: %b\r\n" % error.code.encode("ascii")

@@ -8,6 +8,8 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Final, Self
 
+from raftreg.tracebacks import without_frames
+
 #: A source is current up to this age. It equals `raftreg.raft.reads.catch_up.LAG_S_MAX`.
 CURRENT_S: Final = 3.0
 #: A source is lost above this age: well after an election, and well before a lock delay ends.
@@ -57,8 +59,9 @@ class Wait:
         del self._group[self]
         try:
             await self._scope.__aexit__(kind, error, traceback)
-        except TimeoutError:
+        except TimeoutError as timeout:
             assert self._error is not None
+            without_frames(timeout)
             raise self._error from None
 
 

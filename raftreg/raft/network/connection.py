@@ -20,6 +20,7 @@ from raftreg.raft.network.credentials import Credentials
 from raftreg.raft.network.handshake import Channel, Handshake, Side
 from raftreg.raft.network.security import tls_failure
 from raftreg.raft.network.wire import LENGTH, FrameDecoder, Kind, OversizeFrame, WireError
+from raftreg.tracebacks import without_frames
 
 #: First bytes of requests from HTTP clients that use this port by mistake.
 _HTTP_METHODS: Final = (b"GET ", b"PUT ", b"POST ", b"HEAD ", b"DELETE ", b"OPTIONS ")
@@ -181,7 +182,7 @@ class Connection(asyncio.Protocol):
                     return
                 self._take(frame)
         except RaftregError as error:
-            self.close(error)
+            self.close(without_frames(error))
         if self._decoder.buffered_bytes and self.error is None:
             self._owner.receiving(self)
 

@@ -95,7 +95,7 @@ class PeerRequests:
         except TimeoutError:
             raise Unreachable("the leader did not answer in time") from None
         finally:
-            del self._pending[request_id]
+            del self._pending[request_id], future  # its error refers to this frame
 
     def peer_disconnected(self, peer: str) -> None:
         """Fail the pending requests to a peer: they may be lost."""

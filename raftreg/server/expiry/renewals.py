@@ -20,6 +20,7 @@ from raftreg.errors import NoLeader, NotProposed, RaftregError
 from raftreg.http.overload.signs import OverloadSigns
 from raftreg.mesh.chaos.orders import HostReport, Order
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
+from raftreg.tracebacks import without_frames
 
 BATCH_MAX = 2_000  #: renewals in one request to the leader
 WAITING_MAX = 50_000
@@ -238,7 +239,7 @@ class RenewalQueue:
         try:
             result = await self._leader.send(RENEW, request, timeout_s=RESPONSE_TIMEOUT_S)
         except RaftregError as error:
-            result = error
+            result = without_frames(error)
         await self._answer(batch, result)
 
     async def _answer(self, batch: list[_Waiting], result: RenewalResponse | RaftregError) -> None:
