@@ -16,15 +16,11 @@ from typing import Final, TypeVar
 
 import structlog
 
-from raftreg import caches
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
 from raftreg.tracebacks import without_frames
 
 RESTART_AFTER_S: Final = 1.0
-#: An unused entry of a cache expires after one to two such periods.
-SWEEP_EVERY_S: Final = 120.0
-_SWEPT_PER_TURN: Final = 200
 #: Longer than the period of the slowest loop.
 _QUIET_S: Final = 90.0
 
@@ -32,7 +28,6 @@ _T = TypeVar("_T")
 
 _log = structlog.get_logger(__name__)
 _crashes: ContextVar[Failures[str] | None] = ContextVar("crashes", default=None)
-_sweeps = 0
 
 
 def watch_crashes(now: Callable[[], float]) -> Callable[[], Iterator[Problem]]:
@@ -62,19 +57,6 @@ async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
         await asyncio.sleep(RESTART_AFTER_S)
         with logged_errors(name):
             return await in_own_task(run())
-
-
-async def sweep_caches() -> None:
-    """Expire the entries of all caches until cancelled. Several such tasks sweep no more often."""
-    global _sweeps  # noqa: PLW0603 - the caches belong to the process
-    while True:
-        before = _sweeps
-        await asyncio.sleep(SWEEP_EVERY_S)
-        if _sweeps == before:
-            _sweeps += 1
-            for count, _ in enumerate(caches.sweep(), 1):
-                if count % _SWEPT_PER_TURN == 0:
-                    await asyncio.sleep(0)
 
 
 async def in_own_task(attempt: Awaitable[None]) -> None:

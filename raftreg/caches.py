@@ -20,7 +20,7 @@ from contextlib import contextmanager
 from enum import Enum
 from functools import wraps
 from types import FunctionType, MethodType, ModuleType
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, Generic, TypeVar, cast, overload
 
 KIB: Final = 1 << 10
 MIB: Final = 1 << 20
@@ -123,6 +123,10 @@ class Cache(Generic[_K, _V]):
         entries = (*reversed(self._old.items()), *self._young.items())
         return [(key, entry[0]) for key, entry in entries]
 
+    @overload
+    def get(self, key: _K) -> _V | None: ...
+    @overload
+    def get(self, key: _K, default: _V) -> _V: ...
     def get(self, key: _K, default: _V | None = None) -> _V | None:
         """Return the value of a key, which counts as a use."""
         entry = self._young.get(key)
@@ -222,11 +226,11 @@ class Memo(dict[_K, _V]):
         return self.cache.bytes_max
 
     def __missing__(self, key: _K) -> _V:
-        found: Any = self.cache.get(key, _ABSENT)
+        found = self.cache.get(key, _ABSENT)
         if found is _ABSENT:
             found = self._compute(key)
             self.cache.put(key, found, self._size(key, found))
-        return found  # type: ignore[no-any-return]
+        return found
 
 
 def memo(name: str, bytes_max: int, size: Callable[[Any, Any], int] = weigh) -> Callable[[_F], _F]:

@@ -20,6 +20,7 @@ from operator import attrgetter
 from time import perf_counter, thread_time
 from typing import Any, ClassVar, Final, TypeVar
 
+from raftreg import caches
 from raftreg.errors import RaftregError, TooLarge
 
 _T = TypeVar("_T")
@@ -32,6 +33,9 @@ JOBS_MAX: Final = 1_024
 JOB_S_MAX: Final = 4.0
 #: Multiplies `JOB_S_MAX` for the jobs that a task and its listeners start.
 job_time_factor: Final = ContextVar("job_time_factor", default=1)
+#: An unused entry of a cache expires after one to two such periods.
+SWEEP_EVERY_S: Final = 120.0
+_SWEPT_PER_TURN: Final = 200
 
 
 class Busy(RaftregError):
@@ -53,6 +57,7 @@ class _Job:
 
 #: Unfinished jobs of each loop that has any.
 _jobs: dict[asyncio.AbstractEventLoop, deque[_Job]] = {}
+_sweeps = 0
 
 
 def start(steps: Steps[_T]) -> _T | asyncio.Future[_T]:
@@ -97,6 +102,19 @@ async def awaited(result: _T | asyncio.Future[_T]) -> _T:
 async def pause() -> None:
     """Wait for a turn, after a slice of work outside of a job."""
     await _add(listed(()))
+
+
+async def sweep_caches() -> None:
+    """Expire the entries of all caches until cancelled. Several such tasks sweep no more often."""
+    global _sweeps  # noqa: PLW0603 - the caches belong to the process
+    while True:
+        before = _sweeps
+        await asyncio.sleep(SWEEP_EVERY_S)
+        if _sweeps == before:
+            _sweeps += 1
+            for count, _ in enumerate(caches.sweep(), 1):
+                if count % _SWEPT_PER_TURN == 0:
+                    await asyncio.sleep(0)
 
 
 def then(result: _T | asyncio.Future[_T], use: Callable[[_T], _U]) -> _U | asyncio.Future[_U]:

@@ -23,7 +23,6 @@ from typing import Any, Final, Self, TypedDict, Unpack, cast
 from aiohttp import ClientWebSocketResponse
 from yarl import URL
 
-from raftreg.background import sweep_caches
 from raftreg.client.access.defaults import find_target
 from raftreg.clock import Clock, SystemClock
 from raftreg.dataplane.client import context
@@ -43,6 +42,7 @@ from raftreg.dataplane.telemetry.telemetry import Telemetry
 from raftreg.dataplane.telemetry.trace_context import parse
 from raftreg.mesh.proxy_config import ProxyConfig
 from raftreg.mesh.upstream import Moment
+from raftreg.slices import sweep_caches
 
 BODY_BYTES_MAX: Final = 64 * 1024 * 1024
 
