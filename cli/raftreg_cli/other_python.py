@@ -22,8 +22,10 @@ def main() -> None:
         "Install raftreg again; settings and data stay. "
         "See docs/operations/upgrades.md#a-new-python.",
     ]
-    kept = Path(sys.executable).resolve().with_name(former)
-    if (prefix / "pyvenv.cfg").exists() and kept.exists() and not kept.samefile(sys.executable):
+    config = prefix / "pyvenv.cfg"
+    text = config.read_text() if config.exists() else ""
+    kept = Path(text.partition("\nexecutable = ")[2].partition("\n")[0])
+    if kept.name == former and kept.exists() and not kept.samefile(sys.executable):
         sudo = "" if os.access(prefix, os.W_OK) else "sudo "
         link = f"{shlex.quote(str(kept))} {shlex.quote(sys.executable)}"
         lines.append(f"Or keep using {former}: {sudo}ln -sf {link}")
