@@ -70,12 +70,12 @@ def _sizes_bytes(data_dir: Path) -> tuple[Counter[str], int]:
     return data, history
 
 
-def _table_bytes(file: bytes, gap_bytes: int = 0) -> Counter[Table]:
+def _table_bytes(file: bytes, gap_bytes: int = 0) -> Counter[int]:
     """Return the size of each table in a file with a snapshot, whose frames follow gaps."""
-    sizes: Counter[Table] = Counter()
+    sizes: Counter[int] = Counter()
     at = file.index(MAGIC) + len(MAGIC)
     while Table.TRAILER not in sizes:
         number, size, _ = FRAME.unpack_from(file, at + gap_bytes)
-        sizes[Table(number)] += size
+        sizes[number] += size
         at += gap_bytes + FRAME.size + size
     return sizes
