@@ -16,7 +16,7 @@ from typing import Final
 
 TRIM_EVERY_S: Final = 20.0
 #: A full collection runs at least this often, and when the blocks in use change by this factor.
-COLLECT_EVERY_S: Final = 3600.0
+COLLECT_EVERY_S: Final = 300.0
 _CHANGE: Final = 1.25
 _M_ARENA_MAX: Final = -8
 
