@@ -305,6 +305,9 @@ class MeshCertificates:
             signed_s=self._clock.monotonic(),
             retry_s=retry_s if self._clock.wall() < starts_s else 0.0,
         )
+        for name, other in self._leaves.items():
+            if other.ends_s < starts_s:  # an expired leaf helps in no outage
+                self._leaves.pop(name)
         self._leaves.put(service, leaf)
         self._not_renewed = {each for each in self._not_renewed - {service} if each in self._leaves}
         self._failures.note(service, "")
