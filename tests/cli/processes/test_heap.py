@@ -6,9 +6,7 @@ import platform
 import subprocess
 import sys
 
-import pytest
-
-from tests.support.tools import UNABLE
+from tests.support.tools import unable
 
 _PROGRAM = """
 import asyncio, gc, psutil
@@ -31,5 +29,5 @@ process.run(main())
 
 def test_the_cycles_and_free_pages_of_a_burst_are_returned() -> None:
     if platform.libc_ver()[0] != "glibc":
-        pytest.skip(f"{UNABLE}it has no glibc")
+        unable("it has no glibc")
     assert int(subprocess.check_output([sys.executable, "-c", _PROGRAM])) > 80e6
