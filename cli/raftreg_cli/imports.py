@@ -36,7 +36,8 @@ _ON_FIRST_USE: Final = {
         *("raftreg.config.certificates", "raftreg.config.files", "tempfile"),
     ),
 }
-#: Large packages of which it keeps spare copies instead.
+_FOR_CHAOS: Final = ("psutil", "raftreg_cli.supervise.pause", "raftreg_cli.supervise.pause_guard")
+#: Large packages of which `finish` keeps spare copies instead.
 _SPARE: Final = {
     "raftreg.core.patterns": ("re2",),
     "raftreg.server.login.jwts": ("jwt",),
@@ -45,11 +46,8 @@ _SPARE: Final = {
         *("raftreg.tls", "raftreg.client.transport.dead_peers", "raftreg.mesh.blame"),
         *("raftreg.mesh.local_upstreams", "raftreg_agent.mesh.xds"),
     ),
-    "raftreg_cli.supervise.child": (
-        "psutil",
-        "raftreg_cli.supervise.pause",
-        "raftreg_cli.supervise.pause_guard",
-    ),
+    "raftreg_cli.processes.run_proxy": _FOR_CHAOS,
+    "raftreg_cli.supervise.chaos_orders": _FOR_CHAOS,
 }
 
 
