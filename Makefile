@@ -33,7 +33,7 @@ TREE_TESTS := tests/packaging/test_tree.py
 PYTHON_TESTS := $(addprefix tests/,client config dataplane e2e http released schema service test_listening.py \
                   agent/test_agent.py agent/checks/test_probes.py agent/checks/test_runners.py cli/processes \
                   cli/supervise cli/test_every_command.py dns/test_server.py raft/test_replica.py \
-                  raft/network/test_transport*.py)
+                  raft/network/test_transport*.py ageing/test_cycles.py)
 PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --dist worksteal --ignore $(TREE_TESTS)
 
 .DEFAULT_GOAL := help

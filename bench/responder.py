@@ -28,9 +28,11 @@ class FixedHttp(asyncio.Protocol):
         self._answer = _ANSWER % (len(body), body)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Keep the transport."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's class is not a subclass
 
     def data_received(self, data: bytes) -> None:
+        """Send the response."""
         self._transport.write(self._answer)
 
 

@@ -7,6 +7,7 @@ import re
 from contextlib import suppress
 from fnmatch import fnmatchcase
 
+import pytest
 from cryptography import x509
 
 from raftreg.config.backup import BackupSettings
@@ -93,6 +94,7 @@ class Calendar:
         return True
 
 
+@pytest.mark.system
 async def test_the_calendar(tmp_path, virtual_time, monkeypatch):
     # Each step of the clocks starts the waits of a new leader again, so these must be short.
     monkeypatch.setattr(lease, "GRACE_S", 0.5)

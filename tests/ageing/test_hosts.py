@@ -29,6 +29,7 @@ def new_site(tmp_path, virtual_time, monkeypatch):
     return partial(changing_site, tmp_path, virtual_time, monkeypatch)
 
 
+@pytest.mark.system
 async def test_hosts_return_after_an_outage_and_after_a_year(new_site):
     async with new_site() as site:
         token, own = await site.join("off"), accessors_of("off")[0]
@@ -71,6 +72,7 @@ async def replace_server(site, old):
     await asyncio.sleep(2)
 
 
+@pytest.mark.system
 async def test_stored_addresses_follow_the_servers_or_are_named(new_site, monkeypatch):
     monkeypatch.setattr(problems, "SETTLE_S", 0)
     async with new_site() as site:

@@ -108,7 +108,8 @@ def constants():
 
 
 def test_each_number_of_the_table_is_that_of_its_constant():
-    rows = [line.split("|") for line in PAGE.read_text().splitlines() if line.startswith("| ")]
+    refusals = PAGE.read_text().partition("## Caches")[0]
+    rows = [line.split("|") for line in refusals.splitlines() if line.startswith("| ")]
     stated = {
         what: [int(number.replace(",", "")) * UNITS[unit] for number, unit in found]
         for _, _, what, limit, *_ in rows

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 import click
-import msgspec
 
 from raftreg.client.options import Read, segment
 from raftreg.core.coordinates.vivaldi import round_trip_s
@@ -127,9 +126,7 @@ async def _forget_absent(call: Call, absent_s: int, *, dry_run: bool, yes: bool)
         confirm(f"Forget {counted(len(hosts), 'host')}? Each would have to join again", yes=yes)
         kept: set[str] = set()
         for at in range(0, len(names), ABSENT_TOGETHER_MAX):
-            body = (
-                ForgetBody(tuple(names[at : at + ABSENT_TOGETHER_MAX]), absent_s)
-            )
+            body = ForgetBody(tuple(names[at : at + ABSENT_TOGETHER_MAX]), absent_s)
             response = await call.client.request("PUT", f"{ABSENT_PATH}/forget", json=body)
             kept.update(response.json(list[str]))
         names = [name for name in names if name not in kept]
