@@ -129,4 +129,4 @@ async def test_each_kind_of_churn_works_and_each_process_is_measured(tmp_path, m
             await asyncio.gather(*(kind.take_step(number) for kind in kinds))
         assert [kind.name for kind in kinds if kind.done != 2] == []
         sample = Sample(0, await measure(site), {}, {})
-    assert [sum(map(bool, sample.totals(each).values())) for each in JUDGED] == [9, 9, 7, 1, 5]
+    assert [sum(map(bool, sample.totals(each).values())) for each in JUDGED] == [9, 9, 9, 7, 1, 5]
