@@ -195,7 +195,10 @@ class ConfigFollower:
             self._waiting = None
 
     def _drop_idle(self) -> None:
-        since_s = self._engine.now_s() - IDLE_S
+        now_s = self._engine.now_s()
+        for name in self._asked.keys() & self._engine.outbound.in_use():
+            self._asked[name].used_s = now_s  # a long connection must follow its instance
+        since_s = now_s - IDLE_S
         self._asked = {name: each for name, each in self._asked.items() if each.used_s > since_s}
 
     # -- requests ------------------------------------------------------------------------------

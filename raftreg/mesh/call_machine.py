@@ -43,6 +43,7 @@ from raftreg.mesh.failover import gives_up_on, rest_of
 from raftreg.mesh.resilience.adaptive import Sample
 from raftreg.mesh.resilience.bulkhead import Stage as PlaceStage
 from raftreg.mesh.resilience.bulkhead import Ticket
+from raftreg.mesh.resilience.fallback import upstream_name
 from raftreg.mesh.resilience.fault import Injection
 from raftreg.mesh.resilience.last_good import Answer, LastGood
 from raftreg.mesh.resilience.retry import Again, GiveUp, Settled, Tries
@@ -100,7 +101,7 @@ class CallMachine:
         upstream: Upstream that is called.
         call: The call.
         request_target: Its path and query as they were sent, the key of last good responses.
-        generation: Present configuration.
+        generation: The upstream with its fallbacks.
         wake: Called when a wait for a place ends early, with or without a place. It must only note
             that `resume` is due. None: not called.
         now_s: Monotonic time in seconds.
@@ -630,8 +631,7 @@ class CallMachine:
             self._tried.add(found.service)
             if not self._replayable:
                 continue  # The request can't be sent again.
-            name = f"{found.subset}.{found.service}" if found.subset else found.service
-            other = self._generation.upstreams.get(name)
+            other = self._generation.upstreams.get(upstream_name(found))
             if other is not None:
                 return other
         return None

@@ -60,8 +60,10 @@ class Mesh:
         self._environment = Environment(rng, sink)
         #: Last arguments of `update` by target id: the instances and the keys of the critical ones.
         self._instances: dict[str, tuple[Sequence[Instance], Collection[str]]] = {}
-        self._generation = Generation(self._environment, "", {})
-        #: Replaced configurations that still have open calls.
+        self._revision = ""
+        self._upstreams: dict[str, Upstream] = {}
+        self._generations: dict[str, Generation] = {}
+        #: Replaced generations that still have open calls.
         self._earlier: list[Generation] = []
         if table is not None:
             self.configure(table, moment)
@@ -78,7 +80,7 @@ class Mesh:
         Raises:
             MeshConfigError: It is invalid. The present one stays.
         """
-        before = self._generation.upstreams
+        before = self._upstreams
         upstreams = {
             name: Upstream(name, config, table, self._environment, moment, before.get(name))
             for name, config in table.upstreams.items()
@@ -88,8 +90,15 @@ class Mesh:
         for name, upstream in upstreams.items():
             previous = before[name].targets.values() if name in before else ()
             self._fill(upstream, set(map(id, previous)), moment.now_s)
-        self._earlier = [each for each in (*self._earlier, self._generation) if each.calls]
-        self._generation = Generation(self._environment, table.revision, upstreams)
+        self._earlier = self._called()
+        self._revision, self._upstreams = table.revision, upstreams
+        self._generations = {
+            name: Generation(self._environment, each, upstreams) for name, each in upstreams.items()
+        }
+
+    def _called(self) -> list[Generation]:
+        """Return the generations with open calls."""
+        return [each for each in (*self._earlier, *self._generations.values()) if each.calls]
 
     def update(
         self,
@@ -109,10 +118,10 @@ class Mesh:
         found = (tuple(instances), frozenset(critical))
         if self._instances.get(target_id) == found:  # the most common case
             return
+        earlier = (each for generation in self._earlier for each in generation.upstreams.values())
         states = [
             state
-            for generation in (*self._earlier, self._generation)
-            for upstream in generation.upstreams.values()
+            for upstream in (*earlier, *self._upstreams.values())
             if (state := upstream.targets.get(target_id)) is not None
         ]
         for state in {id(each): each for each in states}.values():
@@ -166,11 +175,11 @@ class Mesh:
         Raises:
             UnknownUpstream: The configuration has no upstream with this name.
         """
-        generation = self._generation
-        found = generation.upstreams.get(upstream)
-        if found is None:
+        generation = self._generations.get(upstream)
+        if generation is None:
             raise UnknownUpstream(upstream)
         generation.calls += 1
+        found = generation.upstream
         return CallMachine(
             found, call, request_target, generation, wake, now_s, deadline_s, inherited_s
         )
@@ -182,9 +191,10 @@ class Mesh:
 
         Called by a timer about once a second. Calls do not depend on it.
         """
+        self._earlier = [each for each in self._earlier if each.calls]
         for state in self.targets():
             state.sweep(now_s)
-        for upstream in self._generation.upstreams.values():
+        for upstream in self._upstreams.values():
             if upstream.learner is not None:
                 upstream.learner.turn(now_s)
 
@@ -193,19 +203,23 @@ class Mesh:
     @property
     def revision(self) -> str:
         """Revision of the present configuration."""
-        return self._generation.revision
+        return self._revision
 
     @property
     def calls(self) -> int:
         """Number of open calls, including those under earlier configurations."""
-        return self._generation.calls + sum(each.calls for each in self._earlier)
+        return sum(each.calls for each in self._called())
+
+    def in_use(self) -> set[str]:
+        """Return the names of the upstreams that open calls may need."""
+        return {name for each in self._called() for name in each.upstreams}
 
     @property
     def upstreams(self) -> Mapping[str, Upstream]:
         """Upstreams by name."""
-        return self._generation.upstreams
+        return self._upstreams
 
     def targets(self) -> Iterator[TargetState]:
         """Iterate over all targets of the present configuration."""
-        for upstream in self._generation.upstreams.values():
+        for upstream in self._upstreams.values():
             yield from upstream.targets.values()

@@ -7,11 +7,11 @@ from typing import Any
 
 import msgspec
 
-from raftreg.core.config.entries.mesh_settings import TimeoutSettings
+from raftreg.core.config.entries.mesh_settings import OtherService, TimeoutSettings
 from raftreg.mesh.events import Event
 from raftreg.mesh.intention import Intentions
 from raftreg.mesh.resilience.budget import RetryBudget
-from raftreg.mesh.resilience.fallback import Fallback
+from raftreg.mesh.resilience.fallback import Fallback, upstream_name
 from raftreg.mesh.resilience.fault import Faults
 from raftreg.mesh.resilience.rate_limit import RateLimit
 from raftreg.mesh.resilience.retry import RetryPolicy
@@ -87,26 +87,36 @@ class Environment(msgspec.Struct, frozen=True):
 
 
 class Generation:
-    """A configuration with the state of its upstreams. Calls keep the one under which they began.
+    """An upstream of one configuration. Calls keep the generation under which they began.
+
+    A call may last for days, so this refers to no other part of its configuration.
 
     Args:
         environment: Dependencies of the upstreams.
-        revision: Revision of the configuration.
-        upstreams: Upstreams by name.
+        upstream: The upstream.
+        others: All upstreams of the configuration, by name.
 
     Attributes:
+        upstreams: The upstream and all to which its fallbacks may lead, by name.
         calls: Number of open calls that began under it.
     """
 
-    __slots__ = ("calls", "environment", "revision", "upstreams")
+    __slots__ = ("calls", "environment", "upstream", "upstreams")
 
     def __init__(
-        self, environment: Environment, revision: str, upstreams: Mapping[str, Upstream]
+        self, environment: Environment, upstream: Upstream, others: Mapping[str, Upstream]
     ) -> None:
         self.environment = environment
-        self.revision = revision
-        self.upstreams = upstreams
+        self.upstream = upstream
+        self.upstreams = {upstream.name: upstream}
         self.calls = 0
+        reached = [upstream]
+        for each in reached:
+            for step in each.fallback.settings.steps if each.fallback else ():
+                other = others.get(upstream_name(step)) if isinstance(step, OtherService) else None
+                if other is not None and other.name not in self.upstreams:
+                    self.upstreams[other.name] = other
+                    reached.append(other)
 
 
 class Leg(msgspec.Struct, frozen=True):
@@ -158,7 +168,6 @@ class Upstream:
         self.name = name
         self.config = config
         self.settings = table.settings.get(config.routes.service, DEFAULTS)
-        self._table = table
         self._environment = environment
         self.targets: dict[str, TargetState] = {}
         self.budget: RetryBudget = self._part(before, "budget", "budget", RetryBudget)
@@ -181,7 +190,7 @@ class Upstream:
         )
         known = before.targets if before is not None else {}
         self._legs = {
-            id(routed): self._make_leg(routed, known, moment.now_s)
+            id(routed): self._make_leg(routed, table, known, moment.now_s)
             for routed in config.routes.legs()
         }
         only = config.routes.only
@@ -213,13 +222,15 @@ class Upstream:
         """Return the leg for a result of `RoutingTable.route`."""
         return self._legs[id(routed)]
 
-    def _make_leg(self, routed: Routed, known: Mapping[str, TargetState], now_s: float) -> Leg:
+    def _make_leg(
+        self, routed: Routed, table: MeshTable, known: Mapping[str, TargetState], now_s: float
+    ) -> Leg:
         destination = routed.destination
         settings = retries_of_route(self.settings, routed.retry)
         return Leg(
             routed=routed,
             states=tuple(
-                self._target_state(target, destination, known, now_s)
+                self._target_state(target, destination, table, known, now_s)
                 for target in sorted(destination.targets, key=lambda each: each.down)
             ),
             retry=RetryPolicy(settings, self.budget, self._environment.rng, self.learner),
@@ -230,6 +241,7 @@ class Upstream:
         self,
         target: Target,
         destination: Destination,
+        table: MeshTable,
         known: Mapping[str, TargetState],
         now_s: float,
     ) -> TargetState:
@@ -241,10 +253,10 @@ class Upstream:
         made = self.targets.get(target.id)
         if made is not None:
             return made
-        settings = self._table.settings.get(target.service, DEFAULTS)
+        settings = table.settings.get(target.service, DEFAULTS)
         is_primary = target.id == destination.targets[0].id  # the others are failover targets
         load_balancer = destination.load_balancer if is_primary else None
-        pool = balanced(settings, load_balancer, self._table.zone)
+        pool = balanced(settings, load_balancer, table.zone)
         state = known.get(target.id)
         if state is None or (state.target, state.settings, state.pool_settings) != (
             target,

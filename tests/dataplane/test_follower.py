@@ -20,7 +20,9 @@ from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.follower import ASKED_MAX, ConfigFollower
 from raftreg.errors import DeadlineExceeded, NotFound
 from raftreg.mesh.proxy_config import ConfigRequest, Endpoint, ProxyConfig, Wanted
+from raftreg.mesh.steps import Send
 from tests.dataplane.agent_stand import AgentStand, agent_stand, document
+from tests.mesh.decide_rig import GET, instances
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
@@ -207,14 +209,18 @@ async def test_upstreams_are_asked_for_when_they_are_called() -> None:
 
 
 async def test_upstreams_without_calls_are_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Upstreams with calls stay."""
+    """Upstreams with new or open calls stay."""
     async with following() as rig:
         await rig.follower.obtain("old")
         await rig.follower.obtain("busy")
+        await rig.follower.obtain("open")
+        mesh = rig.engine.outbound
+        mesh.update(*mesh.upstreams["open"].targets, instances("a"), 0.0)
+        assert isinstance(mesh.begin("open", GET, 0.0).step, Send)
         rig.clock.advance(followers.IDLE_S)
         rig.follower.want("busy")
         await rig.follower.obtain("new")
-        await rig.stand.asked(upstreams=(Wanted(name="busy"), Wanted(name="new")))
+        await rig.stand.asked(upstreams=tuple(Wanted(name=it) for it in ("busy", "open", "new")))
 
 
 async def test_asking_has_an_end() -> None:

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from raftreg.core.config.entries.access import Permission
 from raftreg.core.config.entries.mesh_settings import (
@@ -382,6 +383,23 @@ def test_a_method_that_does_not_fit_is_refused() -> None:
     with pytest.raises(Misuse):
         machine.finished(OK, 1.0)
     rig.at_rest()
+
+
+def test_an_open_call_keeps_only_its_upstream_and_its_fallbacks() -> None:
+    def falling_to(name: str) -> ServiceSettings:
+        return replace(PLAIN, fallback=FallbackSettings(steps=(OtherService(service=name),)))
+
+    rig = Rig(falling_to("spare"), spare=falling_to("last"), last=falling_to("api"), other=PLAIN)
+    former = weakref.WeakValueDictionary(rig.mesh.upstreams)
+    machine = rig.begin()
+    rig.mesh.configure(rig.table, Moment(1.0, 1e9))
+    assert former.keys() & rig.mesh.upstreams.keys() == {"api", "spare", "last"}
+    assert rig.mesh.in_use() == {"api", "spare", "last"}
+    machine.finished(OK, 1.0)
+    machine.close(1.0)
+    del machine
+    rig.mesh.sweep(2.0)
+    assert (dict(former), rig.mesh.in_use()) == ({}, set())
 
 
 def test_configuration_is_swapped_whole() -> None:

@@ -56,6 +56,11 @@ class FixedAnswer(msgspec.Struct, frozen=True, kw_only=True, tag="answer"):
 Step = OtherService | FixedAnswer | LastGoodSettings
 
 
+def upstream_name(other: OtherService) -> str:
+    """Return the name of the upstream to which a fallback leads."""
+    return f"{other.subset}.{other.service}" if other.subset else other.service
+
+
 class FallbackSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Fallbacks of a service.
 
