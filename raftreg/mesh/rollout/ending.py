@@ -1,12 +1,14 @@
 """Decides when a rollout ends with its service, and plans its deletion. Pure.
 
-A service exists while it has an instance, or routing that a person has written.
+A service exists while it has an instance, routing that a person has written, or a route from
+another service.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+from raftreg.core.changes import fold
 from raftreg.core.commands import ConfigBatch, ConfigDelete
 from raftreg.core.config.entries import SERVICE_DEFAULTS, SERVICE_RESOLVER, SERVICE_SPLITTER
 from raftreg.core.config.entries.rollout import ROLLOUT, RolloutState
@@ -23,6 +25,8 @@ def is_orphan(state: State, stored: StoredRollout) -> bool:
     """Return whether the service of a rollout no longer exists."""
     catalog, service = state.catalog, stored.service
     if catalog.instances(service) or catalog.connected(service):
+        return False
+    if {fold(name) for name in state.config.dependents([service])} != {fold(service)}:
         return False
     return all(_is_own(stored, entry) for entry in _entries(state, service, *ROUTING))
 

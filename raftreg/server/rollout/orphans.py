@@ -17,7 +17,6 @@ from raftreg.core.commands import Command, KVOp, KVVerb
 from raftreg.core.config.entries.rollout import ROLLOUT
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.kv.reserved_keys import ROLLOUTS
-from raftreg.core.results import Refused
 from raftreg.errors import RaftregError
 from raftreg.mesh.rollout.ending import deletion, is_orphan, kept_s
 from raftreg.mesh.rollout.entries import StoredRollout, stored_rollout
@@ -96,6 +95,4 @@ class OrphanedRollouts:
     async def _propose(self, command: Command | None, term: int) -> None:
         if command is not None:
             actor = by_servers(self._clock, "rollout")
-            outcome = await propose_in_term(self._replica, command, term, actor)
-            if isinstance(outcome.result, Refused):  # another service's route needs its subsets
-                _log.debug("rollout_not_deleted", reason=outcome.result.message)
+            await propose_in_term(self._replica, command, term, actor)

@@ -60,6 +60,17 @@ async def test_routing_with_the_work_of_a_person_stays(undone, then):
     assert [await kinds_after(undone, days) for days in (0, 400)] == [ALL] * 2
 
 
+async def test_a_route_from_another_service_keeps_the_split(undone):
+    to_subset = {"Service": "api", "ServiceSubset": "v2"}
+    entry = {"Kind": "service-resolver", "Name": "front", "Redirect": to_subset}
+    defaults = {"Kind": "service-defaults", "Name": "front", "Protocol": "http"}
+    for each in (defaults, entry):
+        await undone.server.json("PUT", "/v1/config", json=each)
+    assert [await kinds_after(undone, days) for days in (0, 400)] == [ALL] * 2
+    assert await undone.ask("DELETE") is True
+    assert await kinds_after(undone, 0) == ALL - {"rollout"}
+
+
 async def test_a_command_deletes_an_orphan_with_its_split(undone):
     await undone.ask("PUT", json=START)
     assert await undone.ask("DELETE") is True
