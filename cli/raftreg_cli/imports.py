@@ -26,7 +26,7 @@ LONG_RUNNING: Final = (
 )
 #: Small modules that `finish` imports, by the module whose users would import them on first use.
 _ON_FIRST_USE: Final = {
-    "asyncio": ("concurrent.futures.thread", "encodings.idna"),
+    "asyncio": ("concurrent.futures.thread", "encodings.idna", "encodings.punycode"),
     "encodings": ("encodings.ascii", "encodings.latin_1", "encodings.unicode_escape"),
     "datetime": ("_strptime",),
     "raftreg_agent.local": ("glob", "pkgutil"),
@@ -37,8 +37,10 @@ _ON_FIRST_USE: Final = {
     ),
 }
 _FOR_CHAOS: Final = ("psutil", "raftreg_cli.supervise.pause", "raftreg_cli.supervise.pause_guard")
-#: Large packages of which `finish` keeps spare copies instead.
+#: Large or rarely used code of which `finish` keeps spare copies instead.
 _SPARE: Final = {
+    "dns.message": ("dns.update",),
+    "idna": ("idna.uts46data",),
     "raftreg.core.patterns": ("re2",),
     "raftreg.server.login.jwts": ("jwt",),
     "raftreg_agent.local": (

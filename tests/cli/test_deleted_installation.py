@@ -19,6 +19,7 @@ from pathlib import Path
 
 import dns.asyncquery
 import dns.message
+import dns.update
 import httpx
 import psutil
 import pytest
@@ -159,6 +160,7 @@ async def use_everything(client: httpx.AsyncClient) -> None:
         (await client.get(path)).raise_for_status()
     await answers(client, '/v1/catalog/nodes?stale&filter=Node matches "^a."', '"a1"')
     checks = [{"Args": ["echo", "it ran"]}, {"HTTP": f"{client.base_url}/ui/"}]
+    checks.append({"HTTP": "http://bücher.localhost:1/"})
     service = {"Name": "new", "Port": 1, "Checks": [it | {"Interval": "1s"} for it in checks]}
     service["Connect"] = {"SidecarService": {}}
     (await client.put("/v1/agent/service/register", json=service)).raise_for_status()
@@ -166,7 +168,8 @@ async def use_everything(client: httpx.AsyncClient) -> None:
     envoy = {"node": {"id": "new-sidecar-proxy", "cluster": "new"}}
     (await client.post("/v3/discovery:clusters", json=envoy)).raise_for_status()
     query = dns.message.make_query("new.service.consul", "SRV")
-    await dns.asyncquery.tcp(query, client.base_url.host, 30, 8600)
+    for each in (query, dns.update.UpdateMessage("consul")):
+        await dns.asyncquery.tcp(each, client.base_url.host, 30, 8600)
     (await client.put("/v1/agent/reload")).raise_for_status()
 
 
