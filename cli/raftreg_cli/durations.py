@@ -79,7 +79,7 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in cli
                     re.sub(r"^([0-9]{1,6})d", lambda d: f"{int(d[1]) * 24}h", text)
                 )
             except InvalidRequest:
-                self.fail(f"{text!r} is not a duration: write 10s or 1m30s", param, ctx)
+                self.fail(f"{text!r} is not a duration: write 10s, 1m30s or 7d", param, ctx)
         if not self._bare and number:
             self.fail(f"{text!r} has no unit: write {text}s", param, ctx)
         return number

@@ -48,7 +48,12 @@ from raftreg.server.access.authority import AuthorityRoutes
 from raftreg.server.access.denials import AccessModes
 from raftreg.server.access.first_tables import FirstTables
 from raftreg.server.access.joining import Joining
-from raftreg.server.access.problems import absent_hosts, ending_invitations, lost_tokens
+from raftreg.server.access.problems import (
+    absent_hosts,
+    ending_invitations,
+    former_servers,
+    lost_tokens,
+)
 from raftreg.server.access.reports import AccessReports
 from raftreg.server.access.routes import AccessControl
 from raftreg.server.access.upkeep import AccessUpkeep
@@ -388,6 +393,7 @@ class RegistryServer:
                 ),
             ),
             Rule("host tokens", lost_tokens),
+            Rule("former servers", partial(former_servers, replica.status)),
             Rule("hosts", lambda now: catalog_problems(now.state, members(), now.wall_s)),
             Rule("routes", self._reach.problems, from_memory=True),
             Rule("absent hosts", partial(absent_hosts, replica.cluster_time_ms)),

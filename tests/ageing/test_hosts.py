@@ -12,6 +12,8 @@ from msgspec.structs import replace
 from raftreg.client.api import RegistryClient
 from raftreg.config.tls import TlsSettings
 from raftreg.core.access.host_tokens import accessors_of
+from raftreg.model import SERF_HEALTH
+from raftreg.raft.api import Role
 from raftreg.server.access import problems
 from raftreg_cli.setup import leave
 from tests.ageing.changing_site import changing_site
@@ -53,6 +55,24 @@ async def test_hosts_return_after_an_outage_and_after_a_year(new_site):
             "GET agent/metrics?format=prometheus", at=(await site.leader()).settings.local_http
         )
         assert b'raftreg_table_used_ratio{table="tokens"} ' in metrics
+
+
+@pytest.mark.system
+async def test_the_token_of_a_former_server_is_named(new_site, monkeypatch):
+    monkeypatch.setattr(problems, "START_S", 0)
+    async with new_site() as site:
+        member = site.with_role(Role.FOLLOWER)
+        await site.stop(member)
+        name = member.settings.node
+        await eventually(lambda: (name, SERF_HEALTH) in site.state.critical_since)
+        for node in (name, "former"):
+            await site.join(node, Server=True, MayReplace=True)
+        await site.join(None, User="ops")
+        (problem,) = await site.problems("server_token_left")
+        await site.follow_remedy(problem)
+        assert accessors_of("former")[0] not in site.state.acl.tokens
+        assert await site.problems("server_token_left") == []
+        assert f"operator raft remove {name}" in await site.command(f"forget {name}")
 
 
 async def replace_server(site, old):

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import shlex
+from contextlib import suppress
 from typing import Any
 
 import click
 
 from raftreg.client.options import Read, segment
+from raftreg.core.changes import fold
 from raftreg.core.coordinates.vivaldi import round_trip_s
-from raftreg.errors import Conflict, NotFound
+from raftreg.errors import Conflict, Forbidden, NotFound
 from raftreg.model import CLUSTER_META, KUBERNETES_TIMES, SERF_HEALTH, Coordinate, NodeCoordinate
 from raftreg.schema.access.joining import (
     ABSENT_PATH,
@@ -96,7 +99,7 @@ async def forget(
     registrar, such as k8s-prod, uninstall the registrar first.
     """
     if host is not None and absent_s is None and not dry_run:
-        await _forget_host(call, host, force=force)
+        await _forget_host(call, host, force=force, yes=yes)
     elif host is None and absent_s is not None and not force:
         await _forget_absent(call, int(absent_s), dry_run=dry_run, yes=yes)
     else:
@@ -135,7 +138,7 @@ async def _forget_absent(call: Call, absent_s: int, *, dry_run: bool, yes: bool)
     call.show({"nodes": names, "forgotten": not dry_run}, text)
 
 
-async def _forget_host(call: Call, host: str, *, force: bool) -> None:
+async def _forget_host(call: Call, host: str, *, force: bool, yes: bool) -> None:
     if await _forget_registrar(call, host):
         call.show({"node": host, "forgotten": True}, f"Removed {host} from the registry.")
         return
@@ -143,7 +146,8 @@ async def _forget_host(call: Call, host: str, *, force: bool) -> None:
     lease = next((check for check in checks if check["CheckID"] == SERF_HEALTH), None)
     is_alive = lease is not None and lease["Status"] != "critical"
     if is_alive and not force:
-        raise Conflict(f"{host} is alive: stop its agent (SIGTERM), which removes the host")
+        raise Conflict(f"{host} is alive: run `raftreg leave` there, or stop it first")
+    await _warn_of_member(call, host, yes=yes)
     if lease is not None and not is_alive:
         await call.client.agent.force_leave(host)
     # 401: access control is off. 404: the server is of version 0.2.
@@ -159,6 +163,19 @@ async def _forget_host(call: Call, host: str, *, force: bool) -> None:
         raise NotFound(f"no host {host!r} with an agent is registered; `raftreg nodes` lists hosts")
     text = f"Removed {host} from the registry{', and revoked its tokens' if revoked else ''}."
     call.show({"node": host, "forgotten": True}, text)
+
+
+async def _warn_of_member(call: Call, host: str, *, yes: bool) -> None:
+    """Warn, and ask on a terminal, if a host is a member of Raft."""
+    with suppress(Forbidden):
+        members = await call.client.operator.raft_configuration(stale=True)
+        if fold(host) in {fold(member.node) for member in members}:
+            click.echo(
+                f"Warning: {host} is still a server of the cluster, and can't work without its "
+                f"tokens. Run `raftreg operator raft remove {shlex.quote(host)}`.",
+                err=True,
+            )
+            confirm(f"Forget {host} anyway?", yes=yes)
 
 
 async def _forget_registrar(call: Call, host: str) -> bool:

@@ -48,6 +48,14 @@ def host_of(token: AclToken) -> str:
     return name if name and accessors_of(name)[0] == token.accessor else ""
 
 
+def server_of(token: AclToken) -> str:
+    """Return the joined server whose own token this is; "" for others."""
+    if MANAGEMENT_ID not in token.grants.policies:
+        return ""
+    name = token.origin.holder or token.description.removeprefix("server ")  # as in `host_of`
+    return name if accessors_of(name)[0] == token.accessor else ""
+
+
 def grant_accessor(node: str, user: str) -> str:
     """Return the accessor of the token that a host gives to a local user."""
     return _id_of(f"grant {fold(node)} {user}")

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import shlex
 from bisect import bisect
 from collections.abc import Callable
 from typing import Final
 
-from raftreg.core.access.host_tokens import accessors_of, person_accessor
+from raftreg.core.access.host_tokens import accessors_of, person_accessor, server_of
 from raftreg.core.access.invitations import Invitation, Standing
 from raftreg.core.access.writes import TOKENS_MAX, token_room
 from raftreg.core.catalog.table import Catalog
+from raftreg.core.changes import fold
 from raftreg.core.dates import DAY_MS
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.problems import SETTLE_S, Found, Problem
@@ -24,6 +26,8 @@ _SHORT_MS: Final = 24 * 3_600_000
 ABSENT_HOSTS_MIN: Final = 1_000
 #: Times for the remedy. The shorter ones count only when the table of tokens is nearly full.
 _ABSENCES_MS: Final = {"30d": 30 * DAY_MS, "7d": 7 * DAY_MS, "1d": DAY_MS, "1h": DAY_MS // 24}
+#: Time for a server that has joined to start.
+START_S: Final = 600.0
 _ACL: Final = (("acl", ""),)
 
 
@@ -42,6 +46,25 @@ def lost_tokens(now: Moment) -> Found:
                     "that host.",
                     subject=f"host {name}",
                     reads=(*_ACL, ("node", name)),
+                )
+
+
+def former_servers(status: Callable[[], ReplicaStatus], now: Moment) -> Found:
+    """Find the tokens of servers that are neither members of Raft nor alive."""
+    members, catalog = {fold(server.name) for server in status().servers}, now.state.catalog
+    for token in list(now.state.acl.tokens.values()):
+        yield None
+        if (name := server_of(token)) and fold(name) not in members:
+            lease = catalog.check(name, SERF_HEALTH)
+            if lease is None or lease.status is Status.CRITICAL:
+                yield Problem(
+                    "server_token_left",
+                    f"{name} is no member of the cluster, but its token still has all rights.",
+                    f"Start it, or run `sudo raftreg forget {shlex.quote(name)}`.",
+                    warning=True,
+                    subject=f"server {name}",
+                    reads=_ACL,
+                    after_s=START_S,
                 )
 
 
