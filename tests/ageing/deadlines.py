@@ -39,6 +39,7 @@ NOT_VISITED = {
     "seconds; see tests/sim/whole/test_cluster_time.py": "Session.lock_delay_s Table.LOCK_DELAYS",
     "it needs traffic, and is in the stored record; see tests/server/rollout": """
         *.rollout.unclear_max_s *.rollout.leader.KEPT_MS""",
+    "a period within one process; see tests/cli/processes/test_collector.py": "*.collector.*",
     "test_return.py waits for it": "mesh.rollout.ending.*",
     "it follows from the date and stored experiments; see tests/server/chaos": "*_between_kills_s",
     "servers compare the dates in their files; see tests/server/history": "server.history.file.*",
