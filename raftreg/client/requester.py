@@ -153,8 +153,11 @@ class _Attempts:
         if error.may_have_taken_effect:
             self._indefinite = error
 
-    def end(self) -> None:
-        """Forget the errors, whose tracebacks refer to this object."""
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *_: object) -> None:
+        """Forget the errors, whose tracebacks refer to this object. `final_error` is then wrong."""
         without_frames(self._last)
         self._last = self._indefinite = None
 
@@ -332,13 +335,15 @@ class Requester:
         )
         attempts.wait_s, attempts.is_extended = longest_wait_s, progress is not None
         if reads or not repeat or REQUEST_ID_HEADER in request.headers:
-            return await self._send(request, attempts, accept)
+            with attempts:
+                return await self._send(request, attempts, accept)
         request_id = self._ids.take()
         try:
             named = msgspec.structs.replace(
                 request, headers={**request.headers, REQUEST_ID_HEADER: request_id}
             )
-            return await self._send(named, attempts, accept)
+            with attempts:
+                return await self._send(named, attempts, accept)
         finally:
             self._ids.release(request_id)
 
@@ -427,8 +432,6 @@ class Requester:
             if attempts.server:
                 self._pool.failed(attempts.server, self.clock.monotonic(), silent=True)
             raise attempts.timeout_error() from without_frames(error)
-        finally:
-            attempts.end()
         raise AssertionError("rounds never end")
 
     def _failed(self, error: RaftregError, request: Request, attempts: _Attempts) -> None:
@@ -593,7 +596,8 @@ class Requester:
             return opened if self._hedges else _within(attempts, request, server, opened)
 
         async with AsyncExitStack() as stack:
-            stream = await self._try_servers(attempt, request, attempts)
+            with attempts:
+                stream = await self._try_servers(attempt, request, attempts)
             try:
                 yield stream
             except RaftregError as error:
