@@ -32,7 +32,7 @@ _forget_decoder = JsonDecoder[ForgetBody](ForgetBody)
 
 
 class AbsentHosts(AclEndpoints):
-    """Endpoints for `raftreg forget --absent-for`."""
+    """Endpoints for the option `--absent-for` of `raftreg forget`."""
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
