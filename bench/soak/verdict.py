@@ -19,6 +19,8 @@ import msgspec
 
 MIB: Final = 1 << 20
 GROWTH_MAX: Final = 0.03
+#: The phase of an agent's logs moves its small data directory by up to 7 KiB between quarters.
+DATA_NOISE_BYTES: Final = 10 << 10
 AGENT_BYTES_MAX: Final = 80 * MIB
 #: In each quarter, a kind of churn needs this share of the steps of its best quarter.
 PACE_MIN: Final = 0.7
@@ -114,7 +116,8 @@ def judge(samples: Sequence[Sample]) -> Verdict:
             pairs = zip(before, after, strict=True)
             share = statistics.median((new - old) / max(old, 1) for old, new in pairs)
             trends.append(Trend(measure, name, before[1], after[1], share))
-            if share > GROWTH_MAX:
+            is_noise = measure is Measure.DATA and share * before[1] <= DATA_NOISE_BYTES
+            if share > GROWTH_MAX and not is_noise:
                 faults.append(f"{measure} of {name} grew by {share:.1%}")
     return Verdict(trends, faults)
 

@@ -28,8 +28,8 @@ def hour(curve=lambda _: 100, of=Measure.MEMORY, done=lambda t: t, failed=0):
 
 @pytest.mark.parametrize("of", JUDGED)
 def test_growth_above_three_percent_fails(of):
-    assert not judge(hour(lambda t: 100 + (t - 1350) / 1800 * 2.9, of)).faults
-    assert judge(hour(lambda t: 100 + (t - 1350) / 1800 * 3.1, of)).faults == [
+    assert not judge(hour(lambda t: MIB * (1 + (t - 1350) / 1800 * 0.029), of)).faults
+    assert judge(hour(lambda t: MIB * (1 + (t - 1350) / 1800 * 0.031), of)).faults == [
         f"{of} of agent-1 grew by 3.1%"
     ]
 
@@ -50,8 +50,14 @@ def test_two_logs_may_drift_into_the_same_phase(leak):
         for each in samples:
             t = each.at_s
             parts = {"a": t % 230 / 3, "b": t % period_s / 3, "other": 50 + leak * t / 1800}
-            each.values[Measure.DATA] = {f"agent-1/{k}": value for k, value in parts.items()}
+            each.values[Measure.DATA] = {f"agent-1/{k}": MIB * it for k, it in parts.items()}
         assert bool(judge(samples).faults) is bool(leak)
+
+
+@pytest.mark.parametrize(("kib", "fails"), [(9, False), (11, True)])
+def test_a_small_data_directory_may_vary_by_ten_kibibytes(kib, fails):
+    samples = hour(lambda t: 1024 * (100 + kib * (t > 1800)), Measure.DATA)
+    assert bool(judge(samples).faults) is fails
 
 
 def test_warming_up_and_a_burst_pass_but_a_burst_hides_no_leak():
