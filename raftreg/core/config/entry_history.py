@@ -14,7 +14,7 @@ decision.
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final
@@ -108,7 +108,7 @@ class History:
 
     def __init__(self, rows: Iterable[Version] = ()) -> None:
         self._former: OrderedDict[tuple[Key, int], Version] = OrderedDict()
-        self._revisions: dict[Key, deque[int]] = {}
+        self._revisions: dict[Key, list[int]] = {}
         self._present: dict[Key, Version] = {}
         self._size_bytes = 0
         self._present_bytes = 0
@@ -214,7 +214,7 @@ class History:
             ValueError: The entry already has a version with this revision.
         """
         key = (version.kind, version.name)
-        revisions = self._revisions.setdefault(key, deque())
+        revisions = self._revisions.setdefault(key, [])
         if (key, version.revision) in self._former:
             raise ValueError(f"two versions {version.revision} of {version.kind} {version.name!r}")
         revisions.append(version.revision)
@@ -229,7 +229,7 @@ class History:
         """Drop the oldest version of an entry."""
         self._size_bytes -= _size_bytes(self._former.pop((key, revision)))
         revisions = self._revisions[key]
-        revisions.popleft()
+        del revisions[0]
         if not revisions:
             del self._revisions[key]
 
