@@ -39,9 +39,7 @@ async def measure(site: Site) -> Values:
         with contextlib.suppress(psutil.Error, aiohttp.ClientError, TimeoutError):
             if not process.is_running() or process.status() == psutil.STATUS_ZOMBIE:
                 continue
-            memory = process.memory_full_info()
-            values[Measure.MEMORY][name] = memory.rss
-            values[Measure.ANONYMOUS][name] = memory.rss - memory.shared + memory.swap
+            values[Measure.MEMORY][name] = watched.memory_bytes()
             values[Measure.DESCRIPTORS][name] = process.num_fds()
             values[Measure.CPU][name] = round(sum(process.cpu_times()[:2]), 2)
             if watched.data_dir:

@@ -38,12 +38,19 @@ _RAFTREG: Final = (sys.executable, "-m", "raftreg_cli.main")
 _WEB_MAY_CALL: Final = {"Name": "web", "Action": "allow"}
 
 
-class Watched(msgspec.Struct, frozen=True):
+class Watched(msgspec.Struct):
     """A process that is measured, with the address of its `/metrics` and its data, if any."""
 
     process: psutil.Process
     metrics: str = ""
     data_dir: Path | None = None
+    most_file_bytes: int = 0
+
+    def memory_bytes(self) -> int:
+        """Return the resident size plus the pages that the kernel took, which could hide a leak."""
+        memory = self.process.memory_full_info()
+        self.most_file_bytes = max(self.most_file_bytes, memory.shared)
+        return int(memory.rss - memory.shared + memory.swap + self.most_file_bytes)
 
 
 class Site:

@@ -29,14 +29,9 @@ QUARTER_SAMPLES_MIN: Final = 5
 
 
 class Measure(enum.StrEnum):
-    """A quantity that is sampled.
-
-    `MEMORY` is the resident size. It falls when the kernel drops pages of files or swaps, which
-    could hide a leak. `ANONYMOUS` is the memory without files, in RAM and in swap.
-    """
+    """A quantity that is sampled."""
 
     MEMORY = "memory"
-    ANONYMOUS = "anonymous"
     DESCRIPTORS = "descriptors"
     SERIES = "series"
     SNAPSHOT = "snapshot"

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from types import SimpleNamespace
 from xml.etree import ElementTree as ET
 
 import msgspec
@@ -12,7 +13,7 @@ from bench.soak import load
 from bench.soak.__main__ import SAMPLES_FILE, main
 from bench.soak.churn import Churn
 from bench.soak.samples import measure
-from bench.soak.site import Site
+from bench.soak.site import Site, Watched
 from bench.soak.verdict import JUDGED, MIB, Measure, Sample, judge
 from jepsen_like.environment import loopback
 
@@ -64,6 +65,12 @@ def test_warming_up_and_a_burst_pass_but_a_burst_hides_no_leak():
     assert not judge(hour(lambda t: min(t, 900))).faults
     assert not judge(hour(lambda t: 100 + 50 * (3000 < t < 3030))).faults
     assert judge(hour(lambda t: 100 + t / 300 + 50 * (1000 < t < 1030))).faults
+
+
+def test_pages_that_the_kernel_takes_still_count():
+    sizes = (SimpleNamespace(rss=r, shared=f, swap=s) for r, f, s in ((100, 20, 0), (90, 15, 7)))
+    watched = Watched(SimpleNamespace(memory_full_info=sizes.__next__))
+    assert [watched.memory_bytes(), watched.memory_bytes()] == [100, 102]
 
 
 def test_descriptors_may_move_between_servers():
@@ -135,4 +142,4 @@ async def test_each_kind_of_churn_works_and_each_process_is_measured(tmp_path, m
             await asyncio.gather(*(kind.take_step(number) for kind in kinds))
         assert [kind.name for kind in kinds if kind.done != 2] == []
         sample = Sample(0, await measure(site), {}, {})
-    assert [sum(map(bool, sample.totals(each).values())) for each in JUDGED] == [9, 9, 9, 7, 1, 5]
+    assert [sum(map(bool, sample.totals(each).values())) for each in JUDGED] == [9, 9, 7, 1, 5]
