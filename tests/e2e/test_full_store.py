@@ -151,6 +151,7 @@ async def test_a_small_disk_and_a_full_one(
     await api.settled(cluster)
     with contextlib.suppress(OSError):
         assert await _put(api, server, "k/0") != 200
+    await server.stop()  # it may still be stopping by itself
     await api.settled(cluster)
     assert len(await api.kv_tree(server, "k/")) == 19
     assert (await api.request("DELETE", server, "/v1/kv/k/?recurse")).json()

@@ -210,20 +210,24 @@ class _FileWriter:
         self._handle: Handle | None = disk.open_append(temporary)
 
     def write(self, data: bytes) -> None:
-        """Append bytes; sync after every `SYNC_EVERY_BYTES`."""
+        """Append bytes; sync after every `SYNC_EVERY_BYTES`. For errors see `sync`."""
         handle = self._open_handle()
-        handle.write(data)
         self._size_bytes += len(data)
+        self._require_room(len(data))
+        handle.write(data)
         self._unsynced_bytes += len(data)
         if self._unsynced_bytes >= SYNC_EVERY_BYTES:
             self.sync()
 
     def sync(self) -> None:
         """Sync all bytes written so far. Raises `OSError`, also if little space would be left."""
-        if self._disk.free_bytes() < self._unsynced_bytes + min(self._size_bytes, LEFT_FREE_BYTES):
-            raise OSError(errno.ENOSPC, f"too little disk space for {self._final}")
+        self._require_room(self._unsynced_bytes)
         self._disk.sync_now(self._open_handle())
         self._unsynced_bytes = 0
+
+    def _require_room(self, more_bytes: int) -> None:
+        if self._disk.free_bytes() < more_bytes + min(self._size_bytes, LEFT_FREE_BYTES):
+            raise OSError(errno.ENOSPC, f"too little disk space for {self._final}")
 
     def rename(self) -> None:
         """Close the file, and give it its final name durably."""

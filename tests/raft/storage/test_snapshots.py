@@ -306,3 +306,14 @@ def test_disk_that_fails_makes_no_snapshot() -> None:
         writer.commit()
     writer.abort()
     assert latest(SnapshotStore(disk)) == meta_at(5)
+
+
+def test_a_chunk_that_would_fill_the_disk_is_not_written() -> None:
+    """The log could not be written then, which stops the server."""
+    disk = new_disk()
+    disk.capacity_bytes = 200_000
+    store = SnapshotStore(disk)
+    writer = store.begin(meta_at(10))
+    with pytest.raises(OSError, match="too little disk space"):
+        writer.write(bytes(150_000))
+    assert sum(len(disk.read(name)) for name in disk.list()) < 1000
