@@ -28,7 +28,7 @@ def test_a_bare_number_is_seconds_only_where_it_always_was() -> None:
 @pytest.mark.parametrize(
     ("kind", "text", "said"),
     [
-        (Duration(), "soon", "not a duration: write 10s or 1m30s"),
+        (Duration(), "soon", "not a duration: write 10s, 1m30s or 7d"),
         (Duration(), "10 s", "not a duration"),
         (Duration(bare=True), "nan", "not a duration"),
         (Duration(bare=True), "inf", "not a duration"),
