@@ -311,7 +311,8 @@ class Lineage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Origin of a cluster (ADR 0031). The state stores it, and consensus compares it with peers.
 
     Attributes:
-        id: Random id of the recovery that has founded it; without one, its registry's identity.
+        id: Id of the cluster: that of the recovery that has founded it, or else its registry's
+            first identity.
         recovered_ms: Wall time of that recovery; 0 if there was none.
         replaces: Ids of the former clusters and of their members, the newest first.
         addresses: Raft addresses of these members, the newest first.
@@ -325,8 +326,8 @@ class Lineage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def marks(self, members: Iterable[str]) -> tuple[str, ...]:
         """Return the ids of which any one in a `replaces` means this cluster.
 
-        A cluster that was never recovered has no id that lasts: a restore through the log changes
-        the identity of its registry, and all of its members can be replaced.
+        The members count for a cluster that was never recovered: below `levels.OWN_IDENTITY` a
+        restore through the log changes its id.
 
         Args:
             members: Ids of its servers.

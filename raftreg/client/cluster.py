@@ -14,6 +14,7 @@ from raftreg.client.options import DEFAULT_READ, Read, Value, flag, value_bytes
 from raftreg.client.records import TxnOutcome
 from raftreg.client.requester import Requester
 from raftreg.client.stream import Stream
+from raftreg.schema.snapshots import RestoredJson
 
 
 class TxnAPI:
@@ -189,21 +190,34 @@ class SnapshotAPI:
         data: bytes | AsyncIterable[bytes],
         *,
         keep_tokens: bool = False,
+        replace_tokens: bool = False,
+        take_mesh_ca: bool = False,
         deadline_s: float = 600.0,
-    ) -> None:
+    ) -> RestoredJson | None:
         """Replace the whole registry with the content of a snapshot. The client does not retry.
 
         Args:
             data: The snapshot.
             keep_tokens: Keep the present tokens, policies and roles instead of those of the
                 snapshot.
+            replace_tokens: Take those of another cluster's snapshot, although that locks hosts out.
+            take_mesh_ca: Take the CA and the trust domain of the snapshot's mesh.
             deadline_s: Time limit in seconds.
+
+        Returns:
+            The report, which names the file for an undo; None from servers before version 0.5.
         """
-        await self._client.request(
+        response = await self._client.request(
             "PUT",
             "/v1/snapshot",
-            params={"keep-tokens": flag(keep_tokens)},
+            params={
+                "keep-tokens": flag(keep_tokens),
+                "replace-tokens": flag(replace_tokens),
+                "take-mesh-ca": flag(take_mesh_ca),
+                "report": flag(True),
+            },
             data=data,
             idempotent=False,
             deadline_s=deadline_s,
         )
+        return response.json(RestoredJson) if response.body else None

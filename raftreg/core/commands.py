@@ -377,8 +377,12 @@ class RestoreChunk(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
         restore_id: Names one restore. A part with another id drops all parts collected so far.
         sequence: 0, 1, 2, … without a gap.
         sha256: Hex digest of all parts together; only read with the last part.
-        keep_acl: Keep the present settings, tokens, policies and roles; only read with the last
-            part.
+        keep_acl: Keep the present settings, tokens, policies and roles. This and the following
+            attributes are only read with the last part.
+        take_mesh_ca: Take the CA and the trust domain of the snapshot's mesh.
+        is_copy: The snapshot is of another cluster, so its hosts don't report here.
+        caller: Accessor of a token that must be able to undo the restore.
+        caller_until_ms: Wall time at which that token expires, if it gets more rights for this.
     """
 
     restore_id: str
@@ -387,6 +391,10 @@ class RestoreChunk(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     last: bool = False
     sha256: str = ""
     keep_acl: bool = False
+    take_mesh_ca: bool = False
+    is_copy: bool = False
+    caller: str = ""
+    caller_until_ms: int = 0
 
 
 class SharedKeysSet(

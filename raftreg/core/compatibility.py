@@ -16,6 +16,7 @@ from raftreg.core.levels import (
     DATACENTERS,
     GRANTS,
     INVITATION_ADDRESSES,
+    OWN_IDENTITY,
     READABLE_TREES,
     ROOT_DEADLINES,
 )
@@ -37,7 +38,10 @@ FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
         "addresses": INVITATION_ADDRESSES,
     },
     KVOp: {"ranges": READABLE_TREES},
-    RestoreChunk: {"keep_acl": 1},
+    RestoreChunk: {
+        "keep_acl": 1,
+        **dict.fromkeys(("take_mesh_ca", "is_copy", "caller", "caller_until_ms"), OWN_IDENTITY),
+    },
     Root: {"trusted_until": ROOT_DEADLINES},
 }
 #: From this level on, `at_level` changes nothing.

@@ -2,10 +2,12 @@
 
 Agents resume their views with an index and this identity. It is created once for a new registry. A
 restore assigns a new one: the registry of the snapshot may still exist, and both would continue to
-count from the same index.
+count from the same index. The id of the cluster stays (`raftreg.core.snapshots.lineage`).
 """
 
 from __future__ import annotations
+
+from collections.abc import Mapping
 
 from raftreg.core.state import State
 from raftreg.model import ConfigEntry
@@ -14,16 +16,23 @@ from raftreg.model import ConfigEntry
 IDENTITY = ("raftreg-registry", "identity")
 
 
-def identity_entry(name: str, *, is_first: bool = False) -> ConfigEntry:
+def identity_entry(name: str, *, is_first: bool = False, index: int = 0) -> ConfigEntry:
     """Return the configuration entry that stores the identity."""
     kind, entry_name = IDENTITY
     body = {"id": name, "first": True} if is_first else {"id": name}
-    return ConfigEntry(kind=kind, name=entry_name, body=body)
+    return ConfigEntry(
+        kind=kind, name=entry_name, body=body, create_index=index, modify_index=index
+    )
 
 
 def identity_of(state: State) -> str:
     """Return the identity of a registry; "" if it has none yet."""
-    entry = state.config.get(IDENTITY)
+    return identity_in(state.config)
+
+
+def identity_in(entries: Mapping[tuple[str, str], ConfigEntry]) -> str:
+    """Return the identity in the configuration entries of a registry; "" if they have none."""
+    entry = entries.get(IDENTITY)
     return "" if entry is None else str(entry.body.get("id", ""))
 
 

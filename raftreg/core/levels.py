@@ -14,6 +14,7 @@ To change the effect of a command:
 * Add a new field of a command or of a replicated row to `compatibility.FIELDS`. Below its level
   every server uses the field's default.
 * Declare a new table in `raftreg.core.snapshots.tables`. Below its level it must have no rows.
+  `raftreg.core.state.PARTS` says whether a restore copies it.
 
 `NEWEST` rises with the first such change after a release, and only once per release. Level 1 is
 that of release 0.2, level 2 of 0.3, and level 3 of 0.4; a released level gets no further rule.
@@ -33,7 +34,8 @@ FEATURES: Final = {
     2: "invitations, limits of rows, request ids by token",
     3: "grants, access for people, login, undo, datacenters, lock delays for semaphores and "
     "restores",
-    4: "deadlines of replaced mesh roots that outlast downtime, times of absent hosts",
+    4: "deadlines of replaced mesh roots that outlast downtime, times of absent hosts, restores "
+    "that keep the mesh CA",
 }
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.
 SAME_ENTRY: Final = 1
@@ -87,3 +89,6 @@ ABSENCES: Final = 4
 OPERATORS_ALWAYS_JOIN: Final = 4
 #: An invitation has the addresses of its servers.
 INVITATION_ADDRESSES: Final = 4
+#: A restore keeps the id of the cluster, the CA of its mesh, and the token of its caller. The mesh
+#: can get a new trust domain.
+OWN_IDENTITY: Final = 4

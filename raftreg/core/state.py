@@ -6,6 +6,9 @@ back.
 
 from __future__ import annotations
 
+import enum
+from typing import Final
+
 from raftreg.core.access.invitations import Invitation
 from raftreg.core.access.table import AclTable
 from raftreg.core.catalog.table import Catalog
@@ -24,6 +27,45 @@ from raftreg.core.sessions.table import SessionTable
 from raftreg.core.snapshots.staging import Staging
 
 
+class Part(enum.Enum):
+    """What a restore does with an attribute of the state (ADR 58)."""
+
+    DATA = enum.auto()  #: it is copied
+    ACCESS = enum.auto()  #: it is copied, unless the operator keeps the tokens
+    MESH_CA = enum.auto()  #: it is copied only if the operator asks for that
+    OWN = enum.auto()  #: it belongs to this cluster, and stays or is computed anew
+
+
+#: All attributes of `State`, which can have no others.
+PARTS: Final = {
+    "catalog": Part.DATA,
+    "config": Part.DATA,  # but for the entries that `snapshots.restore` writes again
+    "config_deleted": Part.DATA,
+    "config_history": Part.DATA,
+    "coordinates": Part.DATA,
+    "kv": Part.DATA,
+    "lock_delays": Part.DATA,
+    "queries": Part.DATA,
+    "sessions": Part.DATA,
+    "sessions_changed": Part.DATA,
+    "sessions_ended": Part.DATA,
+    "acl": Part.ACCESS,
+    "logins": Part.ACCESS,
+    "connect": Part.MESH_CA,
+    "_level": Part.OWN,
+    "absent_since": Part.OWN,
+    "critical_since": Part.OWN,
+    "datacenters": Part.OWN,  # a copy must not pose as the original
+    "events": Part.OWN,  # none is hidden, and none is fired again
+    "history": Part.OWN,  # its rules are about the files of these servers
+    "index": Part.OWN,
+    "invitations": Part.OWN,  # an ended one must not become valid
+    "lock_delays_kept": Part.OWN,
+    "staging": Part.OWN,
+    "time_ms": Part.OWN,
+}
+
+
 class State:
     """The complete replicated state.
 
@@ -31,7 +73,7 @@ class State:
         index: The registry index: 1 at first (the lowest index that a response may have), then one
             more with each command. A restore may raise it further, so that it stays above all rows.
         level: Feature level of the cluster (`raftreg.core.levels`), which selects the rules of
-            `apply`. A restore keeps it.
+            `apply`.
         time_ms: Cluster time in milliseconds, taken from log entries; never decreases.
         kv: Keys and values, locks, tombstones.
         lock_delays: Cluster time in milliseconds before which a key can't be locked.
@@ -47,46 +89,18 @@ class State:
         config_deleted: Index at which a configuration entry was last deleted.
         config_history: Earlier versions of configuration entries, and their authors.
         connect: The certificate authority of the mesh, including its secret keys.
-        events: The newest user events. A restore keeps them: it must neither hide events that were
-            fired here nor repeat old ones from the snapshot.
+        events: The newest user events.
         queries: Prepared queries.
         coordinates: Network coordinates of nodes.
         acl: Settings, tokens, policies and roles of access control.
-        logins: Auth methods and binding rules. A restore treats them as a part of `acl`.
-        invitations: Invitations by id. A restore keeps them: it must not make an ended one valid.
-        history: Rules for the history. A restore keeps them: they are about this cluster's files.
-        datacenters: Other datacenters by name. A restore keeps them: a test cluster with the
-            snapshot of another one must not pose as that one.
+        logins: Auth methods and binding rules.
+        invitations: Invitations by id.
+        history: Rules for the history.
+        datacenters: Other datacenters by name.
         staging: Parts of a snapshot that is being restored through the log; None if there is none.
     """
 
-    __slots__ = (
-        "_level",
-        "absent_since",
-        "acl",
-        "catalog",
-        "config",
-        "config_deleted",
-        "config_history",
-        "connect",
-        "coordinates",
-        "critical_since",
-        "datacenters",
-        "events",
-        "history",
-        "index",
-        "invitations",
-        "kv",
-        "lock_delays",
-        "lock_delays_kept",
-        "logins",
-        "queries",
-        "sessions",
-        "sessions_changed",
-        "sessions_ended",
-        "staging",
-        "time_ms",
-    )
+    __slots__ = tuple(PARTS)
 
     def __init__(self) -> None:
         self.index = 1
@@ -151,8 +165,10 @@ class State:
         self._level = level
         self.config.folds = level >= ENTRIES_IN_ANY_CASE
 
-    def replace_content(self, other: State, *, keep_acl: bool = False) -> None:
-        """Take over all tables of another state, which must not be used afterwards.
+    def replace_content(
+        self, other: State, *, keep_acl: bool = False, take_mesh_ca: bool = True
+    ) -> None:
+        """Take over the tables of another state by `PARTS`. It must not be used afterwards.
 
         Index and cluster time stay above those of both states. Lock delays and TTLs of keys keep
         their remaining time. Access control is never relaxed: the stricter mode stays, and so do
@@ -161,26 +177,20 @@ class State:
 
         Args:
             other: The other state.
-            keep_acl: Keep the own settings, tokens, policies and roles.
+            keep_acl: Keep `Part.ACCESS`.
+            take_mesh_ca: Copy `Part.MESH_CA`.
         """
-        self.index = max(self.index, other.index + 1)
         left = {key: until - other.time_ms for key, until in other.lock_delays.items()}
-        self.lock_delays = {key: self.time_ms + ms for key, ms in left.items() if ms > 0}
-        self.kv = other.kv
-        self.kv.shift_deadlines(self.time_ms - other.time_ms)
-        self.catalog = other.catalog
-        self.sessions = other.sessions
-        self.sessions_changed = other.sessions_changed
-        self.sessions_ended = other.sessions_ended
-        self.config = other.config
-        self.config.folds = self._level >= ENTRIES_IN_ANY_CASE
-        self.config_deleted = other.config_deleted
-        self.config_history = other.config_history
-        self.connect = other.connect
-        self.queries = other.queries
-        self.coordinates = other.coordinates
+        other.lock_delays = {key: self.time_ms + ms for key, ms in left.items() if ms > 0}
+        other.kv.shift_deadlines(self.time_ms - other.time_ms)
+        other.config.folds = self.config.folds
+        taken = {Part.DATA, Part.MESH_CA} if take_mesh_ca else {Part.DATA}
         if not keep_acl and other.acl.settings.bootstrap_index:
             other.acl.adopt_mode(self.acl.settings)
-            self.acl, self.logins = other.acl, other.logins
-            self.logins.restart_uses(self.time_ms)
+            other.logins.restart_uses(self.time_ms)
+            taken.add(Part.ACCESS)
+        for name, part in PARTS.items():
+            if part in taken:
+                setattr(self, name, getattr(other, name))
+        self.index = max(self.index, other.index + 1)
         self.catalog.index = self.catalog.index_floor = self.index

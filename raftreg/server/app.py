@@ -146,6 +146,7 @@ from raftreg.server.rollout.routes import Rollouts
 from raftreg.server.sessions.routes import Sessions
 from raftreg.server.snapshots.backups import Backups
 from raftreg.server.snapshots.routes import Snapshots
+from raftreg.server.snapshots.undo_files import UndoFiles
 from raftreg.server.txn.routes import Transactions
 from raftreg.server.ui.routes import UserInterface
 from raftreg.server.upkeep import Upkeep
@@ -176,6 +177,7 @@ class RegistryServer:
         recovery: Returns the principal of the recovery token of this process; None for others.
         history_dir: Directory for the history of changes; None for no history.
         copies_dir: Directory for the catalogs of other datacenters; None keeps them in memory.
+        undo_dir: Directory for the states before restores; None: they are not saved.
         own_problems: The problems of this process, which its other parts add to.
 
     Attributes:
@@ -210,6 +212,7 @@ class RegistryServer:
         recovery: Callable[[str], Principal | None] = lambda _: None,
         history_dir: Path | None = None,
         copies_dir: Path | None = None,
+        undo_dir: Path | None = None,
         own_problems: Problems | None = None,
     ) -> None:
         self.settings, self.own_problems = settings, own_problems or Problems()
@@ -241,9 +244,7 @@ class RegistryServer:
             timeout_s=settings.http.read_timeout_s,
         )
 
-        make_id = partial(new_id, rng)
-
-        leadership = Leadership(replica, clock.monotonic)
+        make_id, leadership = partial(new_id, rng), Leadership(replica, clock.monotonic)
         self._clock, self._rng = clock, rng
         self.expiry = KeyExpiry(replica, machine, clock)
         self.external_ttls = ExternalTtls(
@@ -355,6 +356,7 @@ class RegistryServer:
         self._views = ViewWriter(self._context.feed, replica.status, self.authorizer)
         self._issuers, self._uses = Issuers(machine, clock), TokenUses(self._context)
         self._coordinates = CoordinateQueue(self._context.writes)
+        self._undo_files = UndoFiles(self._context, undo_dir)
         self.datacenters = Remotes(self._context, rng, copies_dir)
         self.queries.others = self.datacenters.catalogs
         self._extra_routes, self._extra_endpoints = list(extra_routes), tuple(extra_endpoints)
@@ -502,6 +504,7 @@ class RegistryServer:
             "disks": self._disks.run,
             "problems": self.problems.run,
             "backups": self.backups.run,
+            "undo files": self._undo_files.run,
             "access reports": self.access_reports.run,
             "issuers": self._issuers.run,
             "token uses": self._uses.run,
@@ -564,7 +567,7 @@ class RegistryServer:
             joining,
             AbsentHosts(context),
             self._uses,
-            Snapshots(context),
+            Snapshots(context, self._undo_files),
             Events(context),
             UserInterface(context),
             ConfigEntries(context),

@@ -90,7 +90,9 @@ async def running(
     history_dir: Path | None = None,
     *,
     copies_dir: Path | None = None,
+    undo_dir: Path | None = None,
     seed: int = 7,
+    server_id: str = "6a3f",
     **given: Any,
 ) -> AsyncIterator[Running]:
     """Starts a server with these settings, its own and those of HTTP, and ends it.
@@ -108,7 +110,7 @@ async def running(
     )
     machine = RegistryMachine()
     replica = InMemoryReplica(
-        Server(id="6a3f", name="s1", address="127.0.0.1:8300"), machine, clock
+        Server(id=server_id, name="s1", address="127.0.0.1:8300"), machine, clock
     )
     server = RegistryServer(
         settings,
@@ -118,6 +120,7 @@ async def running(
         Random(seed),
         history_dir=history_dir,
         copies_dir=copies_dir,
+        undo_dir=undo_dir,
     )
     async with asyncio.TaskGroup() as tasks:
         await server.start(tasks)

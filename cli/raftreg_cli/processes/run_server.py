@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 from random import SystemRandom
 
 import structlog
@@ -75,6 +76,7 @@ async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | N
         rng=rng,
         history_dir=raft_directory(settings.data_dir) / "history",
         copies_dir=raft_directory(settings.data_dir) / "datacenters",
+        undo_dir=Path(settings.data_dir) / "undo",
         reload=reload,
         renew_certificates=lambda: certificates.renew(replica.reload),
         problems=problems,

@@ -94,6 +94,7 @@ class ServerParts:
         rng: Source of randomness.
         history_dir: Directory for the history of changes; None for no history.
         copies_dir: Directory for the catalogs of other datacenters; None keeps them in memory.
+        undo_dir: Directory for the states before restores; None: they are not saved.
         reload: Called first in each reload. It may raise `ConfigurationError`.
         renew_certificates: Makes the ports use changed CAs.
         problems: Returns further problems of this host.
@@ -112,6 +113,7 @@ class ServerParts:
     rng: Random
     history_dir: Path | None = None
     copies_dir: Path | None = None
+    undo_dir: Path | None = None
     reload: Callable[[], None] = _nothing
     renew_certificates: Callable[[], Awaitable[None]] | None = None
     problems: Callable[[], Iterable[Problem]] = tuple
@@ -229,6 +231,7 @@ async def _start(
         recovery=agent.tokens.own_principal,
         history_dir=parts.history_dir,
         copies_dir=parts.copies_dir,
+        undo_dir=parts.undo_dir,
         own_problems=agent.problems,
     )
     server.renew_certificates = parts.renew_certificates or server.renew_certificates

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+import shlex
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import click
+import msgspec
 
 from raftreg.client.options import Read
 from raftreg.clock import SystemClock
+from raftreg.errors import Forbidden, NotFound
+from raftreg.schema.snapshots import CLUSTER_PATH, ClusterJson, RestoredJson
 from raftreg.wording import counted
 from raftreg_cli.call import Call, reads, with_client, with_output
 from raftreg_cli.lazy import LazyGroup
@@ -19,6 +23,7 @@ from raftreg_cli.output import (
     columns,
     confirm,
     plain_lines,
+    printable,
     progress,
     show,
     yes_option,
@@ -71,27 +76,71 @@ async def save(call: Call, file: Path, read: Read) -> None:
     is_flag=True,
     help="Keep the current tokens, policies and roles, as for a snapshot of another cluster.",
 )
+@click.option(
+    "--replace-tokens",
+    is_flag=True,
+    help="Take the tokens of another cluster's snapshot, although hosts here are then locked out.",
+)
+@click.option(
+    "--take-mesh-ca",
+    is_flag=True,
+    help="Take the CA and the trust domain of the snapshot's mesh. Sidecars here can then act as "
+    "services of that cluster.",
+)
 @yes_option
 @with_client
-async def restore(call: Call, file: Path, keep_tokens: bool, yes: bool) -> None:
+async def restore(call: Call, file: Path, yes: bool, **choices: bool) -> None:
     """Replace the WHOLE registry with FILE. It is verified before anything is sent.
 
-    On a terminal the command shows the age of FILE and asks for confirmation.
+    On a terminal the command shows the cluster and the age of FILE, and asks for confirmation. A
+    server first saves the present state, and the command prints how to go back to it.
     """
-    label = await asyncio.to_thread(snapshot_file.verify, file)
+    if choices["keep_tokens"] and choices["replace_tokens"]:
+        raise click.UsageError("--keep-tokens and --replace-tokens exclude each other")
+    label, saved = await asyncio.to_thread(snapshot_file.describe, file)
     size = _size(file)
     description = label.text(call.client.clock.wall())
     confirm(
         f"{file}: {description}, {counted(size, 'byte')}.\n"
+        f"{printable(await _whose(call, saved))}\n"
         "Replace all services, keys, sessions and settings of the registry with it?",
         yes=yes,
     )
     with progress("restoring", size, in_bytes=True) as advance:
-        await call.client.snapshot.restore(
-            _sent(file, advance), keep_tokens=keep_tokens, deadline_s=_RESTORE_S_MAX
+        report = await call.client.snapshot.restore(
+            _sent(file, advance), **choices, deadline_s=_RESTORE_S_MAX
         )
     data = {"file": str(file), "bytes": size, "index": label.index, "restored": True}
-    call.show(data, f"Restored {file} ({description}).")
+    lines = [f"Restored {file} ({description})."]
+    if report is not None:
+        data |= msgspec.structs.asdict(report)
+        lines += map(printable, _consequences(report))
+    call.show(data, "\n".join(lines))
+
+
+async def _whose(call: Call, saved: ClusterJson | None) -> str:
+    """Name the cluster of a snapshot, and the one that the command calls if it can be asked."""
+    if saved is None:
+        return "This version can't tell which cluster it is of."
+    try:
+        own: ClusterJson = (await call.client.request("GET", CLUSTER_PATH)).json(ClusterJson)
+    except (NotFound, Forbidden):
+        return f"It is of {saved.text()}."
+    if own.is_same(saved):
+        return f"It is of this {own.text()}."
+    return f"It is of ANOTHER {saved.text()}. This is {own.text()}."
+
+
+def _consequences(report: RestoredJson) -> Iterator[str]:
+    """Yield what a restore has changed besides the data, and the way back."""
+    if report.took_mesh_ca:
+        yield "The CA and the trust domain of the mesh are now those of the snapshot."
+    if report.undo_file:
+        option = " --take-mesh-ca" if report.took_mesh_ca else ""
+        yield f"To go back, run as root on {report.server} within 7 days:"
+        yield f"  raftreg snapshot restore{option} {shlex.quote(report.undo_file)}"
+    else:
+        yield f"The former state was not saved: {report.undo_error}."
 
 
 @snapshot.command("inspect")
@@ -112,13 +161,17 @@ def inspect(file: Path, output: Output) -> None:
         "saved_s": label.saved_s,
         "state_bytes": found.state_bytes,
         "authority": found.authority,
+        "cluster": msgspec.structs.asdict(found.cluster),
         "tables": tables,
     }
     rows = [(name, table["rows"], table["bytes"]) for name, table in tables.items()]
     head = f"Format {found.state.data_format}, {label.text(SystemClock().wall())}"
+    origin = [f"Saved in {found.cluster.text()}"]
+    if found.cluster.datacenters:
+        origin.append(f"Joined with {', '.join(found.cluster.datacenters)}")
     authority = f"CAs of the servers: {', '.join(found.authority) or 'none'}"
     table = plain_lines(columns(("TABLE", "ROWS", "BYTES"), rows))
-    show(output, data, "\n".join((head, authority, *table)))
+    show(output, data, "\n".join((head, *map(printable, origin), authority, *table)))
 
 
 def _size(file: Path) -> int:

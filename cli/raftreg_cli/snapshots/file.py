@@ -11,7 +11,10 @@ import click
 import msgspec
 
 from raftreg.core.snapshots import decoding
+from raftreg.errors import InvalidRequest
+from raftreg.schema.snapshots import ClusterJson
 from raftreg.server.snapshots.archive import Backup, read_backup
+from raftreg.server.snapshots.identity import saved_cluster
 from raftreg.wording import duration_text
 
 _T = TypeVar("_T")
@@ -51,12 +54,14 @@ class Contents(msgspec.Struct, frozen=True):
         state: Data format and tables of state.bin.
         state_bytes: Size of state.bin.
         authority: Names of its files of `authority_dir`.
+        cluster: The cluster in which it was saved.
     """
 
     label: Label
     state: decoding.Summary
     state_bytes: int
     authority: tuple[str, ...]
+    cluster: ClusterJson
 
 
 def verify(path: Path) -> Label:
@@ -79,7 +84,17 @@ def inspect(path: Path) -> Contents:
     """
     found = _read(path, decoding.summary)
     label = Label(found.meta, found.saved_s)
-    return Contents(label, found.state, found.state_bytes, tuple(found.authority))
+    cluster = saved_cluster(found.state.source, found.meta)
+    return Contents(label, found.state, found.state_bytes, tuple(found.authority), cluster)
+
+
+def describe(path: Path) -> tuple[Label, ClusterJson | None]:
+    """Do as `verify`, and add the cluster; None if only a newer server can read the state."""
+    try:
+        found = inspect(path)
+    except InvalidRequest:
+        return verify(path), None
+    return found.label, found.cluster
 
 
 def _read(path: Path, decode: Callable[[Iterator[bytes]], _T]) -> Backup[_T]:

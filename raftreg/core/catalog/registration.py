@@ -19,6 +19,7 @@ from raftreg.core.access.invitations import AbsentForget
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Cause, Changes
 from raftreg.core.commands import Deregister, NodeSync, Register, SetLiveness
+from raftreg.core.prepared_queries import operations as prepared_queries
 from raftreg.core.results import Refused
 from raftreg.core.sessions import writes as sessions
 from raftreg.core.state import State
@@ -163,6 +164,20 @@ def set_liveness(state: State, command: SetLiveness, changes: Changes) -> bool:
     state.catalog.put_check(row, state.index, changes)
     sessions.end_orphaned(state, changes)
     return True
+
+
+def end_leases(state: State, output: str) -> None:
+    """Make all hosts with a lease critical, and end their sessions. Nothing is published."""
+    changes = Changes()
+    for name in list(state.catalog.nodes):
+        if state.catalog.check(name, SERF_HEALTH) is not None:
+            row = serf_health(name, alive=False, output=output)
+            state.catalog.put_check(row, state.index, changes)
+    sessions.end_orphaned(state, changes)
+    state.catalog.commit(changes, state.index)
+    for query in list(state.queries.rows.values()):
+        if query.session and query.session not in state.sessions:
+            prepared_queries.delete_of_session(state, query.session, changes)
 
 
 def serf_health(node: str, *, alive: bool, output: str = "") -> Check:

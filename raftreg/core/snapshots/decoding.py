@@ -10,6 +10,7 @@ import msgspec
 from raftreg.core.levels import FIRST, FLAWS, LIMITS, NEWEST
 from raftreg.core.limits.sizes import without_tags
 from raftreg.core.snapshots.layout import FORMAT, FRAME, FRAME_BYTES_MAX, MAGIC, Header
+from raftreg.core.snapshots.source import Source
 from raftreg.core.snapshots.tables import Rows, Table
 from raftreg.core.state import State
 from raftreg.errors import RaftregError
@@ -37,10 +38,12 @@ class Summary(msgspec.Struct, frozen=True):
     Attributes:
         data_format: The feature level plus one; see docs/operations/upgrades.md#data-formats.
         tables: Size of each table by name.
+        source: The rows that tell its cluster.
     """
 
     data_format: int
     tables: dict[str, TableSummary]
+    source: Source
 
 
 def restore(chunks: Iterable[bytes], cluster_level: int = NEWEST) -> State:
@@ -104,9 +107,11 @@ def summary(chunks: Iterable[bytes]) -> Summary:
         SnapshotError: As for `restore`, but the consistency of the rows is not checked.
     """
     sizes = dict.fromkeys(Table, (0, 0))
+    source = Source()
     tables: dict[Table, Rows] = {table: [] for table in Table}
     for table, payload in _read_frames(chunks):
         rows = _decode(table, payload)
+        source.note(table, rows)
         count, total_bytes = sizes[table]
         sizes[table] = (count + len(rows), total_bytes + len(payload))
         if table in (Table.HEADER, Table.LEVEL, Table.TRAILER):
@@ -117,7 +122,7 @@ def summary(chunks: Iterable[bytes]) -> Summary:
         for table in sorted(Table)
         if table not in (Table.HEADER, Table.LEVEL, Table.TAGS_OMITTED, Table.TRAILER)
     }
-    return Summary(max(tables[Table.LEVEL], default=FIRST) + 1, named)
+    return Summary(max(tables[Table.LEVEL], default=FIRST) + 1, named, source)
 
 
 def header(chunks: Iterable[bytes]) -> Header:

@@ -16,9 +16,9 @@ from raftreg.core.changes import Changes
 from raftreg.core.commands import SessionDestroy
 from raftreg.core.identity import IDENTITY, identity_entry
 from raftreg.core.kv.writes import ALL_KEYS
-from raftreg.core.snapshots.lineage import LINEAGE, lineage_of
+from raftreg.core.snapshots.lineage import lineage_of, put_lineage
 from raftreg.core.state import State
-from raftreg.model import LOCK_DELAY_S_MAX, ConfigEntry, Lineage
+from raftreg.model import LOCK_DELAY_S_MAX, Lineage
 
 #: More than any cluster applies. An index made of the wall time with this factor is above those of
 #: all earlier clusters, also of other recoveries, and stays below 2**53 for 2,800 years.
@@ -52,14 +52,8 @@ def make_successor(
     state.index = by_clock if by_clock > state.index else state.index + _JUMP_MIN
     state.staging = None
     _void_locks(state)
-    body = msgspec.json.decode(msgspec.json.encode(lineage))
-    for key, entry in (
-        (IDENTITY, identity_entry(recovery_id)),
-        (LINEAGE, ConfigEntry(kind=LINEAGE[0], name=LINEAGE[1], body=body)),
-    ):
-        state.config[key] = msgspec.structs.replace(
-            entry, create_index=state.index, modify_index=state.index
-        )
+    state.config[IDENTITY] = identity_entry(recovery_id, index=state.index)
+    put_lineage(state, lineage)
     state.catalog.index = state.catalog.index_floor = state.index
 
 

@@ -11,20 +11,24 @@ from typing import Final
 
 import msgspec
 
+from raftreg.core.access import writes as access
+from raftreg.core.access.commands import AclTokenDelete
+from raftreg.core.access.records import ANONYMOUS_ID, MANAGEMENT_ID, NO_ORIGIN, AclToken, Grants
+from raftreg.core.catalog.registration import end_leases
 from raftreg.core.changes import ALL, Changes, Note
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.datacenters.writes import publish
 from raftreg.core.expiry import absences
 from raftreg.core.identity import IDENTITY, identity_entry
-from raftreg.core.levels import PERMIT_DELAYS, RECOVERY, RESTORE_DELAYS
+from raftreg.core.levels import OWN_IDENTITY, PERMIT_DELAYS, RECOVERY, RESTORE_DELAYS
 from raftreg.core.migration.owners import shared_keys
 from raftreg.core.migration.shared_keys import ENTRY, entry_of, owners_after_restore
 from raftreg.core.results import Refused
 from raftreg.core.sessions import permits
 from raftreg.core.sessions.writes import lock_delay_ms
 from raftreg.core.snapshots.decoding import SnapshotError, restoring
-from raftreg.core.snapshots.lineage import LINEAGE
+from raftreg.core.snapshots.lineage import LINEAGE, lineage_of, put_lineage
 from raftreg.core.snapshots.staging import Decoding, Staging
 from raftreg.core.state import State
 
@@ -79,7 +83,7 @@ def _decode(staging: Staging, level: int, steps_max: int) -> Decoding:
 
 
 def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes) -> bool | Refused:
-    """Verify the snapshot, replace all tables and give the registry a new identity."""
+    """Verify the snapshot, replace the tables and give the registry a new identity."""
     if staging.sha256() != last.sha256.lower():
         return _refused("restore: the SHA-256 of the parts differs from the one given")
     restored = _decode(staging, state.level, sys.maxsize).result
@@ -91,7 +95,13 @@ def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes
     delays = _delays_of_holders(state, restored) if state.level >= RESTORE_DELAYS else {}
     lost_permits = _delays_of_permits(state, restored) if state.level >= PERMIT_DELAYS else {}
     public_name = directory_of(state.config).name
-    state.replace_content(restored, keep_acl=last.keep_acl)
+    caller = state.acl.tokens.get(last.caller)
+    takes_ca = last.take_mesh_ca or state.level < OWN_IDENTITY
+    state.replace_content(restored, keep_acl=last.keep_acl, take_mesh_ca=takes_ca)
+    if caller is not None:
+        _keep_caller(state, caller, last.caller_until_ms)
+    if last.is_copy:
+        end_leases(state, "This host is of the cluster whose snapshot was restored")
     absences.restart(state)
     publish(state, public_name, changes)
     _delay_locks(state, delays)
@@ -100,10 +110,7 @@ def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes
     if owners is not None:
         state.config[ENTRY] = entry_of(owners, state.index)
     # The id of the restore is unique, and all servers have it.
-    entry = identity_entry(last.restore_id)
-    state.config[IDENTITY] = msgspec.structs.replace(
-        entry, create_index=state.index, modify_index=state.index
-    )
+    state.config[IDENTITY] = identity_entry(last.restore_id, index=state.index)
     changes.replaced.append(Note("restore", "changed"))
     changes.topics[ALL] = None
     return True
@@ -111,10 +118,32 @@ def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes
 
 def _keep_lineage(state: State, restored: State) -> None:
     """Give the restored tables the lineage of this cluster: it describes servers, not content."""
+    if state.level >= OWN_IDENTITY and LINEAGE not in state.config and lineage_of(state).id:
+        put_lineage(state, lineage_of(state))
     if LINEAGE in state.config:
         restored.config[LINEAGE] = state.config[LINEAGE]
     elif LINEAGE in restored.config:
         del restored.config[LINEAGE]
+
+
+def _keep_caller(state: State, token: AclToken, until_ms: int) -> None:
+    """Add the token of the caller again if the snapshot lacks it.
+
+    Its policies, roles and origin may be gone. So it becomes a management token, as `acl = "write"`
+    could have made it. If it was none, it expires.
+    """
+    if token.accessor == ANONYMOUS_ID or state.acl.token_with(token.secret_hash) is not None:
+        return
+    if MANAGEMENT_ID not in token.grants.policies or token.origin.method or token.origin.parent:
+        token = msgspec.structs.replace(
+            token,
+            grants=Grants(policies=(MANAGEMENT_ID,)),
+            origin=NO_ORIGIN,
+            expires_ms=min(token.expires_ms or until_ms, until_ms),
+        )
+    # A host of the same name has the same accessor.
+    access.delete_tokens(state, AclTokenDelete(accessors=(token.accessor,)), Changes())
+    access.put_token(state, token, Changes())
 
 
 def _delays_of_holders(state: State, restored: State) -> dict[str, int]:

@@ -10,9 +10,11 @@ These functions block, so they run in a thread. They copy from file to file in l
 
 from __future__ import annotations
 
+import asyncio
 import gzip
 import hashlib
 import tarfile
+import threading
 import zlib
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -22,9 +24,11 @@ from typing import IO, Any, Generic, TypeVar, cast
 
 import msgspec
 
+from raftreg.clock import pause as pause_thread
 from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, AUTHORITY_FILES
-from raftreg.core.snapshots.decoding import SnapshotError, header
+from raftreg.core.snapshots.decoding import SnapshotError, header, summary
 from raftreg.core.snapshots.layout import FORMAT
+from raftreg.core.snapshots.source import Source
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.raft.api import ReplicaStatus
 
@@ -40,6 +44,8 @@ _CONSUL = b"\x81\xa9LastIndex"
 _META, _STATE, _SUMS = "meta.json", "state.bin", "SHA256SUMS"
 _AUTHORITY = "RaftregAuthority"
 _FILE_STATE_BYTES_MAX = 64 << 30
+#: A thread sleeps this long after each chunk, so that the event loop gets the interpreter's lock.
+_PAUSE_S = 0.0005
 
 _T = TypeVar("_T")
 
@@ -134,6 +140,35 @@ def paced(chunks: Iterable[bytes], pause: Callable[[], None]) -> Iterator[bytes]
         pause()
 
 
+async def in_thread(work: Callable[[Callable[[], None]], _T]) -> _T:
+    """Call `work` in a thread. Its argument pauses, and ends the thread after a cancellation."""
+    is_over = threading.Event()
+
+    def paused() -> None:
+        if is_over.is_set():
+            raise asyncio.CancelledError
+        pause_thread(_PAUSE_S)
+
+    try:
+        return await asyncio.to_thread(work, paused)
+    finally:
+        is_over.set()
+
+
+class _Member(msgspec.Struct):
+    ID: str
+    Address: str
+
+
+def members_in(meta: Mapping[str, Any]) -> dict[str, str]:
+    """Return the Raft addresses of the servers in meta.json by id; empty if it lists none."""
+    try:
+        members = msgspec.convert(meta["Configuration"]["Servers"], list[_Member])
+    except (KeyError, TypeError, msgspec.ValidationError):
+        return {}
+    return {member.ID: member.Address for member in members}
+
+
 def _meta_json(meta: Meta, size_bytes: int) -> dict[str, Any]:
     """Return the content of meta.json, in the format of Consul's Raft library."""
     return {
@@ -190,6 +225,13 @@ class Verified(msgspec.Struct, frozen=True):
     saved_s: float
     state_bytes: int
     state_sha256: str
+
+    def fields(self) -> dict[str, Any]:
+        """Return the fields of meta.json; empty if it is no JSON object."""
+        try:
+            return msgspec.json.decode(self.meta, type=dict[str, Any])
+        except (msgspec.DecodeError, ValueError, RecursionError):
+            return {}
 
 
 def verify_archive(
@@ -305,8 +347,8 @@ def _authority(encoded: object) -> dict[str, bytes]:
     return {name: files[name] for name in AUTHORITY_FILES if name in files}
 
 
-def extract_state(archive: IO[bytes], state: IO[bytes], bytes_max: int) -> str:
-    """Write state.bin of a verified archive to an empty file; return its SHA-256 in hex.
+def extract_state(archive: IO[bytes], state: IO[bytes], bytes_max: int) -> Verified:
+    """Verify an archive, and write its state.bin to an empty file.
 
     Raises:
         InvalidRequest, TooLarge: See `verify_archive`.
@@ -316,7 +358,14 @@ def extract_state(archive: IO[bytes], state: IO[bytes], bytes_max: int) -> str:
     except OSError as error:
         raise InvalidRequest(f"snapshot: the archive can't be read: {error}") from error
     state.seek(0)
-    return found.state_sha256
+    return found
+
+
+def source_of(state: IO[bytes], pause: Callable[[], None]) -> Source:
+    """Read a state.bin, and leave the file at its start. Raises `SnapshotError`."""
+    found = summary(paced(iter(lambda: state.read(COPY_BYTES), b""), pause))
+    state.seek(0)
+    return found.source
 
 
 def check_format(state: IO[bytes]) -> None:

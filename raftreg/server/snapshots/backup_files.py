@@ -4,7 +4,8 @@ A file is named NODE-ID-NUMBER-TIME.snap. ID is the start of the server's id: a 
 its data has a new one, and so never removes the backups of that data. NUMBER gives the order, which
 a jump of the clock can't change. A file gets its name only after it was read back.
 
-An extra backup, after a change of hosts or CAs, ends in -extra.snap. Any newer backup replaces it.
+An extra backup, after a change of whom the cluster trusts, ends in -extra.snap. Any newer backup
+replaces it.
 """
 
 from __future__ import annotations
@@ -119,6 +120,12 @@ class BackupFiles:
         scheduled = [each for each in found if not each.is_extra]
         for each in (*scheduled[:-keep], *(each for each in found[:-1] if each.is_extra)):
             each.path.unlink(missing_ok=True)
+
+    def expire(self, before_s: float) -> None:
+        """Remove the backups from before a wall time."""
+        for each in self.all() if self._directory.is_dir() else ():
+            if each.saved_s < before_s:
+                each.path.unlink(missing_ok=True)
 
 
 def _drop_from_cache(handle: int) -> None:

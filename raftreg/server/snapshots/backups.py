@@ -2,14 +2,13 @@
 
 The schedule runs on the monotonic clock. The wall clock only tells, once after the start, how old
 the newest file is. A cluster that is restored without its present hosts and CAs locks hosts out,
-so a change of these causes an extra backup, outside the schedule.
+and one without its present datacenters admits a removed one again. So a change of these causes an
+extra backup, outside the schedule.
 """
 
 from __future__ import annotations
 
 import asyncio
-import threading
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -17,14 +16,15 @@ from typing import Final
 import msgspec
 import structlog
 
-from raftreg.clock import Clock, pause
+from raftreg.clock import Clock
 from raftreg.config import ServerSettings
 from raftreg.config.authority import read_authority
+from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.state import State
 from raftreg.errors import NoLeader, RaftregError, StoreFull
 from raftreg.raft.api import ReplicaAPI
 from raftreg.server.machine import RegistryMachine
-from raftreg.server.snapshots.archive import Meta
+from raftreg.server.snapshots.archive import Meta, in_thread
 from raftreg.server.snapshots.backup_files import BackupFiles
 
 CHECK_S: Final = 1.0
@@ -36,8 +36,6 @@ OVERDUE_S: Final = 600.0
 CHANGES_S: Final = 10.0
 #: Largest share of the time for backups after changes of hosts, which may never end.
 _EXTRA_SHARE: Final = 0.01
-#: The thread sleeps this long after each chunk, so that the event loop gets the interpreter's lock.
-_PAUSE_S: Final = 0.0005
 
 _log = structlog.get_logger("raftreg.server.backups")
 
@@ -81,6 +79,7 @@ class Backups:
         # Content of the newest backup. After a start it is unknown, and so counts as changed.
         self._hosts: set[bytes] = set()
         self._authority: dict[str, bytes] = {}
+        self._trust: object = None
 
     def report(self) -> BackupReport | None:
         """Return the state of the backups; None if they are off."""
@@ -131,7 +130,13 @@ class Backups:
         self._look_s = now_s + CHANGES_S
         if now_s >= self._hosts_s and self._host_secrets() != self._hosts:
             return True
-        return await self._read_authority() != self._authority
+        return self._trusted() != self._trust or await self._read_authority() != self._authority
+
+    def _trusted(self) -> object:
+        """Return the joins, their grants, and the own trust domain; None without datacenters."""
+        state = self._machine.state
+        joins = {row.secret_hash: row.terms for row in state.datacenters.values()}
+        return (joins, state.connect.trust_domain) if directory_of(state.config).name else None
 
     def _host_secrets(self) -> set[bytes]:
         """Return the hashes of the tokens that hosts got by `raftreg join`."""
@@ -176,12 +181,14 @@ class Backups:
         await asyncio.to_thread(files.prepare)
         await asyncio.to_thread(files.check_room, self._machine.size_bytes, Path(settings.data_dir))
         authority, hosts = await self._read_authority(), self._host_secrets()
+        trust = self._trusted()
         meta, chunks = Meta.of(self._replica.status(), self._clock.wall()), self._machine.snapshot()
-        path = await _in_thread(
+        path = await in_thread(
             lambda paused: files.write(chunks, meta, authority, paused, extra=extra)
         )
         _log.info("backup_written", file=str(path), index=meta.index)
         self._authority, self._hosts, self._newest_s = authority, hosts, current_s
+        self._trust = trust
         self._hosts_s = current_s + (self._clock.monotonic() - current_s) / _EXTRA_SHARE
         if not extra:
             self._saved_at(current_s)
@@ -205,18 +212,3 @@ class Backups:
         """Note the newest backup. The time in which the server was down is not overdue."""
         self._newest_s = newest_s
         self._due_s = max(newest_s + self._settings.backup.interval_s, self._due_s)
-
-
-async def _in_thread(write: Callable[[Callable[[], None]], Path]) -> Path:
-    """Call `write` in a thread. Its argument pauses, and ends the thread after a cancellation."""
-    is_over = threading.Event()
-
-    def paused() -> None:
-        if is_over.is_set():
-            raise asyncio.CancelledError
-        pause(_PAUSE_S)
-
-    try:
-        return await asyncio.to_thread(write, paused)
-    finally:
-        is_over.set()

@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import tempfile
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from typing import IO
 
+import msgspec
+import structlog
 from aiohttp import web
 from msgspec.structs import replace
 
@@ -15,37 +18,72 @@ from raftreg.config.authority import read_authority
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.history.origin import Actor
+from raftreg.core.levels import OWN_IDENTITY
 from raftreg.core.snapshots.restore import wants_empty_part
-from raftreg.errors import NotProposed, TooLarge
+from raftreg.core.snapshots.source import Source
+from raftreg.errors import InvalidRequest, NotProposed, RaftregError, TooLarge
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
 from raftreg.http.middleware import BEGUN
-from raftreg.http.operation import DATACENTER, Flag, Param, Raw, operation
+from raftreg.http.operation import DATACENTER, PLAIN, Flag, Param, Raw, operation, undocumented
 from raftreg.http.reads.discovery import read_head_bytes
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_options import options_of, query_of
+from raftreg.schema.snapshots import CLUSTER_PATH, RestoredJson
 from raftreg.server.handlers import Context, Endpoints
 from raftreg.server.history.actors import actor_of
-from raftreg.server.snapshots.archive import Meta, check_format, extract_state, write_archive
+from raftreg.server.snapshots import identity
+from raftreg.server.snapshots.archive import (
+    Meta,
+    Verified,
+    check_format,
+    extract_state,
+    in_thread,
+    source_of,
+    write_archive,
+)
+from raftreg.server.snapshots.undo_files import UndoFiles
 
 PART_BYTES = 512 * 1024
 #: Attempts for a part, which may wait in vain while the server writes a large snapshot.
 PART_ATTEMPTS = 6
 SEND_BYTES = 256 * 1024
-_KEEP_TOKENS = Param("keep-tokens", "keep the current tokens, policies and roles", Flag)
+#: Lifetime of the caller's token, if a restore keeps it with more rights than it had.
+CALLER_MS = 86_400_000
+_RESTORE_QUERY = (
+    DATACENTER,
+    Param("keep-tokens", "keep the current tokens, policies and roles", Flag),
+    Param("replace-tokens", "take the tokens of another cluster, which locks hosts out", Flag),
+    Param("take-mesh-ca", "take the CA and the trust domain of the snapshot's mesh", Flag),
+    Param("report", "answer with a report instead of an empty body", Flag),
+)
+
+_log = structlog.get_logger("raftreg.server.snapshots")
 
 
 class Snapshots(Endpoints):
     """Endpoints to save and restore the whole state."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, undo_files: UndoFiles) -> None:
         super().__init__(context)
+        self._undo_files = undo_files
         # One snapshot at a time, since each needs disk space for the whole state.
         self._saving = asyncio.Lock()
         self._restoring = asyncio.Lock()
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
-        return [web.get("/v1/snapshot", self.save), web.put("/v1/snapshot", self.restore)]
+        return [
+            web.get("/v1/snapshot", self.save),
+            web.put("/v1/snapshot", self.restore),
+            web.get(CLUSTER_PATH, self.cluster),
+        ]
+
+    @undocumented(needs=Need(Resource.OPERATOR, Level.READ))
+    async def cluster(self, request: web.Request) -> Reply:
+        """Describe this cluster, for the question before a restore."""
+        await self._context.reads.ready(options_of(request))
+        own = identity.running_cluster(self._context.machine.state, self._context.replica.status())
+        return Reply(msgspec.json.encode(own))
 
     @operation(
         "Saves a snapshot of the whole state, as a backup",
@@ -78,34 +116,76 @@ class Snapshots(Endpoints):
         "Restores a snapshot, which replaces the whole state",
         tag="snapshot",
         needs=BY_HANDLER,
-        query=(DATACENTER, _KEEP_TOKENS),
+        query=_RESTORE_QUERY,
         body=Raw("application/x-gzip"),
+        answer=(RestoredJson, PLAIN),
+        also={409: "the tokens of another cluster's snapshot would lock this cluster's hosts out"},
     )
     async def restore(self, request: web.Request) -> Reply:
-        """Replace the whole state by that of an archive, through the log.
+        """Save the present state, and replace it by that of an archive, through the log.
 
         With `?keep-tokens` access control stays as it is, so that the tokens of this cluster go on
         after the restore of another cluster's archive. Otherwise audit mode does not open this: the
-        tokens in the archive would be valid later. The CAs of `authority_dir` always stay.
+        tokens in the archive would be valid later. Nor does it open `?take-mesh-ca`. The CAs of
+        `authority_dir` always stay.
         """
         options_of(request)
-        keep_acl = "keep-tokens" in query_of(request)
-        access = authorization_of(request)
-        access.require(Resource.ACL, "", Level.WRITE, strict=not keep_acl)
+        query = query_of(request)
+        if "keep-tokens" in query and "replace-tokens" in query:
+            raise InvalidRequest("keep-tokens and replace-tokens exclude each other")
+        is_strict = "keep-tokens" not in query or "take-mesh-ca" in query
+        authorization_of(request).require(Resource.ACL, "", Level.WRITE, strict=is_strict)
         limit = self._context.settings.http.snapshot_bytes_max
         async with self._restoring:
             with tempfile.TemporaryFile() as archive, tempfile.TemporaryFile() as state:
                 await _receive(request, archive, limit)
-                sha256 = await asyncio.to_thread(extract_state, archive, state, limit)
+                found = await asyncio.to_thread(extract_state, archive, state, limit)
                 await asyncio.to_thread(check_format, state)
-                await self._replicate(state, sha256, actor_of(request), keep_acl=keep_acl)
-        return Reply(b"", 200, TEXT)
+                source = await in_thread(partial(source_of, state))
+                await self._context.reads.read_index()
+                last = self._last_part(request, source, found)
+                report = await self._save_present(last)
+                await self._replicate(state, last, actor_of(request))
+        _log.info("snapshot_restored", **msgspec.structs.asdict(report))
+        return Reply(msgspec.json.encode(report)) if "report" in query else Reply(b"", 200, TEXT)
 
-    async def _replicate(
-        self, state: IO[bytes], sha256: str, actor: Actor, *, keep_acl: bool
-    ) -> None:
+    def _last_part(self, request: web.Request, source: Source, found: Verified) -> RestoreChunk:
+        """Decide what the restore takes besides the data. Raises `Conflict`."""
+        context, query = self._context, query_of(request)
+        state, caller = context.machine.state, actor_of(request).accessor
+        own = identity.running_cluster(state, context.replica.status())
+        saved = identity.saved_cluster(source, found.fields())
+        keep_acl = "keep-tokens" in query
+        if not keep_acl and "replace-tokens" not in query:
+            identity.refuse_lockout(state, source, caller, own, saved)
+        # A blank cluster has no identity to keep: it continues the cluster of the snapshot.
+        continues = not keep_acl and identity.is_blank(state)
+        return RestoreChunk(
+            restore_id=context.new_id(),
+            sequence=0,
+            data=b"",
+            last=True,
+            sha256=found.state_sha256,
+            keep_acl=keep_acl,
+            take_mesh_ca=continues or "take-mesh-ca" in query or state.level < OWN_IDENTITY,
+            is_copy=not continues and not own.is_same(saved),
+            caller=caller,
+            caller_until_ms=int(context.clock.wall() * 1000) + CALLER_MS,
+        )
+
+    async def _save_present(self, last: RestoreChunk) -> RestoredJson:
+        """Save the state for an undo. A failure is only reported: the restore may be its remedy."""
+        report = RestoredJson(took_mesh_ca=last.take_mesh_ca, server=self._context.settings.node)
+        try:
+            return replace(report, undo_file=str(await self._undo_files.save()))
+        except RaftregError as error:
+            return replace(report, undo_error=error.message)
+        except OSError as error:
+            return replace(report, undo_error=str(error))
+
+    async def _replicate(self, state: IO[bytes], last: RestoreChunk, actor: Actor) -> None:
         """Propose state.bin in parts; see `raftreg.core.snapshots.restore`."""
-        restore_id, sequence = self._context.new_id(), count()
+        restore_id, sequence = last.restore_id, count()
 
         def part(data: bytes = b"") -> RestoreChunk:
             return RestoreChunk(restore_id=restore_id, sequence=next(sequence), data=data)
@@ -114,7 +194,7 @@ class Snapshots(Endpoints):
             await self._propose(part(data), actor)
         while wants_empty_part(self._context.machine.state, restore_id):
             await self._propose(part(), actor)
-        await self._propose(replace(part(), last=True, sha256=sha256, keep_acl=keep_acl), actor)
+        await self._propose(replace(last, sequence=next(sequence)), actor)
 
     async def _propose(self, chunk: RestoreChunk, actor: Actor) -> None:
         for _ in range(PART_ATTEMPTS - 1):

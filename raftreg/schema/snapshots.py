@@ -1,0 +1,53 @@
+"""Descriptions of clusters, and the report of a restore."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+#: Route that answers with the `ClusterJson` of a running cluster.
+CLUSTER_PATH: Final = "/v1/internal/cluster"
+
+
+class ClusterJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """A cluster, or the one in which a snapshot was saved.
+
+    Attributes:
+        id: Its id. Only a recovery changes it.
+        name: Its public name as a datacenter; "" if it was never joined.
+        servers: Names of its servers.
+        marks: Ids of the cluster, of its servers, and of those that recoveries have replaced.
+        datacenters: Names of the joined datacenters.
+    """
+
+    id: str = msgspec.field(name="ID")
+    name: str
+    servers: tuple[str, ...]
+    marks: tuple[str, ...]
+    datacenters: tuple[str, ...]
+
+    def is_same(self, other: ClusterJson) -> bool:
+        """Return whether both describe one cluster, maybe at different times."""
+        return not set(self.marks).isdisjoint(other.marks)
+
+    def text(self) -> str:
+        """Name the cluster for people."""
+        facts = "; ".join(filter(None, (self.name, ", ".join(self.servers[:7]))))
+        return f"cluster {self.id[:8] or 'without id'}" + (facts and f" ({facts})")
+
+
+class RestoredJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """The report of a restore.
+
+    Attributes:
+        took_mesh_ca: The CA and the trust domain of the mesh are now those of the snapshot.
+        server: Name of the server that has `UndoFile`.
+        undo_file: Snapshot of the state before the restore; "" if none was saved.
+        undo_error: Why none was saved.
+    """
+
+    took_mesh_ca: bool = msgspec.field(name="TookMeshCA")
+    server: str
+    undo_file: str = ""
+    undo_error: str = ""
