@@ -316,12 +316,14 @@ class Lineage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         recovered_ms: Wall time of that recovery; 0 if there was none.
         replaces: Ids of the former clusters and of their members, the newest first.
         addresses: Raft addresses of these members, the newest first.
+        paused: Ids of the joins with other datacenters that an operator has not resumed since.
     """
 
     id: str = ""
     recovered_ms: int = 0
     replaces: tuple[str, ...] = ()
     addresses: tuple[str, ...] = ()
+    paused: tuple[str, ...] = ()
 
     def marks(self, members: Iterable[str]) -> tuple[str, ...]:
         """Return the ids of which any one in a `replaces` means this cluster.

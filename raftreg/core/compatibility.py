@@ -11,11 +11,13 @@ import msgspec
 from raftreg.core.access.invitations import HostAdmit, Invitation
 from raftreg.core.access.records import AclToken
 from raftreg.core.commands import KVOp, RestoreChunk
+from raftreg.core.datacenters.records import Terms
 from raftreg.core.levels import (
     ABSENCES,
     DATACENTERS,
     GRANTS,
     INVITATION_ADDRESSES,
+    NAMED_REPLACEMENTS,
     OWN_IDENTITY,
     READABLE_TREES,
     ROOT_DEADLINES,
@@ -28,7 +30,12 @@ _NESTED = (tuple, msgspec.Struct)
 #: New fields of commands and of replicated rows, by type and name, each with its level.
 FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
     AclToken: {"origin": GRANTS, "dormant": ABSENCES},
-    AuthoritySet: {"passive": 1, "now_s": ROOT_DEADLINES, "replaced_s": ROOT_DEADLINES},
+    AuthoritySet: {
+        "passive": 1,
+        "now_s": ROOT_DEADLINES,
+        "replaced_s": ROOT_DEADLINES,
+        "new_domain": OWN_IDENTITY,
+    },
     HostAdmit: {"keys_policy": GRANTS},
     Invitation: {
         "keys": GRANTS,
@@ -43,6 +50,7 @@ FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
         **dict.fromkeys(("take_mesh_ca", "is_copy", "caller", "caller_until_ms"), OWN_IDENTITY),
     },
     Root: {"trusted_until": ROOT_DEADLINES},
+    Terms: {"replaced": NAMED_REPLACEMENTS, "kept": NAMED_REPLACEMENTS},
 }
 #: From this level on, `at_level` changes nothing.
 ALL_FIELDS: Final = max(level for fields in FIELDS.values() for level in fields.values())

@@ -92,3 +92,5 @@ INVITATION_ADDRESSES: Final = 4
 #: A restore keeps the id of the cluster, the CA of its mesh, and the token of its caller. The mesh
 #: can get a new trust domain.
 OWN_IDENTITY: Final = 4
+#: An invitation names the datacenter that its holder may replace, whose grants then stay.
+NAMED_REPLACEMENTS: Final = 4

@@ -12,6 +12,7 @@ from raftreg.schema.access.joining import ADDRESSES_MAX, SERVICES_MAX, Address, 
 DATACENTERS_PATH: Final = "/v1/datacenters"
 INVITE_PATH: Final = "/v1/datacenters/invite"
 JOIN_PATH: Final = "/v1/datacenters/join"
+RESUME_PATH: Final = "/v1/datacenters/resume"
 #: Followed by a slash and the name of a joined datacenter.
 DATACENTER_PATH: Final = "/v1/datacenter"
 
@@ -33,19 +34,22 @@ class DatacenterGrantsBody(
     policies: _Policies | None = None
 
 
-class DatacenterInviteBody(DatacenterGrantsBody, frozen=True, kw_only=True):
+class DatacenterInviteBody(DatacenterGrantsBody, frozen=True, kw_only=True, omit_defaults=True):
     """The terms of one side of a join.
 
     Attributes:
         name: Public name of this datacenter. Default: its present one, or the setting `datacenter`.
         addresses: Addresses at which the other side reaches servers. Default: those of the servers.
-        replace: The other side may take the name of a joined datacenter.
+        replace: The other side may take the name of a joined datacenter. It then keeps the grants
+            that are missing here. In an invitation that needs `Replaces`, or a single datacenter.
+        replaces: The only datacenter that the holder of an invitation may replace.
         insecure: Neither side needs HTTPS or access control.
     """
 
     name: str = ""
     addresses: Annotated[tuple[Address, ...], Meta(max_length=ADDRESSES_MAX)] = ()
     replace: bool = False
+    replaces: str = ""
     insecure: bool = False
 
 
@@ -84,6 +88,8 @@ class DatacenterJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal")
         services, policies: The grants to it.
         addresses: Those of its servers.
         insecure: It was joined with `--insecure`.
+        paused: This cluster was recovered, and waits for `raftreg datacenter resume`.
+        ignored: It follows another cluster as this datacenter.
     """
 
     name: str
@@ -96,6 +102,8 @@ class DatacenterJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal")
     policies: tuple[str, ...]
     addresses: tuple[str, ...]
     insecure: bool
+    paused: bool = False
+    ignored: bool = False
 
 
 class DatacentersJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):

@@ -44,6 +44,7 @@ NOT_VISITED = {
     "it follows from the date and stored experiments; see tests/server/chaos": "*_between_kills_s",
     "servers compare the dates in their files; see tests/server/history": "server.history.file.*",
     "a value for Invitation.expires_ms": "server.datacenters.joining.TTL_MS",
+    "a value for AclToken.expires_ms": "server.snapshots.routes.CALLER_MS",
     "reported like the certificate below it": "tls.command._CA_DAYS",
 }
 #: Each visit checks all certificates.
@@ -113,6 +114,15 @@ async def next_backup(site):
     await eventually(scheduled)
     first = scheduled()
     return has_ended
+
+
+@deadline(7 * DAY_S, "*.undo_files.KEPT_S")
+async def state_before_a_restore(site):
+    saved = datetime.fromtimestamp(site.clock.wall(), UTC).strftime("%Y%m%dT%H%M%SZ")
+    path = site.servers[0].undo_dir / f"before-restore-000001-{saved}.snap"
+    path.parent.mkdir()
+    path.touch()
+    return missing(lambda: set(path.parent.iterdir()), path)
 
 
 async def vanish(site, node, **settings):

@@ -22,7 +22,7 @@ from raftreg.wording import counted
 from raftreg_cli.call import with_output
 from raftreg_cli.output import Output, confirm, show, yes_option
 from raftreg_cli.processes import process
-from raftreg_cli.processes.founding import has_cluster, raft_directory
+from raftreg_cli.processes.founding import has_cluster, paused_joins, raft_directory
 from raftreg_cli.processes.recovery import check_cluster_is_lost
 from raftreg_cli.processes.survivor import Survivor
 
@@ -71,7 +71,8 @@ def recover(config_file: Path | None, data_dir: str | None, yes: bool, output: O
         with _as_owner(directory):
             survivor.write()
     text = f"{survivor.server.name} is now a cluster of one. Start it, then let other servers join."
-    show(output, facts | {"recovered": True}, text)
+    facts |= {"recovered": True, "datacenters": sorted(state.datacenters)}
+    show(output, facts, "\n".join((text, *paused_joins(state))))
 
 
 def _settings(file: Path | None, data_dir: str | None) -> ServerSettings:

@@ -17,6 +17,7 @@ from raftreg.schema.datacenters import (
     DATACENTERS_PATH,
     INVITE_PATH,
     JOIN_PATH,
+    RESUME_PATH,
     DatacenterGrantsBody,
     DatacenterInviteBody,
     DatacenterJoinBody,
@@ -24,7 +25,7 @@ from raftreg.schema.datacenters import (
     DatacenterJson,
     DatacentersJson,
 )
-from raftreg.server.datacenters.outages import outage
+from raftreg.server.datacenters.outages import outage, remedy
 from raftreg_cli.call import Call, F, with_client
 from raftreg_cli.datacenters import text
 from raftreg_cli.lazy import LazyGroup
@@ -84,7 +85,10 @@ def _terms(command: F) -> F:
             "load balancer. Repeatable.  [default: all servers]",
         ),
         click.option(
-            "--replace", is_flag=True, help="Replace a joined datacenter that has the same name."
+            "--replace",
+            is_flag=True,
+            help="Replace a joined datacenter that has the same name. It keeps its services and "
+            "policies, unless new ones are given.",
         ),
         click.option(
             "--insecure", is_flag=True, help="Accept clusters without HTTPS or access control."
@@ -100,16 +104,28 @@ def datacenter() -> None:
     """Join this cluster with other datacenters, and set what they may do here."""
 
 
+def _fields(options: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of `DatacenterInviteBody` for the options that were given."""
+    options["addresses"] = options.pop("reached_at")
+    return {name: value for name, value in options.items() if value}
+
+
 @datacenter.command()
+@click.argument("replaces", metavar="[REPLACED]", required=False)
 @_terms
 @with_client
-async def invite(call: Call, /, reached_at: tuple[str, ...], **terms: Any) -> None:
+async def invite(call: Call, /, **terms: Any) -> None:
     """Print an invitation, with which another cluster runs `raftreg datacenter join`.
 
     That datacenter can then look up all services here; --service and --policy grant more. The
     invitation is a secret for one use. `raftreg invite revoke ID` revokes it.
+
+    With --replace, REPLACED is the only datacenter that the holder may replace. You can leave it
+    out while just one is joined.
     """
-    body = DatacenterInviteBody(addresses=reached_at, **terms)
+    if terms["replaces"] and not terms["replace"]:
+        raise click.UsageError("a name needs --replace. To name this datacenter, use --as NAME")
+    body = DatacenterInviteBody(**_fields(terms))
     response = await call.client.request("PUT", INVITE_PATH, json=body)
     made: InvitationJson = response.json(InvitationJson)
     if call.output is Output.TABLE:
@@ -119,6 +135,8 @@ async def invite(call: Call, /, reached_at: tuple[str, ...], **terms: Any) -> No
                 "invite again with --as NAME, such as --as east.",
                 err=True,
             )
+        if made.may_replace:
+            click.echo(printable(_whom_it_replaces(made.replaces)), err=True)
         step = (
             "raftreg datacenter join --insecure"
             if body.insecure
@@ -131,11 +149,20 @@ async def invite(call: Call, /, reached_at: tuple[str, ...], **terms: Any) -> No
     call.show(made, made.invitation)
 
 
+def _whom_it_replaces(name: str) -> str:
+    if name:
+        return f"Its holder may replace {name}, which keeps the grants that were not given here."
+    return (
+        "Warning: its holder may replace any joined datacenter, which then loses its grants. "
+        "`invite --replace NAME` prevents both."
+    )
+
+
 @datacenter.command()
 @click.argument("invitation")
 @_terms
 @with_client
-async def join(call: Call, /, invitation: str, reached_at: tuple[str, ...], **terms: Any) -> None:
+async def join(call: Call, /, invitation: str, **terms: Any) -> None:
     """Join this cluster with the datacenter that has printed INVITATION.
 
     With `-` the invitation is read from stdin, which keeps it out of the process list. The servers
@@ -150,7 +177,7 @@ async def join(call: Call, /, invitation: str, reached_at: tuple[str, ...], **te
             f"this invitation is for a {'person' if word.user else 'host'}: use it with `raftreg "
             "join`. `raftreg datacenter invite` prints one for a datacenter"
         )
-    body = DatacenterJoinBody(invitation=word.text(), addresses=reached_at, **terms)
+    body = DatacenterJoinBody(invitation=word.text(), **_fields(terms))
     response = await call.client.request("PUT", JOIN_PATH, json=body, wait_s=_JOIN_S)
     joined: DatacenterJoinedJson = response.json(DatacenterJoinedJson)
     own, other = joined.name, joined.other
@@ -169,12 +196,26 @@ async def list_(call: Call) -> None:
 
     AGE is the age of that server's copy of their catalog. A datacenter is down when that is 10 s.
     """
-    response = await call.client.request("GET", DATACENTERS_PATH)
-    found: DatacentersJson = response.json(DatacentersJson)
+    _show_list(call, (await call.client.request("GET", DATACENTERS_PATH)).json(DatacentersJson))
+
+
+@datacenter.command()
+@with_client
+async def resume(call: Call) -> None:
+    """Make this recovered cluster its datacenter again. Never run it in a drill.
+
+    After a recovery a cluster neither calls nor answers other datacenters. With this command they
+    follow it, unless the former servers still answer them. It waits up to 15 s, and lists them.
+    """
+    response = await call.client.request("PUT", RESUME_PATH, wait_s=_JOIN_S)
+    _show_list(call, response.json(DatacentersJson))
+
+
+def _show_list(call: Call, found: DatacentersJson) -> None:
     call.show(found, text.table(found.datacenters))
     for other in found.datacenters:
         if call.output is Output.TABLE and other.state == "down" and other.reason:
-            click.echo(f"Warning: {printable(outage(other))}.", err=True)
+            click.echo(printable(f"Warning: {outage(other)}. {remedy(other)}"), err=True)
 
 
 @datacenter.command()

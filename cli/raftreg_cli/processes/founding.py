@@ -6,17 +6,16 @@ import os
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import msgspec
-
 from raftreg.clock import SystemClock, new_id
 from raftreg.config import ServerSettings, join_host_port
 from raftreg.core.snapshots import decoding, encoding
-from raftreg.core.snapshots.recovery import make_successor
+from raftreg.core.snapshots.recovery import make_drill, make_successor
 from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.raft import offline
 from raftreg.raft.api import Server
 from raftreg.server.snapshots import archive
+from raftreg_cli.output import printable
 
 #: File in the Raft directory with the path of the backup from which it was founded.
 _SOURCE_FILE = "restored-from"
@@ -37,11 +36,6 @@ class Backup:
     saved_s: float
 
 
-class _Member(msgspec.Struct):
-    ID: str
-    Address: str
-
-
 def raft_directory(data_dir: str) -> Path:
     """Return the directory of a server's log and snapshots."""
     return Path(data_dir) / "raft"
@@ -56,29 +50,42 @@ def has_cluster(data_dir: str) -> bool:
     return offline.belongs_to_cluster(raft_directory(data_dir))
 
 
-def read_backup(path: Path) -> Backup:
+def read_backup(path: Path, *, drill: bool = False) -> Backup:
     """Read a backup, and make its state that of a cluster which replaces the saved one.
 
-    Its invitations are dropped, since they may have been used or revoked after the backup.
+    Its invitations are dropped, since they may have been used or revoked after the backup. The
+    cluster of a `drill` replaces nothing; see `make_drill`.
 
     Raises:
         InvalidRequest: The file can't be read, is damaged, or is no backup that this version knows.
     """
     try:
         backup = archive.read_backup(path, decoding.restore)
-        members = msgspec.convert(backup.meta["Configuration"]["Servers"], list[_Member])
     except OSError as error:
         raise InvalidRequest(f"can't read the backup {path}: {error.strerror}") from None
-    except (KeyError, TypeError, msgspec.ValidationError):
-        raise InvalidRequest(f"{path} does not list its servers: use another backup") from None
+    if not (members := archive.members_in(backup.meta)):
+        raise InvalidRequest(f"{path} does not list its servers: use another backup")
     backup.state.invitations.clear()
-    make_successor(
-        backup.state,
-        {member.ID: member.Address for member in members},
-        recovery_id=new_id(),
-        now_ms=int(SystemClock().wall() * 1000),
-    )
+    now_ms = int(SystemClock().wall() * 1000)
+    if drill:
+        make_drill(backup.state, cluster_id=new_id(), now_ms=now_ms)
+    else:
+        make_successor(backup.state, members, recovery_id=new_id(), now_ms=now_ms)
     return Backup(state=backup.state, authority=backup.authority, saved_s=backup.saved_s)
+
+
+def paused_joins(state: State) -> list[str]:
+    """Return lines that name the datacenters which a recovered state trusts, and the next step."""
+    lines = []
+    for row in state.datacenters.values():
+        policies = filter(None, map(state.acl.policies.get, row.terms.policies))
+        lines.append(
+            f"It trusts the datacenter {row.name}, which may call "
+            f"{', '.join(row.terms.services) or 'nothing'}, and has the policies: "
+            f"{', '.join(each.name for each in policies) or 'none'}."
+        )
+    step = "Remove those that are no longer joined, then run: sudo raftreg datacenter resume"
+    return [*map(printable, lines), step] if lines else []
 
 
 def found_cluster(settings: ServerSettings, state: State, *, source: str = "") -> None:

@@ -21,6 +21,7 @@ from raftreg_cli.processes.founding import (
     directory_taken,
     found_cluster,
     has_cluster,
+    paused_joins,
     raft_directory,
     read_backup,
     restored_from,
@@ -51,6 +52,8 @@ async def restore_once(settings: ServerSettings) -> None:
     await check_cluster_is_lost(settings, backup.state)
     found_cluster(settings, backup.state, source=source)
     _log.info("cluster_restored", backup=source, index=backup.state.index)
+    if lines := paused_joins(backup.state):
+        _log.warning("datacenters_paused", remedy=" ".join(lines))
 
 
 async def check_cluster_is_lost(

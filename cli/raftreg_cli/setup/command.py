@@ -98,12 +98,18 @@ def _host(layout: Layout, role: Role, chosen: Values) -> Host:
     metavar="FILE",
     help="Bootstrap the cluster from a backup, after the loss of its servers.",
 )
+@click.option(
+    "--drill",
+    is_flag=True,
+    help="Rehearse --restore. The original cluster and its peers notice nothing.",
+)
 @_host_options
 def init(
     directory: Path | None,
     chosen: Values,
     datacenter: str | None,
     backup: Path | None,
+    drill: bool,
     dry_run: bool,
     output: Output,
 ) -> None:
@@ -114,13 +120,15 @@ def init(
     """
     from raftreg_cli.setup import found  # noqa: PLC0415  # heavy; not for --help
 
+    if drill and backup is None:
+        raise click.UsageError("--drill needs --restore FILE")
     layout = _layout(directory, writes=not dry_run)
     host = _host(layout, Role.SERVER, chosen | ({"datacenter": datacenter} if datacenter else {}))
     if dry_run:
         _show_files(output, found.preview(host, backup))
         return
     with layout.locked():
-        word = process.run(found.found(host, backup))
+        word, notes = process.run(found.found(host, backup, drill=drill))
         summary = process.run(host.start(changed=word is not None))
     if word is None:
         _show_host(output, summary, layout)
@@ -136,6 +144,7 @@ def init(
         f"One server can't survive a failure. To add two: {program} invite --server --uses 2",
         "To add a host within 24 h, which may then register any service:",
         f"  {program} join {summary.invitation}",
+        *notes,
     ]
     show(output, summary, "\n".join(lines))
 

@@ -27,7 +27,14 @@ from raftreg.model import SERVER_SERVICE
 from raftreg.schema.access.joining import InviteBody, Welcome, Word
 from raftreg.server.access.invitations import check_can_admit, new_invitation, new_word
 from raftreg.tls.own_certificates import OwnCertificates, new_authority
-from raftreg_cli.processes.founding import found_cluster, has_cluster, read_backup, restored_from
+from raftreg_cli.processes.founding import (
+    Backup,
+    found_cluster,
+    has_cluster,
+    paused_joins,
+    read_backup,
+    restored_from,
+)
 from raftreg_cli.processes.recovery import check_cluster_is_lost
 from raftreg_cli.setup import systemd
 from raftreg_cli.setup.host import Host
@@ -44,11 +51,16 @@ def preview(host: Host, backup: Path | None) -> dict[str, str]:
     return host.preview(*_planned(host, read_backup(backup).state if backup else State(), {}))
 
 
-async def found(host: Host, backup: Path | None) -> Word | None:
+async def found(
+    host: Host, backup: Path | None, *, drill: bool = False
+) -> tuple[Word | None, list[str]]:
     """Write the files and the data of the first server.
 
+    A `drill` has the data and the tokens of the backup, but its own keys, and contacts no other
+    server.
+
     Returns:
-        An invitation for agents; None if the host has a cluster already.
+        An invitation for agents, or None if the host has a cluster; and lines about the backup.
 
     Raises:
         RaftregError: The host has other data, or the backup can't be used.
@@ -64,13 +76,14 @@ async def found(host: Host, backup: Path | None) -> Word | None:
             "them aside"
         )
     if host.is_set_up:
-        return None
-    saved = read_backup(backup) if backup else None
+        return None, []
+    saved = read_backup(backup, drill=drill) if backup else None
     state = saved.state if saved else State()
-    welcome, settings = _planned(host, state, new_authority() | (saved.authority if saved else {}))
+    authority = saved.authority if saved and not drill else {}
+    welcome, settings = _planned(host, state, new_authority() | authority)
     word = None
     if not is_founded:
-        if saved:
+        if saved and not drill:
             await _check_cluster_is_lost(host, welcome, state)
         secret = new_id()
         host.claim(settings, secret)
@@ -84,7 +97,17 @@ async def found(host: Host, backup: Path | None) -> Word | None:
         systemd.give_to_user(layout.data / "raft")
         systemd.give_to_user(layout.data)
     host.finish(welcome)
-    return word
+    return word, _drill_lines(saved) if saved and drill else paused_joins(state)
+
+
+def _drill_lines(saved: Backup) -> list[str]:
+    """Describe a drill, and what it has shown about a real recovery from its backup."""
+    return [
+        "This is a drill: it has its own id and CAs, no other datacenter, and replaces nothing.",
+        "The backup has the CAs of its servers, so their hosts would accept a real recovery."
+        if saved.authority
+        else "Warning: the backup has no CAs. After a real recovery all hosts must join again.",
+    ]
 
 
 def _planned(

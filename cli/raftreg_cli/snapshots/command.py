@@ -89,7 +89,7 @@ async def save(call: Call, file: Path, read: Read) -> None:
 )
 @yes_option
 @with_client
-async def restore(call: Call, file: Path, yes: bool, **choices: bool) -> None:
+async def restore(call: Call, /, file: Path, yes: bool, **choices: bool) -> None:
     """Replace the WHOLE registry with FILE. It is verified before anything is sent.
 
     On a terminal the command shows the cluster and the age of FILE, and asks for confirmation. A

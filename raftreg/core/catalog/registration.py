@@ -166,9 +166,13 @@ def set_liveness(state: State, command: SetLiveness, changes: Changes) -> bool:
     return True
 
 
-def end_leases(state: State, output: str) -> None:
-    """Make all hosts with a lease critical, and end their sessions. Nothing is published."""
-    changes = Changes()
+def end_leases(state: State) -> None:
+    """Make the hosts in a copy of another cluster critical, and end their sessions.
+
+    Otherwise callers would reach the original's services until the leases end. Nothing is
+    published.
+    """
+    changes, output = Changes(), "This host is of the cluster whose snapshot was restored"
     for name in list(state.catalog.nodes):
         if state.catalog.check(name, SERF_HEALTH) is not None:
             row = serf_health(name, alive=False, output=output)

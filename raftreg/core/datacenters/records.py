@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import Meta
@@ -57,6 +57,8 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         policies: Ids of the policies that limit the forwarded requests of the other side.
         addresses: Told to the other side, in place of those of the servers.
         replaces: The other side may take the name of a joined datacenter.
+        replaced: The only name that it may take in this way; "" for any.
+        kept: The fields "services" and "policies", if they stay those of `replaced`.
         insecure: Neither side needs HTTPS or access control.
     """
 
@@ -66,6 +68,8 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     addresses: tuple[str, ...] = ()
     replaces: bool = False
     insecure: bool = False
+    replaced: str = ""
+    kept: tuple[Literal["services", "policies"], ...] = ()
 
 
 class Datacenter(msgspec.Struct, frozen=True, kw_only=True):

@@ -51,6 +51,14 @@ def terms_of(state: State, secret_hash: bytes, now_ms: int) -> Terms | Refused:
     return Refused("forbidden", f"the invitation {fault}: {remedy}", 403)
 
 
+def terms_for(state: State, terms: Terms, name: str) -> Terms:
+    """Return the terms for the datacenter that has come with this name."""
+    old = state.datacenters.get(name) if name == terms.replaced else None
+    kept = {field: getattr(old.terms, field) for field in terms.kept} if old else {}
+    replaces = terms.replaces and terms.replaced in ("", name)
+    return replace(terms, replaces=replaces, replaced="", kept=(), **kept)
+
+
 def add_refusal(state: State, command: DatacenterAdd) -> Refused | None:
     """Return why a new datacenter is not added; None if it is."""
     if command.invitation is not None:
@@ -61,7 +69,8 @@ def add_refusal(state: State, command: DatacenterAdd) -> Refused | None:
     if row.name in (own, fold(command.setting)):
         return _conflict(f"both datacenters are named {row.name}: run both commands with --as NAME")
     if row.name in state.datacenters and not row.terms.replaces:
-        return _conflict(f"{own} is joined with {row.name} already: use --replace in {own}")
+        how = "" if command.invitation is None else f", as in `invite --replace {row.name}`"
+        return _conflict(f"{own} is joined with {row.name} already: use --replace in {own}{how}")
     if len(state.datacenters.keys() | {own, row.name}) > DATACENTERS_MAX:
         return _conflict(f"{own} knows {DATACENTERS_MAX} datacenters, which is the limit")
     return rename_refusal(state, own) or domain_refusal(state, row.profile)
@@ -81,7 +90,8 @@ def domain_refusal(state: State, profile: Profile) -> Refused | None:
     if profile.trust_domain in (state.connect.trust_domain, *(o.trust_domain for o in others)):
         return _conflict(
             f"the mesh of {profile.name} has the trust domain of another datacenter: a cluster "
-            "can't be joined with itself, or with a copy from its snapshot"
+            "can't be joined with itself. If one has its mesh CA from the other's snapshot, run "
+            "`raftreg mesh rotate-root --new-trust-domain` in that copy"
         )
     return None
 

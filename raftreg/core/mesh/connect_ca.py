@@ -116,12 +116,13 @@ class AuthoritySet(
     Attributes:
         previous: Id of the active root when the command was made, "" for none. If another root is
             active now, the command has no effect.
-        cluster_id: Names the trust domain. Only the first value counts.
+        cluster_id: Names the trust domain. Only the first value counts, but for `new_domain`.
         root: The new active root; None keeps the present one.
         leaf_ttl_s, root_ttl_s: Lifetimes in seconds; 0 keeps the present value.
         passive: See `Authority`; None keeps the present value.
         now_s: Seconds since the epoch; with 0, only cluster time counts.
         replaced_s: When roots without a deadline were replaced, by id; by default `now_s`.
+        new_domain: Take `cluster_id`, and trust only `root`: another cluster has the former keys.
     """
 
     previous: str
@@ -132,6 +133,7 @@ class AuthoritySet(
     passive: dict[str, PassiveValue] | None = None
     now_s: int = 0
     replaced_s: dict[str, int] = {}
+    new_domain: bool = False
 
 
 def change(
@@ -149,12 +151,14 @@ def change(
         return authority, Refused("invalid_ttl", "a lifetime is negative or too long", 400)
     if active is None and command.root is None:
         return authority, Refused("no_authority", "there is no root certificate yet", 400)
-    roots = authority.roots
+    roots, cluster_id = authority.roots, authority.cluster_id or command.cluster_id
     if command.root is not None:
+        if command.new_domain and command.cluster_id:
+            roots, cluster_id = (), command.cluster_id
         roots = _rotated(roots, command.root, index, time_ms)
     leaf_ttl_s = command.leaf_ttl_s or authority.leaf_ttl_s
     changed = Authority(
-        cluster_id=authority.cluster_id or command.cluster_id,
+        cluster_id=cluster_id,
         roots=still_trusted(roots, command, leaf_ttl_s, time_ms),
         leaf_ttl_s=leaf_ttl_s,
         root_ttl_s=command.root_ttl_s or authority.root_ttl_s,

@@ -12,10 +12,14 @@ from typing import Final
 import msgspec
 
 from raftreg.core.apply import apply
+from raftreg.core.catalog.registration import end_leases
 from raftreg.core.changes import Changes
 from raftreg.core.commands import SessionDestroy
+from raftreg.core.datacenters.writes import publish
+from raftreg.core.expiry import absences
 from raftreg.core.identity import IDENTITY, identity_entry
 from raftreg.core.kv.writes import ALL_KEYS
+from raftreg.core.mesh.connect_ca import Authority
 from raftreg.core.snapshots.lineage import lineage_of, put_lineage
 from raftreg.core.state import State
 from raftreg.model import LOCK_DELAY_S_MAX, Lineage
@@ -34,6 +38,8 @@ def make_successor(
 ) -> None:
     """Give a state a new identity, lineage and index, end all sessions, and delay all locks.
 
+    Its joins with other datacenters are paused: only an operator knows whether it is a drill.
+
     Args:
         state: Changed in place.
         members: Raft addresses of the lost cluster's servers, by id.
@@ -47,12 +53,31 @@ def make_successor(
         recovered_ms=max(now_ms, former.recovered_ms + 1),
         replaces=tuple(dict.fromkeys(marks))[:_MARKS_MAX],
         addresses=tuple(dict.fromkeys((*members.values(), *former.addresses)))[:_ADDRESSES_MAX],
+        paused=tuple(row.id for row in state.datacenters.values()),
     )
+    _begin(state, lineage, now_ms)
+
+
+def make_drill(state: State, *, cluster_id: str, now_ms: int) -> None:
+    """Do as `make_successor`, but for an unrelated cluster that replaces nothing (ADR 58).
+
+    It is joined with no datacenter, gets its own mesh CA, and sends no caller to the saved hosts.
+    """
+    state.datacenters.clear()
+    publish(state, "", Changes())
+    state.connect = Authority()
+    _begin(state, Lineage(id=cluster_id), now_ms)
+    end_leases(state)
+    absences.restart(state)
+
+
+def _begin(state: State, lineage: Lineage, now_ms: int) -> None:
+    """Give a state its lineage, an identity and an index, and void its locks."""
     by_clock = now_ms * _INDEXES_PER_MS
     state.index = by_clock if by_clock > state.index else state.index + _JUMP_MIN
     state.staging = None
     _void_locks(state)
-    state.config[IDENTITY] = identity_entry(recovery_id, index=state.index)
+    state.config[IDENTITY] = identity_entry(lineage.id, index=state.index)
     put_lineage(state, lineage)
     state.catalog.index = state.catalog.index_floor = state.index
 

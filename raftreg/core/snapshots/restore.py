@@ -101,7 +101,7 @@ def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes
     if caller is not None:
         _keep_caller(state, caller, last.caller_until_ms)
     if last.is_copy:
-        end_leases(state, "This host is of the cluster whose snapshot was restored")
+        end_leases(state)
     absences.restart(state)
     publish(state, public_name, changes)
     _delay_locks(state, delays)

@@ -190,7 +190,8 @@ class Cluster:
 
     def _lineage_fields(self) -> dict[str, Any]:
         lineage, node = self._lineage(), self._node
-        fields = {"lineage": msgspec.to_builtins(msgspec.structs.replace(lineage, addresses=()))}
+        told = msgspec.structs.replace(lineage, addresses=(), paused=())
+        fields = {"lineage": msgspec.to_builtins(told)}
         if not lineage.recovered_ms:
             return fields
         return fields | {

@@ -142,6 +142,7 @@ class InvitationJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal")
         used_by: Names of the hosts, or of the person, that have a token from it.
         datacenter: Public name of this datacenter, if it invites another one.
         servers: Its addresses that servers still have. Null if that is unknown, as for names.
+        replaces: The only datacenter that its holder may replace.
     """
 
     id: str = msgspec.field(name="ID")
@@ -159,6 +160,7 @@ class InvitationJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal")
     used_by: tuple[str, ...] = ()
     datacenter: str = ""
     servers: tuple[str, ...] | None = None
+    replaces: str = ""
 
 
 class JoinBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):

@@ -190,6 +190,7 @@ def invitation_json(
         used_by=tuple(sorted(used_by)),
         datacenter=row.datacenter.name if row.datacenter else "",
         servers=servers,
+        replaces=row.datacenter.replaced if row.datacenter else "",
     )
 
 

@@ -97,6 +97,7 @@ class Guests(Endpoints):
             index=feed.index,
             profile=profile if is_new else None,
             services=terms.services,
+            ignored=_is_other_cluster(request, self._row(request)),
         )
         return Reply(msgspec.json.encode(polled))
 
@@ -121,7 +122,7 @@ class Guests(Endpoints):
 
         Raises:
             PermissionDenied: See `_row`.
-            NoLeader, NotProposed: This server lags, or a recovery has replaced it.
+            NoLeader, NotProposed: This server lags, a recovery has replaced it, or see `_row`.
         """
         since = parse_uint(request.query.get(protocol.SINCE, "0"), "Invalid index")
         machine = self._context.machine
@@ -135,7 +136,13 @@ class Guests(Endpoints):
         return row
 
     def _row(self, request: web.Request) -> Datacenter:
-        """Return the sender. Raises `PermissionDenied` if no row has its name and secret."""
+        """Return the sender.
+
+        Raises:
+            PermissionDenied: No row has its name and secret, or it is another cluster than that of
+                the row. Such a cluster may poll: both sides may have been recovered.
+            NotProposed: The join is paused here.
+        """
         row = self._context.machine.state.datacenters.get(request.query.get(protocol.FROM, ""))
         sent = hash_secret(request.headers.get(TOKEN_HEADER, ""))
         if row is None or not hmac.compare_digest(row.secret_hash, sent):
@@ -143,6 +150,10 @@ class Guests(Endpoints):
                 "Permission denied: the other side has removed this datacenter, or has not "
                 "finished `raftreg datacenter join`"
             )
+        if row.id in self._remotes.own.lineage().paused:
+            raise NotProposed(protocol.paused_text(row.terms.name))
+        if request.path != POLL_PATH and _is_other_cluster(request, row):
+            raise PermissionDenied(f"Permission denied: {protocol.ignored_text(row.name)}")
         return row
 
     def _principal(self, request: web.Request) -> Principal:
@@ -172,3 +183,8 @@ class Guests(Endpoints):
             yield
         finally:
             self._open[key] -= 1
+
+
+def _is_other_cluster(request: web.Request, row: Datacenter) -> bool:
+    """Return whether a request has the secret of a datacenter, but is not from its cluster."""
+    return request.query.get(protocol.CLUSTER, "") not in ("", row.profile.lineage)

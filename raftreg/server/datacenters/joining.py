@@ -73,6 +73,7 @@ from raftreg.tls.fingerprints import with_sha256
 TTL_MS: Final = 3_600_000
 #: Time for the first contact with the other side.
 REACH_S = 6.0
+_UPGRADE: Final = "upgrade all servers, and remove feature_level_max from their settings"
 
 _invite_decoder = JsonDecoder[DatacenterInviteBody](DatacenterInviteBody)
 _join_decoder = JsonDecoder[DatacenterJoinBody](DatacenterJoinBody)
@@ -115,7 +116,8 @@ class DatacenterJoins(AclEndpoints):
     async def invite(self, request: web.Request) -> Reply:
         """Create an invitation for one use within an hour."""
         context, own = self._context, self._remotes.own
-        terms = await self._terms(request, await decoded_body(request, _invite_decoder))
+        body = await decoded_body(request, _invite_decoder)
+        terms = _replacing(await self._terms(request, body), body, self._replaced(body))
         secret, now_ms = bytes.fromhex(context.new_id().replace("-", "")), self._now_ms()
         word = Word(False, own.addresses(terms), context.settings.server_name, b"", secret)
         if own.has_https:
@@ -144,7 +146,9 @@ class DatacenterJoins(AclEndpoints):
     async def join(self, request: web.Request) -> Reply:
         """Let the other side add this datacenter, and then add that one."""
         body = await decoded_body(request, _join_decoder)
-        word, terms = _word(body.invitation), await self._terms(request, body)
+        word = _word(body.invitation)
+        terms = _replacing(await self._terms(request, body), body, word.datacenter)
+        terms = writes.terms_for(self._context.machine.state, terms, word.datacenter)
         admit = Admit(
             offer=await self._offer(terms),
             invitation=word.secret.hex(),
@@ -181,6 +185,7 @@ class DatacenterJoins(AclEndpoints):
         terms = writes.terms_of(state, invitation, now_ms)
         if isinstance(terms, Refused):
             raise RefusedByRules(terms)
+        terms = writes.terms_for(state, terms, name)
         offer = await self._offer(terms)
         row = self._row(admit.offer, terms, admit.invitation, admit.accepts, admit.sends)
         command = DatacenterAdd(
@@ -202,7 +207,7 @@ class DatacenterJoins(AclEndpoints):
         if not re.match(NAME_PATTERN, name):
             raise InvalidRequest(f"{quoted(name)} can't be used in DNS: choose a name with --as")
         if state.level < levels.DATACENTERS:
-            raise Conflict("upgrade all servers, and remove feature_level_max from their settings")
+            raise Conflict(_UPGRADE)
         if not body.insecure and not (own.has_https and self.table.settings.mode is Mode.ENFORCE):
             raise Conflict(
                 f"{name} needs enforced access control, and HTTPS with a ca_file and without "
@@ -215,12 +220,23 @@ class DatacenterJoins(AclEndpoints):
             services=body.services or (),
             policies=policy_ids(self.table, body.policies or ()),
             addresses=body.addresses,
-            replaces=body.replace,
+            replaces=body.replace or bool(body.replaces),
             insecure=body.insecure,
         )
         if not own.addresses(terms):
             raise Conflict(f"the API of {name} listens only on loopback: use --address")
         return terms
+
+    def _replaced(self, body: DatacenterInviteBody) -> str:
+        """Return whom an invitation may replace; "" for any. Raises `Conflict` or `NotFound`."""
+        state, name = self._context.machine.state, fold(body.replaces)
+        if name and name not in state.datacenters:
+            raise NotFound(f"no datacenter {quoted(name)}: see `raftreg datacenter list`")
+        if state.level < levels.NAMED_REPLACEMENTS:
+            if name:
+                raise Conflict(_UPGRADE)
+            return ""
+        return name or (next(iter(state.datacenters)) if len(state.datacenters) == 1 else "")
 
     async def _offer(self, terms: Terms) -> Offer:
         await self._issuer.ensure()
@@ -308,6 +324,14 @@ class DatacenterJoins(AclEndpoints):
                 f"{terms.name} can't reach {', '.join(addresses)}: open the port, or use "
                 f"--address ({reason_of(error)})"
             ) from error
+
+
+def _replacing(terms: Terms, body: DatacenterInviteBody, name: str) -> Terms:
+    """Limit `replaces` to a name, whose grants then stay unless the body has new ones."""
+    if not terms.replaces or not name:
+        return terms
+    kept = tuple(field for field in ("services", "policies") if getattr(body, field) is None)
+    return replace(terms, replaced=name, kept=kept)
 
 
 async def _ask(client: RegistryClient, admit: Admit, word: Word) -> Offer:

@@ -25,6 +25,21 @@ def outage(other: DatacenterJson) -> str:
     return f"datacenter {other.name} is {state(other)}{reason}"
 
 
+def remedy(other: DatacenterJson) -> str:
+    """Return the next step for a datacenter that is down."""
+    if other.paused:
+        return "If this cluster is no drill, run `sudo raftreg datacenter resume`."
+    if other.ignored:
+        return (
+            f"Stop the cluster that {other.name} follows. If this one is the real one and stays "
+            "ignored, run `raftreg datacenter invite` and `join` again, with --replace."
+        )
+    return (
+        f"Check that the servers here reach {', '.join(other.addresses)}. If it is gone for good, "
+        f"run `raftreg datacenter remove {other.name}`."
+    )
+
+
 def outages(others: Iterable[DatacenterJson]) -> Iterator[Problem]:
     """Yield a warning for each datacenter that is down."""
     for other in others:
@@ -33,8 +48,7 @@ def outages(others: Iterable[DatacenterJson]) -> Iterator[Problem]:
             yield Problem(
                 "datacenter_down",
                 f"The {outage(other)}. Lookups there {lookups}, and other requests to it fail.",
-                f"Check that the servers here reach {', '.join(other.addresses)}. If it is gone "
-                f"for good, run `raftreg datacenter remove {other.name}`.",
+                remedy(other),
                 warning=True,
                 subject=f"datacenter {other.name}",
                 settles=True,

@@ -7,7 +7,10 @@ from collections.abc import Iterator
 
 from raftreg.config.addresses import bracketed
 from raftreg.core.datacenters.records import ADDRESSES_MAX, Profile, Terms
-from raftreg.core.snapshots.lineage import lineage_of
+from raftreg.core.identity import IDENTITY
+from raftreg.core.levels import OWN_IDENTITY
+from raftreg.core.snapshots.lineage import LINEAGE, lineage_of
+from raftreg.model import ConfigEntry, Lineage
 from raftreg.server.access.invitations import ca_of
 from raftreg.server.cluster.server_list import listed_servers
 from raftreg.server.handlers import Context
@@ -28,6 +31,8 @@ class OwnProfile:
         self.is_known = not self.has_https
         self._context = context
         self._cas = ""
+        self._entry: ConfigEntry | None = None
+        self._lineage = Lineage()
 
     async def read_cas(self) -> None:
         """Read the CAs from their file. If that is missing, the former ones stay."""
@@ -35,6 +40,20 @@ class OwnProfile:
             cas = certificates_only(await asyncio.to_thread(ca_of, self._context.settings))
             if cas:
                 self._cas, self.is_known = cas.decode(), True
+
+    def lineage(self) -> Lineage:
+        """Return the lineage of this cluster."""
+        state = self._context.machine.state
+        entry = state.config.get(LINEAGE) or state.config.get(IDENTITY)
+        if entry is not self._entry:
+            self._entry, self._lineage = entry, lineage_of(state)
+        return self._lineage
+
+    def lasting_id(self) -> str:
+        """Return the id of this cluster; "" while a restore would change it."""
+        lineage = self.lineage()
+        is_lasting = lineage.recovered_ms or self._context.machine.state.level >= OWN_IDENTITY
+        return lineage.id if is_lasting else ""
 
     def get(self, terms: Terms) -> Profile:
         """Return the profile for the datacenter with these terms."""
@@ -45,7 +64,7 @@ class OwnProfile:
             addresses=self.addresses(terms),
             cas=self._cas,
             server_name=settings.server_name,
-            lineage=lineage_of(state).id,
+            lineage=self.lineage().id,
             trust_domain=state.connect.trust_domain,
             roots=tuple(root.certificate for root in state.connect.roots),
         )

@@ -23,6 +23,8 @@ POLL_PATH: Final = "/v1/internal/datacenter/poll"
 #: Name of the sender, and its `Datacenter.index` for the receiver.
 FROM: Final = "from-dc"
 SINCE: Final = "dc-index"
+#: Id of the sender's cluster, unless a restore could still change it.
+CLUSTER: Final = "from-cluster"
 #: The caller of a forwarded request: its `packed` rules, and the accessor of its token.
 RULES_HEADER: Final = "X-Raftreg-Rules"
 ACCESSOR_HEADER: Final = "X-Raftreg-Accessor"
@@ -78,6 +80,7 @@ class Polled(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         index: The present index.
         profile: None if the sender has named its `digest`.
         services: The services that the sidecars of the sender may call; None from version 0.4.
+        ignored: Another cluster than the sender's counts as its datacenter here.
     """
 
     epoch: Annotated[str, msgspec.Meta(max_length=64)] = ""
@@ -85,12 +88,23 @@ class Polled(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     index: Index = 0
     profile: Profile | None = None
     services: Services | None = None
+    ignored: bool = False
 
 
 def is_forwarded(method: str, route: str) -> bool:
     """Return whether a route, given by its path pattern, may be called across datacenters."""
     is_read = method in {"GET", "HEAD"}
     return route.startswith(_FORWARDED) or (is_read and route.startswith(_FORWARDED_READS))
+
+
+def paused_text(name: str) -> str:
+    """Return why a recovered datacenter with this name neither sends nor answers requests."""
+    return f"{name} was recovered, and waits for `raftreg datacenter resume`"
+
+
+def ignored_text(name: str) -> str:
+    """Return why the requests of a cluster that calls itself by this name are refused."""
+    return f"the other side follows another cluster as {name}"
 
 
 def digest(profile: Profile) -> str:

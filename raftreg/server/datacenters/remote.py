@@ -56,6 +56,7 @@ class Remote:
         rtt_s: Smoothed time of a poll; None while polls fail.
         announced: Unverified addresses from its own polls, if they are new.
         granted: Its services that the sidecars here may call; None while that is unknown.
+        is_ignored: It has answered that it follows another cluster as this datacenter.
         waits: Blocking queries at its servers.
         in_flight: Number of forwarded requests.
         buffered_bytes: Size of their incomplete responses.
@@ -72,17 +73,24 @@ class Remote:
         self.rtt_s: float | None = None
         self.announced: tuple[str, ...] = ()
         self.granted: tuple[str, ...] | None = None
+        self.is_ignored = False
         self.waits: dict[Wait, None] = {}
         self.in_flight = self.buffered_bytes = 0
         self._saved: SavedView | None = None
         self._wanted = asyncio.Event()
         self._polled = Polled()
         self._answered_s, self._answered_by, self._failure = self._now(), "", ""
+        self._led_s = self._answered_s  # of the last answer that a leader had confirmed
 
     @property
     def reason(self) -> str:
         """The likely cause of an old copy."""
         return self._failure or self.copy.problem or "its catalog is being copied"
+
+    @property
+    def is_paused(self) -> bool:
+        """True after a recovery of this cluster, until an operator resumes the join."""
+        return self.row.id in self._own.lineage().paused
 
     @property
     def is_silent(self) -> bool:
@@ -95,8 +103,12 @@ class Remote:
         return NoPathToDatacenter(self.name, text)
 
     def params(self) -> dict[str, ParamValue]:
-        """Return the query of all requests."""
-        return {protocol.FROM: self.row.terms.name, protocol.SINCE: self.row.index}
+        """Return the query of all requests. Raises `NoPathToDatacenter` while it `is_paused`."""
+        name = self.row.terms.name
+        if self.is_paused:
+            raise NoPathToDatacenter(self.name, protocol.paused_text(name))
+        cluster = self._own.lasting_id()
+        return {protocol.FROM: name, protocol.SINCE: self.row.index, protocol.CLUSTER: cluster}
 
     def use(self, row: Datacenter) -> None:
         """Apply a changed row of the same join."""
@@ -161,7 +173,8 @@ class Remote:
             try:
                 await self._poll()
             except RaftregError as error:
-                self.rtt_s, self._failure = None, reason_of(error)
+                paused = self.is_paused and protocol.paused_text(self.row.terms.name)
+                self.rtt_s, self._failure = None, paused or reason_of(error)
                 await asyncio.sleep(POLL_EVERY_S / 4)
             with suppress(TimeoutError):
                 async with asyncio.timeout(POLL_EVERY_S):
@@ -177,6 +190,10 @@ class Remote:
         if not self._polled.epoch:
             self._failure = "it has no leader"
             self.client.distrust(address)
+            return
+        self._led_s, self.is_ignored = self._answered_s, self._polled.ignored
+        if self.is_ignored:
+            self._failure = protocol.ignored_text(self.row.terms.name)
             return
         self.granted = self._polled.services
         self.copy.polled(asked_s, self._polled.epoch, self._polled.newest)
@@ -224,12 +241,18 @@ class Remote:
                 _log.warning("datacenter_not_updated", remote=self.name, reason=reason_of(error))
 
     async def _ask_announced(self) -> Polled:
-        """Poll the announced addresses. Only a server of the known CA gets the request."""
+        """Poll the announced addresses. Only a server of the known CA gets the request.
+
+        Another cluster is followed only if the known one has had no leader for `DOWN_S`.
+        """
         addresses, self.announced = self.announced, ()
         if addresses and addresses != self.row.profile.addresses:
             with suppress(RaftregError):
                 async with self._client(addresses) as client:
-                    return (await self._ask(client))[0]
+                    polled, _ = await self._ask(client)
+                is_same = polled.profile and polled.profile.lineage == self.row.profile.lineage
+                if is_same or self._now() - self._led_s >= DOWN_S:
+                    return polled
         return Polled()
 
     async def _write(self, profile: Profile, index: int) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable
 
 import msgspec
@@ -10,9 +11,11 @@ from aiohttp import web
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.access.table import AclTable
 from raftreg.core.changes import fold
-from raftreg.core.datacenters.directory import directory_of
+from raftreg.core.commands import ConfigSet
+from raftreg.core.datacenters.directory import DOWN_S, directory_of
 from raftreg.core.datacenters.records import DatacenterGrant, DatacenterRemove
 from raftreg.core.results import quoted
+from raftreg.core.snapshots.lineage import lineage_entry
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import Need
@@ -22,6 +25,7 @@ from raftreg.http.reply import TRUE, Reply
 from raftreg.schema.datacenters import (
     DATACENTER_PATH,
     DATACENTERS_PATH,
+    RESUME_PATH,
     DatacenterGrantsBody,
     DatacenterJson,
     DatacentersJson,
@@ -31,13 +35,16 @@ from raftreg.server.access.invitations import decoded_body
 from raftreg.server.datacenters.remote import Remote
 from raftreg.server.datacenters.remotes import Remotes
 from raftreg.server.handlers import Context
+from raftreg.server.history.actors import actor_of
 
+#: The other side follows a new address after it has missed the old ones for `DOWN_S`.
+RESUME_S = DOWN_S + 5
 _UNKNOWN = {404: "no such datacenter"}
 _grants_decoder = JsonDecoder[DatacenterGrantsBody](DatacenterGrantsBody)
 
 
 class DatacenterRoutes(AclEndpoints):
-    """Endpoints of `raftreg datacenter list`, `update` and `remove`."""
+    """Endpoints of `raftreg datacenter list`, `resume`, `update` and `remove`."""
 
     def __init__(self, context: Context, remotes: Remotes) -> None:
         super().__init__(context)
@@ -47,6 +54,7 @@ class DatacenterRoutes(AclEndpoints):
         """Return the routes."""
         return [
             web.get(DATACENTERS_PATH, self.list_all),
+            web.put(RESUME_PATH, self.resume),
             web.put(DATACENTER_PATH + "/{name}", self.update),
             web.delete(DATACENTER_PATH + "/{name}", self.remove),
         ]
@@ -61,6 +69,26 @@ class DatacenterRoutes(AclEndpoints):
         """List the datacenters, also without a leader."""
         del request
         await self._context.reads.ready(ReadOptions(consistency=Consistency.STALE))
+        return self._list()
+
+    @operation(
+        "Makes a recovered cluster its datacenter again, and lists the others",
+        tag="datacenter",
+        needs=WRITE,
+        answer=DatacentersJson,
+    )
+    async def resume(self, request: web.Request) -> Reply:
+        """Resume the joins that a recovery has paused, and wait a while for the contact."""
+        await self._read(request)
+        lineage = self._remotes.own.lineage()
+        if lineage.paused:
+            entry = lineage_entry(msgspec.structs.replace(lineage, paused=()))
+            await self._context.writes.propose(ConfigSet(entry=entry), actor_of(request))
+        remotes = self._remotes.nearest_first()
+        await asyncio.gather(*(each.confirm(RESUME_S) for each in remotes))
+        return self._list()
+
+    def _list(self) -> Reply:
         name = directory_of(self._context.machine.state.config).name or self._datacenter
         others = tuple(datacenter_json(each, self.table) for each in self._remotes.nearest_first())
         return Reply(msgspec.json.encode(DatacentersJson(name=name, datacenters=others)))
@@ -113,6 +141,8 @@ def datacenter_json(remote: Remote, table: AclTable) -> DatacenterJson:
         policies=tuple(policy.name for policy in policies),
         addresses=remote.row.profile.addresses,
         insecure=terms.insecure,
+        paused=remote.is_paused,
+        ignored=remote.is_ignored,
     )
 
 

@@ -132,6 +132,7 @@ class ConnectAuthority(Endpoints):
             web.get("/v1/connect/ca/roots", self.roots),
             web.get("/v1/connect/ca/configuration", self.configuration),
             web.put("/v1/connect/ca/configuration", self.configure),
+            web.put("/v1/connect/ca/trust-domain", self.change_domain),
             web.put("/v1/internal/connect/sign", self.sign),
         ]
 
@@ -209,6 +210,20 @@ class ConnectAuthority(Endpoints):
             passive=passive,
             request_id=await self._context.writes.id_of(request),
         )
+        return Reply(b"", kind=TEXT)
+
+    @operation(
+        "Makes a new trust domain with a new root",
+        tag="connect",
+        needs=Need(Resource.OPERATOR, Level.WRITE),
+        about="Not in Consul. All former certificates of the mesh become invalid at once.",
+        query=(DATACENTER,),
+        also={409: "the feature level is too low, or the root was changed at the same time"},
+    )
+    async def change_domain(self, request: web.Request) -> Reply:
+        """Part from another cluster that has the same mesh CA."""
+        request_id = await self._context.writes.id_of(request)
+        await self._issuer.change_domain(actor_of(request), request_id)
         return Reply(b"", kind=TEXT)
 
     def _next_root(

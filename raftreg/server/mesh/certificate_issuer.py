@@ -10,6 +10,7 @@ import structlog
 
 from raftreg.clock import Clock
 from raftreg.core.history.origin import Actor
+from raftreg.core.levels import OWN_IDENTITY
 from raftreg.core.mesh.connect_ca import Authority, AuthoritySet, PassiveValue, Root
 from raftreg.errors import Conflict, NotProposed, RaftregError
 from raftreg.raft.api import ReplicaAPI, RequestId
@@ -21,6 +22,7 @@ from raftreg.server.writes import Writes
 #: A root is replaced when the rest of its lifetime is at most this number of leaf lifetimes, or a
 #: third of the whole.
 LEAVES_LEFT: Final = 2
+_CHANGED: Final = "the active root was changed by another request: check it and try again"
 
 _log = structlog.get_logger("raftreg.server.certificate_issuer")
 
@@ -208,6 +210,27 @@ class CertificateIssuer:
             dated(command, self._machine.state, self._clock.wall()), actor, request_id
         )
         if outcome.result is not True:
-            raise Conflict("the active root was changed by another request: check it and try again")
+            raise Conflict(_CHANGED)
         if next_root and any(root.id == next_root.id for root in self.state.roots):
             _log.info("root_rotated", root=next_root.id, previous=active.id)
+
+    async def change_domain(self, actor: Actor, request_id: RequestId | None) -> None:
+        """Make a new trust domain with a new root. No former certificate stays valid.
+
+        Raises:
+            Conflict: The feature level is too low, or the root was changed at the same time.
+        """
+        await self._create()
+        await self._replica.read_index(self._timeout_s)
+        if self._machine.state.level < OWN_IDENTITY:
+            raise Conflict("upgrade all servers, and remove feature_level_max from their settings")
+        active, cluster_id = self.state.roots[0], self._new_id()
+        root = new_root(
+            cluster_id, now_s=self._clock.wall(), ttl_s=self.state.root_ttl_s, bits=active.key_bits
+        )
+        command = AuthoritySet(
+            previous=active.id, cluster_id=cluster_id, root=root, new_domain=True
+        )
+        if (await self._writes.propose(command, actor, request_id)).result is not True:
+            raise Conflict(_CHANGED)
+        _log.info("trust_domain_changed", trust_domain=self.state.trust_domain)

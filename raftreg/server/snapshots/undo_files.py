@@ -43,8 +43,8 @@ class UndoFiles:
     async def run(self) -> None:
         """Delete the files that are older than `KEPT_S`, until cancelled."""
         while self._directory is not None:
-            await asyncio.sleep(_CHECK_S)
             await asyncio.to_thread(self._files().expire, self._context.clock.wall() - KEPT_S)
+            await asyncio.sleep(_CHECK_S)
 
     def _files(self) -> BackupFiles:
         if self._directory is None:

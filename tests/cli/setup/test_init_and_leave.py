@@ -32,7 +32,7 @@ async def test_a_restore_that_is_refused_leaves_no_file(tmp_path, monkeypatch):
         return Found(majority=["s2"], refusing=[])
 
     backup = Backup(state=State(), authority={}, saved_s=0.0)
-    monkeypatch.setattr(found, "read_backup", lambda _: backup)
+    monkeypatch.setattr(found, "read_backup", lambda _, **__: backup)
     monkeypatch.setattr("raftreg_cli.processes.recovery.find_servers", find_servers)
     host = first_server(tmp_path)
     with pytest.raises(Conflict, match="s2 still has a majority"):

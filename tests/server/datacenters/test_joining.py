@@ -109,6 +109,39 @@ async def test_a_rebuilt_datacenter_needs_replace_and_the_former_one_is_refused(
     await eventually(lambda: "has removed this datacenter" in east.of(west).reason)
 
 
+async def test_a_replaced_join_keeps_the_grants_that_are_not_named(pair):
+    west, east = pair
+    for here, there in (pair, pair[::-1]):
+        await here.grant(there, 'key_prefix "" { policy = "read" }')
+        await here.admin("PUT", f"/v1/datacenter/{there.name}", {"Services": ["api"]})
+    before = west.of(east).row.terms, east.of(west).row.terms
+    _, joined = await west.use(await east.invite(Replace=True), Replace=True, Services=[])
+    assert (joined["ServicesThere"], joined["ServicesHere"]) == (["api"], [])
+    assert west.of(east).row.terms == replace(before[0], replaces=True, services=())
+    assert east.of(west).row.terms == replace(before[1], replaces=True)
+
+
+async def test_an_invitation_replaces_only_whom_it_names(pair, site):
+    (west, east), north, other = pair, await site("north"), await site("other")
+    await north.join(east, Services=["db"])
+    await east.admin("PUT", "/v1/datacenter/west", {"Services": ["api"]})
+    word = await east.invite(Replaces="west")
+    assert (await other.use(word, Name="north"))[0] == 409
+    assert (await other.use(word))[1]["ServicesThere"] == []
+    assert east.of(west).row.terms.services == ("api",)
+
+
+async def test_a_copy_with_the_same_mesh_ca_joins_with_a_new_trust_domain(site):
+    east, copy = await site("east"), await site("copy")
+    await east.json("GET", "/v1/connect/ca/roots")
+    async with east.http.get(f"{east.url}/v1/snapshot") as response:
+        await copy.json("PUT", "/v1/snapshot?take-mesh-ca", data=await response.read())
+    assert "--new-trust-domain" in (await copy.use(await east.invite()))[1]
+    await copy.json("PUT", "/v1/connect/ca/trust-domain")
+    assert len(copy.machine.state.connect.roots) == 1
+    await copy.join(east)
+
+
 async def test_a_cluster_joins_neither_itself_nor_under_a_second_name(pair, site):
     (west, _), south = pair, await site("south")
     assert "trust domain" in (await south.use(await south.invite(), Name="other"))[1]

@@ -16,19 +16,22 @@ from raftreg.clock import ManualClock, SystemClock
 from raftreg.config import ServerSettings
 from raftreg.config.authority import store_authority, write_authority
 from raftreg.config.backup import BackupSettings
-from raftreg.core import commands
+from raftreg.core import commands, levels
 from raftreg.core.access.host_tokens import host_admit
 from raftreg.core.access.invitations import Invitation
+from raftreg.core.apply import apply
 from raftreg.core.commands import KVOp, KVVerb
+from raftreg.core.datacenters.records import DatacenterAdd, DatacenterGrant, DatacenterRemove
 from raftreg.core.snapshots import decoding
 from raftreg.errors import NoLeader, RaftregError
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
 from raftreg.server.machine import RegistryMachine
-from raftreg.server.snapshots import backup_files, backups
+from raftreg.server.snapshots import archive, backup_files, backups
 from raftreg.server.snapshots.archive import read_backup
 from raftreg.server.snapshots.backups import CHANGES_S, OVERDUE_S, RETRY_S, BackupReport, Backups
 from tests.cli.processes.founding_rig import files_of, servers_in
+from tests.core.datacenters.test_writes import row_of
 from tests.server.conftest import running
 from tests.support.waiting import eventually, until
 
@@ -115,6 +118,18 @@ async def test_new_hosts_cause_one_extra_backup_that_pushes_no_other_out(host):
     host.restart()
     await host.after(INTERVAL_S - 6 * CHANGES_S)
     assert host.saved() == [2, 3, 0]
+
+
+async def test_joins_grants_and_removals_cause_a_backup(host):
+    await host.save(1)
+    host.machine.state.level = levels.NEWEST
+    added = DatacenterAdd(row=row_of("east"), setting="dc1")
+    granted = DatacenterGrant(name="east", services=("api",))
+    for command in (added, granted, DatacenterRemove(name="east")):
+        assert apply(host.machine.state, command, 0).result is True
+        await host.after(CHANGES_S)
+        saved = read_backup(max(host.directory.iterdir()), decoding.restore).state
+        assert saved.datacenters == host.machine.state.datacenters
 
 
 async def test_new_cas_cause_a_backup_even_across_a_restart(host):
@@ -286,7 +301,7 @@ async def test_the_file_of_a_crash_is_removed_at_the_start(host):
 
 async def test_a_stop_does_not_wait_for_the_backup(host, monkeypatch):
     began, may_go_on = threading.Event(), threading.Event()
-    monkeypatch.setattr(backups, "pause", lambda _: (began.set(), may_go_on.wait(60)))
+    monkeypatch.setattr(archive, "pause_thread", lambda _: (began.set(), may_go_on.wait(60)))
     host.put(b"1")
     async with asyncio.TaskGroup() as tasks:
         writing = tasks.create_task(host.backups.run())

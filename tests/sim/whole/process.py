@@ -300,6 +300,7 @@ class ServerProcess(Process):
             rng=rng,
             failed=lambda: replica.failed,
             copies_dir=self.directory / "datacenters",
+            undo_dir=self.directory / "undo",
         )
         return run_server_process(host)
 
