@@ -50,7 +50,7 @@ FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
         **dict.fromkeys(("take_mesh_ca", "is_copy", "caller", "caller_until_ms"), OWN_IDENTITY),
     },
     Root: {"trusted_until": ROOT_DEADLINES},
-    Terms: {"replaced": NAMED_REPLACEMENTS, "kept": NAMED_REPLACEMENTS},
+    Terms: dict.fromkeys(("replaced", "keeps_services", "keeps_policies"), NAMED_REPLACEMENTS),
 }
 #: From this level on, `at_level` changes nothing.
 ALL_FIELDS: Final = max(level for fields in FIELDS.values() for level in fields.values())

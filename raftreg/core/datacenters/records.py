@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta
@@ -58,7 +58,7 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         addresses: Told to the other side, in place of those of the servers.
         replaces: The other side may take the name of a joined datacenter.
         replaced: The only name that it may take in this way; "" for any.
-        kept: The fields "services" and "policies", if they stay those of `replaced`.
+        keeps_services, keeps_policies: These grants stay those of `replaced`.
         insecure: Neither side needs HTTPS or access control.
     """
 
@@ -69,7 +69,8 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     replaces: bool = False
     insecure: bool = False
     replaced: str = ""
-    kept: tuple[Literal["services", "policies"], ...] = ()
+    keeps_services: bool = False
+    keeps_policies: bool = False
 
 
 class Datacenter(msgspec.Struct, frozen=True, kw_only=True):

@@ -53,10 +53,16 @@ def terms_of(state: State, secret_hash: bytes, now_ms: int) -> Terms | Refused:
 
 def terms_for(state: State, terms: Terms, name: str) -> Terms:
     """Return the terms for the datacenter that has come with this name."""
-    old = state.datacenters.get(name) if name == terms.replaced else None
-    kept = {field: getattr(old.terms, field) for field in terms.kept} if old else {}
-    replaces = terms.replaces and terms.replaced in ("", name)
-    return replace(terms, replaces=replaces, replaced="", kept=(), **kept)
+    row = state.datacenters.get(name) if name == terms.replaced else None
+    old = terms if row is None else row.terms
+    return Terms(
+        name=terms.name,
+        services=(old if terms.keeps_services else terms).services,
+        policies=(old if terms.keeps_policies else terms).policies,
+        addresses=terms.addresses,
+        replaces=terms.replaces and terms.replaced in ("", name),
+        insecure=terms.insecure,
+    )
 
 
 def add_refusal(state: State, command: DatacenterAdd) -> Refused | None:

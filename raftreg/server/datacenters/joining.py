@@ -330,8 +330,8 @@ def _replacing(terms: Terms, body: DatacenterInviteBody, name: str) -> Terms:
     """Limit `replaces` to a name, whose grants then stay unless the body has new ones."""
     if not terms.replaces or not name:
         return terms
-    kept = tuple(field for field in ("services", "policies") if getattr(body, field) is None)
-    return replace(terms, replaced=name, kept=kept)
+    services, policies = body.services is None, body.policies is None
+    return replace(terms, replaced=name, keeps_services=services, keeps_policies=policies)
 
 
 async def _ask(client: RegistryClient, admit: Admit, word: Word) -> Offer:
