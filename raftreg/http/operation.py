@@ -30,6 +30,7 @@ from raftreg.http.access.permissions import UNDECLARED, Needs
 _Handler = TypeVar("_Handler", bound=Callable[..., Any])
 _ATTRIBUTE = "__raftreg_operation__"
 _NEEDS = "__raftreg_needs__"
+_SAFE = "__raftreg_safe__"
 
 #: An index or another unsigned 64-bit number.
 Unsigned = Annotated[int, Meta(ge=0, le=2**63 - 1)]
@@ -166,11 +167,17 @@ def describe(handler: _Handler, described: Operation) -> _Handler:
     return handler
 
 
-def undocumented(needs: Needs) -> Callable[[_Handler], _Handler]:
-    """Declare the permission that an internal route needs. The OpenAPI document leaves it out."""
+def undocumented(needs: Needs, *, safe: bool = False) -> Callable[[_Handler], _Handler]:
+    """Declare the permission that an internal route needs. The OpenAPI document leaves it out.
+
+    Args:
+        needs: The permission.
+        safe: The route only reads, whatever its method is.
+    """
 
     def mark(handler: _Handler) -> _Handler:
         setattr(handler, _NEEDS, needs)
+        setattr(handler, _SAFE, safe)
         return handler
 
     return mark
@@ -181,6 +188,11 @@ def needs_of(handler: Callable[..., Any]) -> Needs:
     described = operation_of(handler)
     needs: Needs | None = getattr(handler, _NEEDS, None) if described is None else described.needs
     return needs or UNDECLARED
+
+
+def is_safe(handler: Callable[..., Any]) -> bool:
+    """Return whether a route is declared as `safe`."""
+    return getattr(handler, _SAFE, False)
 
 
 def operation_of(handler: Callable[..., Any]) -> Operation | None:

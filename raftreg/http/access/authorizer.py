@@ -30,7 +30,7 @@ from raftreg.http.access.permissions import (
 from raftreg.http.access.url_tokens import UrlTokens
 from raftreg.http.connection_kind import connection_kind
 from raftreg.http.guard import SAFE_METHODS
-from raftreg.http.operation import needs_of
+from raftreg.http.operation import is_safe, needs_of
 
 TOKEN_HEADER: Final = "X-Consul-Token"
 #: Header of a refusal, and of requests that an agent forwards: source of the token, see `Token`.
@@ -286,7 +286,7 @@ class Authorizer:
             if token.source == "query":
                 self.url_tokens.count(request.remote or "")
             strict = _is_strict(request)
-            if request.method not in SAFE_METHODS and not self._own(token.secret):
+            if _may_change(request) and not self._own(token.secret):
                 try:
                     await self.catch_up(strict=strict)
                 except Excluded:
@@ -322,7 +322,7 @@ class Authorizer:
         Raises:
             NoLeader: This can't be confirmed.
         """
-        if request.method not in SAFE_METHODS or "stale" in request.query or not self.lags():
+        if _may_change(request) or "stale" in request.query or not self.lags():
             return False
         await self._confirm()
         return self.generation != generation
@@ -427,6 +427,10 @@ def index_min(access: Authorization, before: Rights, newest: int) -> int:
         newest: Index of the whole state.
     """
     return access.changed_index if access.rights is before else newest
+
+
+def _may_change(request: web.Request) -> bool:
+    return request.method not in SAFE_METHODS and not is_safe(request.match_info.handler)
 
 
 def _is_strict(request: web.Request) -> bool:

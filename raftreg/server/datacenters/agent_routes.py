@@ -51,7 +51,7 @@ class RemoteRowRoutes(Endpoints):
         """Return the routes."""
         return [web.post(ROWS_PATH + "{datacenter}", self.rows)]
 
-    @undocumented(needs=BY_HANDLER)
+    @undocumented(needs=BY_HANDLER, safe=True)
     async def rows(self, request: web.Request) -> Reply:
         """Answer a `RowsQuery`. Rows are not filtered, so it needs the permissions of a view."""
         caller, name = WaitingCaller(request), request.match_info["datacenter"]

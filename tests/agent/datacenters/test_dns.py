@@ -8,6 +8,7 @@ from raftreg.dns import responder
 from raftreg.dns.answer import Answerer
 from tests.agent.datacenters.conftest import READS
 from tests.server.access_rig import put_policy
+from tests.server.datacenters.leaderless import lose_leader
 from tests.support.waiting import LIMIT_S, eventually
 
 AT_N1 = "1 1 0 n1.node.east.consul. n1.node.east.consul.=10.0.0.1"
@@ -109,3 +110,14 @@ async def test_waiting_remote_lookups_leave_room_for_local_ones(host, monkeypatc
         assert await host.dig("b.service.east") == "SERVFAIL"
         assert await host.dig("local.query") == "NXDOMAIN"
         released.set()
+
+
+async def test_without_a_local_leader_the_agent_follows_the_copy(pair, host, monkeypatch):
+    west, east = pair
+    await host.sees("api.service.east", "10.0.0.1")
+    lose_leader(west, monkeypatch)
+    await eventually(lambda: not host.app.view.is_current)
+    await east.add("n2", "db", Address="10.0.0.2")
+    await host.sees("db.service.east", "10.0.0.2")
+    await east.admin("PUT", "/v1/catalog/deregister", {"Node": "n1"})
+    await host.sees("api.service.east", "NXDOMAIN")
