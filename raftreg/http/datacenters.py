@@ -11,9 +11,8 @@ from raftreg.core.changes import fold
 from raftreg.core.datacenters.directory import Directory
 from raftreg.http.error_responses import OtherDatacenter
 from raftreg.http.middleware import Handler
-from raftreg.http.request_options import ELSEWHERE
 
-#: Routes about the process that answers. Consul's clients add `?dc=` to all requests.
+#: Routes about the process that answers. They ignore `?dc=`, which clients add to all requests.
 _ABOUT_THIS_HOST: Final = (
     "/v1/agent/",
     "/v1/catalog/datacenters",
@@ -45,10 +44,9 @@ class DatacenterRouter:
     async def __call__(self, local: Handler, request: web.Request) -> web.StreamResponse:
         """Answer a request. `local` also checks the caller's permissions."""
         name = datacenter_of(request)
-        if name and not self._directory().is_own(name, self._setting):
-            if _is_about_a_datacenter(request):
-                return await self._elsewhere(request, fold(name), local)
-            request[ELSEWHERE] = True
+        is_other = name and not self._directory().is_own(name, self._setting)
+        if is_other and _is_about_a_datacenter(request):
+            return await self._elsewhere(request, fold(name), local)
         try:
             return await local(request)
         except OtherDatacenter as named:

@@ -6,12 +6,8 @@ import msgspec
 from aiohttp import web
 
 from raftreg.http.cache_control import read_cache_control
-from raftreg.http.error_responses import NoPathToDatacenter
 from raftreg.http.params import NO_QUERY, Query, ReadOptions, read_options
 from raftreg.http.reply import AGENT_HEADER
-
-#: Marks a request for a route of this host whose `?dc=` names another datacenter.
-ELSEWHERE = web.RequestKey("ELSEWHERE", bool)
 
 
 def query_of(request: web.Request) -> Query:
@@ -26,11 +22,8 @@ def options_of(request: web.Request) -> ReadOptions:
 
     Raises:
         InvalidRequest: An option is invalid.
-        NoPathToDatacenter: See `ELSEWHERE`.
     """
     options = read_options(query_of(request))
-    if options.dc and ELSEWHERE in request:
-        raise NoPathToDatacenter
     if options.cached:
         # Agents of earlier versions forward requests without the field, and only those whose client
         # wants newer data than their view has.

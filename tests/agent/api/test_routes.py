@@ -359,7 +359,5 @@ async def test_head_and_pretty(agent: Agent) -> None:
 
 
 async def test_what_is_not_supported_is_refused(agent: Agent) -> None:
-    """Ignoring a filter or another datacenter would give wrong data."""
+    """Ignoring a filter would give wrong data."""
     assert (await agent.ask("GET", "/v1/agent/services?filter=x")).status == 400
-    other = await agent.ask("GET", "/v1/agent/services?dc=other")
-    assert (other.status, other.text) == (500, "No path to datacenter")
