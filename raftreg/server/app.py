@@ -547,7 +547,7 @@ class RegistryServer:
             Catalog(context, self.external_ttls),
             Renewals(context),
             SharedKeyRoutes(context),
-            PreparedQueries(context, self.queries),
+            PreparedQueries(context, self.queries, remotes),
             CoordinateRoutes(context, self._coordinates),
             Transactions(context),
             Operator(context),

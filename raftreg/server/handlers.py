@@ -25,7 +25,7 @@ from raftreg.http.middleware import UNTIMED
 from raftreg.http.overload.signs import OverloadSigns
 from raftreg.http.params import DEFAULT_READ, ReadOptions, uncached
 from raftreg.http.reads.delta_streams import DeltaStreams
-from raftreg.http.reads.discovery import read_head_bytes
+from raftreg.http.reads.discovery import ReadHead, read_head_bytes
 from raftreg.http.reply import Reply, value_reply
 from raftreg.http.request_options import options_of
 from raftreg.raft.api import ReplicaAPI
@@ -205,13 +205,17 @@ class ReadRequest:
         self.check()
         return self._reads.state.index
 
-    def reply(self, index: int, body: Any) -> Reply:
-        """Return a JSON response with the headers of a read; see `value_reply` for the body."""
-        return value_reply(self._request, body, self.head(index), pretty=self.options.pretty)
+    def reply(self, index: int, body: Any, *sources: ReadHead) -> Reply:
+        """Return a JSON response with the headers of a read; see `value_reply` and `head`."""
+        head = self.head(index, *sources)
+        return value_reply(self._request, body, head, pretty=self.options.pretty)
 
-    def head(self, index: int) -> bytes:
-        """Return the header lines of the response."""
-        return read_head_bytes(index, self._reads.head(self.options)) + self.access.head()
+    def head(self, index: int, *sources: ReadHead) -> bytes:
+        """Return the header lines of the response. With further sources, the oldest one counts."""
+        oldest = self._reads.head(self.options)
+        for source in sources:
+            oldest = max(oldest, source, key=lambda head: head.last_contact_ms)
+        return read_head_bytes(index, oldest) + self.access.head()
 
 
 def visible_state(state: State, access: Authorization) -> State:

@@ -49,15 +49,7 @@ class Lookups:
             NoPathToDatacenter: The client does not accept the age of the copy.
         """
         request[REMOTE_INDEXES] = True
-        options, copy, is_confirmed = options_of(request), self.remote.copy, False
-        age_s = copy.known_age_s
-        is_expired = options.cached and options.max_age_s is not None and age_s > options.max_age_s
-        if options.consistency is Consistency.CONSISTENT or is_expired:
-            is_confirmed = not copy.is_down and await self.remote.confirm(CONSISTENT_S)
-            if not is_confirmed:
-                raise _too_old(self.remote)
-        elif options.consistency is Consistency.DEFAULT and not options.cached:
-            is_confirmed = copy.is_current and await self.remote.confirm(CONFIRM_S)
+        is_confirmed = await confirm_copy(self.remote, options_of(request))
         handlers = self._confirmed if is_confirmed else self._stale
         return await handlers[_stem(route_of(request))](request)
 
@@ -96,15 +88,40 @@ class _Source:
         return self._remote.copy.catalog
 
     def head(self, options: ReadOptions) -> ReadHead:
-        copy = self._remote.copy
-        age_s, is_consistent = copy.known_age_s, options.consistency is Consistency.CONSISTENT
-        age_ms = int(min(age_s * 1000, LAST_CONTACT_NEVER_MS))
-        if self._is_confirmed and (age_s <= CURRENT_S or not options.index):
-            effective = "consistent" if is_consistent else "leader"
-            return ReadHead(True, age_ms if options.index else 0, effective)
-        if is_consistent:
-            raise _too_old(self._remote)
-        return ReadHead(copy.leader_known, age_ms, "stale", age_s if options.cached else None)
+        return copy_head(self._remote, options, is_confirmed=self._is_confirmed)
+
+
+async def confirm_copy(remote: Remote, options: ReadOptions) -> bool:
+    """Wait until a copy is as new as a read asks for; return whether a leader has confirmed it.
+
+    Raises:
+        NoPathToDatacenter: The client does not accept the age of the copy.
+    """
+    copy, max_age_s = remote.copy, options.max_age_s
+    is_expired = options.cached and max_age_s is not None and copy.known_age_s > max_age_s
+    if options.consistency is Consistency.CONSISTENT or is_expired:
+        if copy.is_down or not await remote.confirm(CONSISTENT_S):
+            raise _too_old(remote)
+        return True
+    is_default = options.consistency is Consistency.DEFAULT and not options.cached
+    return is_default and copy.is_current and await remote.confirm(CONFIRM_S)
+
+
+def copy_head(remote: Remote, options: ReadOptions, *, is_confirmed: bool) -> ReadHead:
+    """Return the statement of age for a response from a copy, by the result of `confirm_copy`.
+
+    Raises:
+        NoPathToDatacenter: The read is consistent, and the copy became old while it waited.
+    """
+    copy = remote.copy
+    age_s, is_consistent = copy.known_age_s, options.consistency is Consistency.CONSISTENT
+    age_ms = int(min(age_s * 1000, LAST_CONTACT_NEVER_MS))
+    if is_confirmed and (age_s <= CURRENT_S or not options.index):
+        effective = "consistent" if is_consistent else "leader"
+        return ReadHead(True, age_ms if options.index else 0, effective)
+    if is_consistent:
+        raise _too_old(remote)
+    return ReadHead(copy.leader_known, age_ms, "stale", age_s if options.cached else None)
 
 
 def _too_old(remote: Remote) -> NoPathToDatacenter:

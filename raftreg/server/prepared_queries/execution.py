@@ -48,6 +48,7 @@ class Executed(msgspec.Struct, frozen=True):
         entries: The nearest first, or in random order.
         failovers: Number of failover targets that were tried.
         datacenter: That of the entries; "" for this one.
+        copies: The other datacenters whose copies decide the result.
     """
 
     query: PreparedQuery
@@ -55,6 +56,7 @@ class Executed(msgspec.Struct, frozen=True):
     entries: Sequence[ServiceEntry]
     failovers: int
     datacenter: str
+    copies: tuple[str, ...]
 
 
 class QueryRunner:
@@ -160,7 +162,8 @@ class QueryRunner:
             entries = self._sorted(entries, source)
         if limit > 0:
             entries = entries[:limit]
-        return Executed(query, found.service, entries, found.failovers, found.datacenter)
+        used = (found.datacenter,) if found.datacenter else found.searched
+        return Executed(query, found.service, entries, found.failovers, found.datacenter, used)
 
     def _sorted(self, entries: list[ServiceEntry], source: str) -> list[ServiceEntry]:
         """Sort by distance from a node. Instances on that node come first."""

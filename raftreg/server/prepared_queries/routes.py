@@ -18,6 +18,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.http.access.early_refusal import refuse_early
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
 from raftreg.http.operation import Flag, IdJson, Param, Unsigned, operation
+from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.catalog_queries import health_json
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_options import query_of
@@ -28,7 +29,10 @@ from raftreg.schema.fields import Fields
 from raftreg.schema.json import dumps
 from raftreg.server.access.base import CREATES, creates
 from raftreg.server.access.permissions import require_by_state
+from raftreg.server.datacenters.lookups import confirm_copy, copy_head
 from raftreg.server.datacenters.protocol import FROM
+from raftreg.server.datacenters.remote import Remote
+from raftreg.server.datacenters.remotes import Remotes
 from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.prepared_queries.execution import Executed, QueryClient, QueryRunner
 from raftreg.server.prepared_queries.json import (
@@ -57,11 +61,13 @@ class PreparedQueries(Endpoints):
     Args:
         context: The parts of the server.
         runner: Executes queries.
+        remotes: Has the copies to which queries fail over.
     """
 
-    def __init__(self, context: Context, runner: QueryRunner) -> None:
+    def __init__(self, context: Context, runner: QueryRunner, remotes: Remotes) -> None:
         super().__init__(context)
         self._runner = runner
+        self._remotes = remotes
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes. Names may contain slashes, so paths with a known end come first."""
@@ -204,18 +210,24 @@ class PreparedQueries(Endpoints):
         reading = ReadRequest(self._context, request)
         limit = _limit_of(request)
         index = await reading.ready()
-        is_remote = FROM in request.query
-        done = self._runner.execute(
+        is_remote, options = FROM in request.query, reading.options
+        confirmed: dict[Remote, bool] = {}
+        while done := self._runner.execute(
             request.match_info["id"],
             reading.access,
             QueryClient(agent_of(request), address_of(request), is_remote),
-            near=reading.options.near,
+            near=options.near,
             limit=limit,
             connect=_wants(request, "connect"),
-        )
-        if done is None:
-            return Reply(_NOT_FOUND, 404, TEXT, reading.head(index))
-        return reading.reply(index, self._executed(done, request.query["dc"] if is_remote else ""))
+        ):
+            used = [self._remotes.by_name[name] for name in done.copies]
+            if await _confirm_new(used, options, confirmed):
+                reading.check()
+                continue
+            heads = (copy_head(each, options, is_confirmed=confirmed[each]) for each in used)
+            body = self._executed(done, request.query["dc"] if is_remote else "")
+            return reading.reply(index, body, *heads)
+        return Reply(_NOT_FOUND, 404, TEXT, reading.head(index))
 
     @operation(
         "Shows the query that a name matches, with its template filled in",
@@ -254,6 +266,16 @@ class PreparedQueries(Endpoints):
             "Datacenter": done.datacenter or public_name or self._datacenter,
             "Failovers": done.failovers,
         }
+
+
+async def _confirm_new(
+    used: Iterable[Remote], options: ReadOptions, confirmed: dict[Remote, bool]
+) -> bool:
+    """Add the result of `confirm_copy` for each new datacenter; True if it may have waited."""
+    new = [each for each in used if each not in confirmed]
+    for each in new:
+        confirmed[each] = await confirm_copy(each, options)
+    return bool(new) and options.consistency is not Consistency.STALE
 
 
 def _remote_entry(entry: ServiceEntry, datacenter: str) -> ServiceEntry:
