@@ -85,5 +85,7 @@ ROOT_DEADLINES: Final = 4
 ABSENCES: Final = 4
 #: Servers and people can join although the table of tokens is full.
 OPERATORS_ALWAYS_JOIN: Final = 4
+#: The feed for another datacenter obeys its grant, and has an epoch of its own.
+EXPORTS: Final = 4
 #: An invitation has the addresses of its servers.
 INVITATION_ADDRESSES: Final = 4

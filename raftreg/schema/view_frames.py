@@ -5,7 +5,7 @@ Servers stream them (`raftreg.server.view`), and the saved view of an agent cons
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Any
 
@@ -90,12 +90,16 @@ def content_frames(
     )
 
 
-def catalog_frames(index: int, catalog: Catalog) -> Iterator[bytes]:
-    """Encode only the catalog, in the same way."""
+def catalog_frames(
+    index: int,
+    catalog: Catalog,
+    select: Callable[[Iterator[CatalogDelta]], Iterator[CatalogDelta]] = lambda rows: rows,
+) -> Iterator[bytes]:
+    """Encode only the catalog, in the same way. `select` may filter its rows."""
     rows = _catalog_rows(
         list(catalog.nodes.values()), list(catalog.all_services()), list(catalog.all_checks())
     )
-    encoded = batches(map(encode_row, rows), ROWS_PER_FRAME)
+    encoded = batches(map(encode_row, select(rows)), ROWS_PER_FRAME)
     return (frame({"kind": "deltas", "index": index, "deltas": batch}) for batch in encoded)
 
 

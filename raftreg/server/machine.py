@@ -74,6 +74,10 @@ class RegistryMachine:
         """
         self._listeners.append(listener)
 
+    def remove_listener(self, listener: Listener) -> None:
+        """Remove a listener of `on_change`. No listener may call this."""
+        self._listeners.remove(listener)
+
     def raise_level(self, level: int) -> None:
         """Set the feature level for the following commands.
 

@@ -12,6 +12,8 @@ from copy import copy
 from itertools import filterfalse
 from typing import Final, TypeVar
 
+from msgspec.structs import replace
+
 from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.core.catalog.frozen import frozen
 from raftreg.core.catalog.table import Catalog
@@ -40,6 +42,13 @@ def visible(catalog: Catalog, rights: Rights, *, only_notes: bool = False) -> Ca
         only_notes: Show all rows, but remember those that the caller may not read (audit mode).
     """
     return catalog if rights.reads_catalog else VisibleCatalog(catalog, rights, only_notes)
+
+
+def without_headers(row: Check) -> Check:
+    """Return a check for other datacenters: the headers in its definition may hold secrets."""
+    if "Header" not in row.definition:
+        return row
+    return replace(row, definition={k: v for k, v in row.definition.items() if k != "Header"})
 
 
 def visible_like(model: Catalog, catalog: Catalog) -> Catalog:
@@ -104,7 +113,7 @@ class VisibleCatalog(Catalog):
 
     def anew(self) -> VisibleCatalog:
         """See the function `unnoted`."""
-        return VisibleCatalog(self._complete, self._rights, self._only_notes)
+        return type(self)(self._complete, self._rights, self._only_notes)
 
     def freeze(self) -> None:
         """Read a copy of the complete catalog from now on; see `raftreg.core.catalog.frozen`."""
@@ -255,6 +264,31 @@ class VisibleCatalog(Catalog):
     def all_checks(self) -> list[Check]:
         """See `CatalogRows.all_checks`."""
         return self._only(self._complete.all_checks())
+
+
+class GuestCatalog(VisibleCatalog):
+    """The same for a caller in another datacenter, whose checks are `without_headers`."""
+
+    def _only(self, rows: Iterable[_R]) -> list[_R]:
+        shown = super()._only(rows)
+        return [without_headers(row) if isinstance(row, Check) else row for row in shown]
+
+    def check(self, node: str, check_id: str) -> Check | None:
+        """See `CatalogRows.check`."""
+        found = super().check(node, check_id)
+        return found and without_headers(found)
+
+    def checks_of_instance(self, node: str, service_id: str) -> list[Check]:
+        """See `CatalogRows.checks_of_instance`."""
+        return list(map(without_headers, super().checks_of_instance(node, service_id)))
+
+    def health_checks(self, instance: ServiceInstance) -> tuple[Check, ...]:
+        """See `CatalogRows.health_checks`."""
+        return tuple(map(without_headers, super().health_checks(instance)))
+
+    def scan_checks(self, status: Status | None) -> Iterator[Check | None]:
+        """See `CatalogRows.scan_checks`."""
+        return (row and without_headers(row) for row in super().scan_checks(status))
 
 
 class _Readable(dict[str, bool]):

@@ -19,9 +19,8 @@ PACKED_BYTES_MAX: Final = 24_000
 RULES_MAX: Final = 4_096
 _UNPACKED_BYTES_MAX: Final = 256 * 1024
 
-_LOOKUP_RULES: Final = tuple(
-    Rule(resource, "", True, Level.READ) for resource in (Resource.NODE, Resource.SERVICE)
-)
+_OF_LOOKUPS: Final = (Resource.NODE, Resource.SERVICE)
+_LOOKUP_RULES: Final = tuple(Rule(resource, "", True, Level.READ) for resource in _OF_LOOKUPS)
 _LOOKUPS: Final = Rights(_LOOKUP_RULES, Level.DENY)
 _Packed = tuple[Level, list[tuple[Resource, str, bool, Level]]]
 _decode = MsgpackDecoder[_Packed](_Packed).decode
@@ -50,6 +49,13 @@ def _packed(rights: Rights, only_lookups: bool) -> str:
 def granted(policies: tuple[frozenset[Rule], ...]) -> Rights:
     """Return the most that a datacenter with these policies may do. It never includes `acl`."""
     rules = (rule for each in policies for rule in each if rule.resource is not Resource.ACL)
+    return Rights((*_LOOKUP_RULES, *rules), Level.DENY)
+
+
+@memo("remote_rights", 8 * MIB)
+def granted_lookups(policies: tuple[frozenset[Rule], ...]) -> Rights:
+    """Return the part of `granted` that decides about services and nodes."""
+    rules = (rule for each in policies for rule in each if rule.resource in _OF_LOOKUPS)
     return Rights((*_LOOKUP_RULES, *rules), Level.DENY)
 
 

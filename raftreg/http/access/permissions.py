@@ -28,7 +28,7 @@ from raftreg.core.access.host_tokens import LOOKUPS_ON
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import Mode
 from raftreg.core.access.rights import EVERYTHING, UNNAMED, Level, Resource, Rights
-from raftreg.core.access.visible import forbidden_ends, named_by, visible
+from raftreg.core.access.visible import GuestCatalog, forbidden_ends, named_by, visible
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic
 from raftreg.core.kv.key_ranges import KeyRange, gaps, within
@@ -89,10 +89,12 @@ class View(NamedTuple):
     Attributes:
         rights: The caller's rights.
         hides: False in audit mode, which shows all rows.
+        is_guest: The caller is in another datacenter.
     """
 
     rights: Rights
     hides: bool
+    is_guest: bool = False
 
     @property
     def digest(self) -> str:
@@ -101,6 +103,8 @@ class View(NamedTuple):
 
     def of(self, catalog: Catalog) -> Catalog:
         """Return the catalog as the caller sees it."""
+        if self.is_guest:
+            return GuestCatalog(catalog, self.rights)
         return visible(catalog, self.rights, only_notes=not self.hides)
 
 
@@ -293,7 +297,13 @@ class Authorization:
     @property
     def key(self) -> View | None:
         """Part of the key of responses to this caller; None while access control is off."""
-        return None if self.principal is None else View(self.principal.rights, self._enforces)
+        principal = self.principal
+        return None if principal is None else View(principal.rights, self._enforces, self.is_guest)
+
+    @property
+    def is_guest(self) -> bool:
+        """True if the caller is in another datacenter, and access control is on."""
+        return self.principal is not None and self.principal.limit is not None
 
     @property
     def view(self) -> View | None:
@@ -301,7 +311,7 @@ class Authorization:
 
         Callers with equal views share responses.
         """
-        return None if self.reads_catalog else self.key
+        return None if self.reads_catalog and not self.is_guest else self.key
 
     def _note(self, missing: Missing) -> None:
         """Remember a hidden row. Several of a kind count as a missing right to their prefix."""

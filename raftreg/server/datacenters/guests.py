@@ -6,7 +6,7 @@ import hmac
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import cached_property, partial
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -17,7 +17,7 @@ from raftreg.core.access.records import hash_secret, row_topic
 from raftreg.core.datacenters.directory import ENTRY, TOPIC
 from raftreg.core.datacenters.records import Addresses, Datacenter
 from raftreg.core.datacenters.rights import granted, within
-from raftreg.errors import NoLeader, NotProposed
+from raftreg.errors import ConnectionLost, NoLeader, NotProposed
 from raftreg.http.access.authorizer import TOKEN, TOKEN_HEADER, Token
 from raftreg.http.access.permissions import PUBLIC, PermissionDenied
 from raftreg.http.error_responses import TooManyWatches
@@ -26,11 +26,10 @@ from raftreg.http.operation import undocumented
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import Reply
 from raftreg.server.datacenters import protocol
+from raftreg.server.datacenters.feeds import Feeds
 from raftreg.server.datacenters.protocol import FEED_PATH, POLL_PATH, Polled
 from raftreg.server.datacenters.remotes import Remotes
 from raftreg.server.handlers import Context, Endpoints
-from raftreg.server.view import ViewFeed
-from raftreg.server.view.writer import ViewWriter
 
 #: Open requests of one datacenter at this server: streams of the feed, and others.
 STREAMS_MAX: Final = 64
@@ -45,16 +44,9 @@ class Guests(Endpoints):
         super().__init__(context)
         self._remotes = remotes
         self._open: Counter[tuple[str, int]] = Counter()
+        self._feeds = Feeds(context)
         # From the join on, so that a stream can resume at a server that it has not used yet.
-        remotes.on_start = lambda: self._feed
-
-    @cached_property
-    def _feed(self) -> ViewFeed:
-        return ViewFeed(self._context.machine, self._context.feed.epoch, catalog_only=True)
-
-    @cached_property
-    def _writer(self) -> ViewWriter:
-        return ViewWriter(self._feed, self._context.replica.status, self._context.authorizer)
+        remotes.on_start = self._feeds.update
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes. Both check the secret themselves, also without access control."""
@@ -87,7 +79,7 @@ class Guests(Endpoints):
             await context.replica.read_index(CONFIRM_S)
         except NoLeader:
             return Reply(msgspec.json.encode(Polled()))
-        own, feed = self._remotes.own, self._feed
+        own, feed = self._remotes.own, self._feeds.of(self._row(request)).feed
         terms = self._row(request).terms
         profile = own.get(terms)
         is_new = own.is_known and protocol.digest(profile) != request.query.get("digest")
@@ -102,19 +94,21 @@ class Guests(Endpoints):
 
     @undocumented(needs=PUBLIC)
     async def feed(self, request: web.Request) -> web.StreamResponse:
-        """Stream the catalog, from a state that a leader has confirmed."""
+        """Stream the granted part of the catalog, from a state that a leader has confirmed."""
         row, query = await self._authenticate(request), request.query
         await self._context.replica.read_index(CONFIRM_S)
         request[UNTIMED] = True
         index = parse_uint(query.get("index", "0"), "Invalid index")
-        resumes_at = partial(self._feed.resumes_at, index, query.get("epoch", ""))
+        feed, writer = self._feeds.of(self._row(request))
+        resumes_at = partial(feed.resumes_at, index, query.get("epoch", ""))
 
         def check() -> float:
-            self._row(request)
+            if self._feeds.of(self._row(request)).feed is not feed:
+                raise ConnectionLost("the grant has changed")
             return 0
 
         with self._counted(row, STREAMS_MAX):
-            return await self._writer.respond(request, self._context.reads.hub, check, resumes_at)
+            return await writer.respond(request, self._context.reads.hub, check, resumes_at)
 
     async def _authenticate(self, request: web.Request) -> Datacenter:
         """Return the sender, also if it has just joined.

@@ -6,10 +6,11 @@ from msgspec.structs import replace
 
 from raftreg.core import txn
 from raftreg.core.access.rights import Resource
+from raftreg.core.access.visible import without_headers
 from raftreg.core.changes import Changes
 from raftreg.core.commands import CatalogVerb, KVOp, KVVerb, NodeOp, Txn
 from raftreg.core.kv.key_ranges import prefix_range
-from raftreg.core.results import TxnResult
+from raftreg.core.results import TxnItem, TxnResult
 from raftreg.core.state import State
 from raftreg.core.txn import Operation
 from raftreg.http.access.permissions import Authorization, PermissionDenied
@@ -80,9 +81,10 @@ class VisibleTxn:
     def result(self, access: Authorization, result: TxnResult) -> TxnResult:
         """Return the result of `command` as that of the whole transaction."""
         numbers = list(self._kept)
+        shown = (item for item in result.results if shows_item(access, item))
         return replace(
             result,
-            results=tuple(item for item in result.results if shows_item(access, item)),
+            results=tuple(map(_for_guest, shown) if access.is_guest else shown),
             errors=tuple(self._error(numbers[at], what) for at, what in result.errors),
         )
 
@@ -94,6 +96,10 @@ class VisibleTxn:
             assert isinstance(missing, TxnResult)
             what = missing.errors[0][1]
         return number, what
+
+
+def _for_guest(item: TxnItem) -> TxnItem:
+    return item if item.check is None else replace(item, check=without_headers(item.check))
 
 
 def _on_shown_keys(access: Authorization, state: State, part: KVOp) -> Operation | None:

@@ -70,7 +70,7 @@ class SharedContent:
             return False
         quarter = len(content.pieces) * ROWS_PER_FRAME // 4
         replay_rows_max = min(max(quarter, REPLAY_ROWS_MIN), REPLAY_ROWS_MAX)
-        if self._feed.catalog_only and now_s - content.completed_s > OUTDATED_S_MAX:
+        if self._feed.grant and now_s - content.completed_s > OUTDATED_S_MAX:
             replay_rows_max = 0
         replay_rows = self._feed.rows_total - content.rows_total
         return content.unencoded is not None or replay_rows <= replay_rows_max

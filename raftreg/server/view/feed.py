@@ -7,8 +7,10 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from raftreg.core.access.feed import AclDelta, present_row
+from raftreg.core.access.rights import Rights
 from raftreg.core.changes import ACL, ALL, Topic
 from raftreg.core.config.entries import OF_THE_MESH
+from raftreg.core.datacenters.export import Export
 from raftreg.core.state import State
 from raftreg.core.view.delta import CatalogDelta, ConfigDelta
 from raftreg.errors import TooLarge
@@ -56,20 +58,20 @@ class ViewFeed:
     Args:
         machine: Tells about changes.
         epoch: Returns the current epoch.
-        catalog_only: Leave out entries and access control, for other datacenters.
+        grant: The rights of other datacenters, whose feed has only an `Export` of the catalog.
 
     Attributes:
-        epoch, catalog_only: See the arguments.
+        epoch, grant: See the arguments.
         floor: The ring holds everything above this index.
         version: Another number after each change.
         rows_total: Number of changed rows so far.
     """
 
     def __init__(
-        self, machine: RegistryMachine, epoch: Callable[[], str], *, catalog_only: bool = False
+        self, machine: RegistryMachine, epoch: Callable[[], str], *, grant: Rights | None = None
     ) -> None:
         self.epoch = epoch
-        self.catalog_only = catalog_only
+        self.grant = grant
         self.version = 0
         self.rows_total = 0
         self._machine = machine
@@ -95,13 +97,17 @@ class ViewFeed:
     def content(self) -> Iterator[bytes]:
         """Return the frames of the whole content at `index`."""
         state = self.state
-        if self.catalog_only:
-            return catalog_frames(state.index, state.catalog)
+        if self._export is not None:
+            return catalog_frames(state.index, state.catalog, self._export.content)
         return content_frames(state.index, state.catalog, state.config, state.acl)
 
     def on_change(self, listener: Callable[[], None]) -> None:
         """Add a listener, which is called after each change of `version`."""
         self._listeners.append(listener)
+
+    def close(self) -> None:
+        """Stop following the state. No stream may be written afterwards."""
+        self._machine.remove_listener(self._changed)
 
     def resumes_at(self, index: int, epoch: str, acl_rows: int | None = None) -> int | None:
         """Return the index from which the ring continues a view; None if it can't.
@@ -154,22 +160,23 @@ class ViewFeed:
         self, topics: tuple[Topic, ...], deltas: tuple[CatalogDelta, ...], index: int
     ) -> None:
         """Add the changes of a log entry to the ring."""
-        if ALL in topics:
+        rows = deltas if self._export is None else self._export.changes(deltas)
+        if ALL in topics or rows is None:
             self._start_again(index)
             return
-        topics = () if self.catalog_only else topics
+        topics = topics if self._export is None else ()
         entries, acl = self._entries_of(topics), self._acl_rows_of(topics)
-        if not deltas and not entries and not acl:
+        if not rows and not entries and not acl:
             return
         try:
-            frames = [deltas_frame(index, deltas)] if deltas else []
+            frames = [deltas_frame(index, rows)] if rows else []
         except TooLarge:
             # Not several frames: an agent of version 0.3 would resume behind the first one.
             self._start_again(index)
             return
         if entries or acl:
             frames += [*config_frames(index, entries), *acl_frames(index, acl)]
-        self._add(index, b"".join(frames), len(deltas) + len(entries) + len(acl))
+        self._add(index, b"".join(frames), len(rows) + len(entries) + len(acl))
         self._trim()
         self._publish()
 
@@ -178,6 +185,7 @@ class ViewFeed:
         self._ring: list[_Block] = []
         self._ring_rows = self._ring_bytes = 0
         self.floor = index
+        self._export = None if self.grant is None else Export(self.grant, self.state.catalog)
         #: From this index up to `floor` no row has changed, unless one of access control is gone.
         self._unchanged_since = _last_change(self.state)
         self._acl_rows = acl_rows(self.state.acl)
