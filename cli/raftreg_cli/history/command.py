@@ -11,7 +11,7 @@ from raftreg.client.history.api import PAGE_SIZE_MAX
 from raftreg.client.history.records import Gap, Page, Record
 from raftreg.client.options import Read
 from raftreg.errors import RaftregError
-from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.history import reading
 from raftreg_cli.kv.slash import warn_of_slash
 from raftreg_cli.lazy import CreatingGroup
@@ -47,6 +47,7 @@ def history() -> None:
 @_limit_option
 @click.option("--follow", "-f", is_flag=True, help="Keep printing changes, until Ctrl-C.")
 @reads
+@in_datacenter
 @with_client
 @reading.reads_history
 async def list_(call: Call, /, limit: int, follow: bool, read: Read, **wanted: Any) -> None:
@@ -80,6 +81,7 @@ async def list_(call: Call, /, limit: int, follow: bool, read: Read, **wanted: A
 @click.argument("key")
 @_limit_option
 @reads
+@in_datacenter
 @with_client
 @reading.reads_history
 async def of_key(call: Call, key: str, limit: int, read: Read) -> None:

@@ -13,7 +13,7 @@ from raftreg.client.history.records import Actor, InstanceState, Why
 from raftreg.client.options import Consistency, Read
 from raftreg.errors import NotFound
 from raftreg.wording import counted
-from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.commands.lookup import unknown_service
 from raftreg_cli.history import reading
 from raftreg_cli.history.service_problems import doubt_of, problem_lines, service_problems
@@ -29,6 +29,7 @@ _MEANINGS: Final = {
 @click.command()
 @click.argument("service")
 @reads
+@in_datacenter
 @with_client
 @reading.reads_history
 async def why(call: Call, service: str, read: Read) -> None:
@@ -36,17 +37,22 @@ async def why(call: Call, service: str, read: Read) -> None:
 
     Also shows the problems of the service and of its hosts, instances and addresses that were
     removed in the last day, and this host's refused registrations. Exit code 4 for an unknown
-    service, and 1 if the history has a gap; problems do not change it.
+    service, and 1 if the history has a gap; problems do not change it. Another datacenter
+    tells neither its problems nor who made a change.
     """
     if not service:
         raise click.UsageError("SERVICE is empty")
     found = await reading.from_any_server(call.client.history.why, service, read=read)
-    refusals = await _refusals(call)
-    hosts = (each.node for each in found.instances if each.state != "removed")
-    listed = await service_problems(call.client, service, hosts)
+    refusals, listed, doubt = [], None, "The problems of another datacenter are not shown."
+    if not call.client.datacenter:
+        hosts = (each.node for each in found.instances if each.state != "removed")
+        refusals, listed = (
+            await _refusals(call),
+            await service_problems(call.client, service, hosts),
+        )
+        doubt = doubt_of(listed)
     problems = [each for each in (listed.problems if listed else ()) if str(each) not in refusals]
     refused, told = _shown(call, refusals), _shown(call, problem_lines(problems))
-    doubt = doubt_of(listed)
     if found.instances:
         more = {"Refused": refused, "Problems": problems, "ProblemsComplete": not doubt}
         call.show(msgspec.to_builtins(found) | more, "\n".join((*_lines(found), *told, *refused)))

@@ -17,12 +17,13 @@ from raftreg.client.options import ParamValue
 from raftreg.client.records import duration_text
 from raftreg.client.transport.progress import Progress
 from raftreg.core.access.principals import Principals
-from raftreg.core.access.rights import EVERYTHING
+from raftreg.core.access.rights import EVERYTHING, Level, Rights
 from raftreg.core.datacenters.rights import packed
 from raftreg.errors import ACL_NOT_FOUND, RaftregError, TooLarge, UnknownOutcome
-from raftreg.http.access.permissions import PermissionDenied
+from raftreg.http.access.permissions import PUBLIC, PermissionDenied
 from raftreg.http.error_responses import NoPathToDatacenter, TooManyWatches
 from raftreg.http.middleware import UNTIMED
+from raftreg.http.operation import needs_of
 from raftreg.http.reads.delta_streams import BEAT_S, relay, wants_events
 from raftreg.http.reads.source_age import Wait
 from raftreg.http.reply import JSON, TEXT, header, wants_gzip
@@ -30,6 +31,7 @@ from raftreg.http.request_options import options_of
 from raftreg.remote.forwarding.current_server import Moved
 from raftreg.remote.forwarding.responses import ServerResponse
 from raftreg.schema import json
+from raftreg.server.datacenters.callers import confirm_rights
 from raftreg.server.datacenters.protocol import ACCESSOR_HEADER, RULES_HEADER, reason_of
 from raftreg.server.datacenters.remote import Remote
 from raftreg.server.handlers import Context
@@ -51,6 +53,7 @@ _OPAQUE: Final = (KV_PREFIX, "/v1/event/")
 #: Fields in which Consul's clients send their token, and the objects that may have them.
 _SECRETS: Final = frozenset({"token", "writerequest"})
 _NESTED: Final = frozenset({"service", "check", "checks", "node", "connect", "sidecarservice"})
+_NOTHING: Final = Rights((), Level.DENY)
 
 
 class _Attempts(Progress):
@@ -90,10 +93,10 @@ class Forwarding:
             TooManyWatches: Too many requests wait for this datacenter.
         """
         remote, authorizer = self._remote, self._context.authorizer
-        if authorizer.is_on:
-            await authorizer.catch_up()
-            await authorizer.authorize(authorizer.token_of(request))
         is_read = request.method in {"GET", "HEAD"}
+        if self._checks_token(request):
+            await (confirm_rights(self._context, request) if is_read else authorizer.catch_up())
+            await authorizer.authorize(authorizer.token_of(request))
         body = b"" if is_read else await _body(request)
         if remote.is_silent:
             raise remote.silence()
@@ -114,11 +117,14 @@ class Forwarding:
         if count >= count_max:
             raise TooManyWatches(f"{count} requests wait for {self._remote.name} already")
 
+    def _checks_token(self, request: web.Request) -> bool:
+        return self._context.authorizer.is_on and needs_of(request.match_info.handler) is not PUBLIC
+
     def _caller(self, request: web.Request) -> dict[str, str]:
         """Return the headers that describe the caller. Raises `AclNotFound` or `TooLarge`."""
         authorizer = self._context.authorizer
-        rights, accessor, only_lookups = EVERYTHING, "", False
-        if authorizer.is_on:
+        rights, accessor, only_lookups = _NOTHING if authorizer.is_on else EVERYTHING, "", False
+        if self._checks_token(request):
             here = authorizer.authorization(authorizer.token_of(request)).principal
             assert here is not None
             accessor = here.accessor
@@ -158,7 +164,16 @@ class Forwarding:
         if response.status == 403 and ACL_NOT_FOUND.encode() in response.body:
             # Clients would discard their token, which the other side has never seen.
             raise PermissionDenied(f"Permission denied: {self._remote.name} has refused a token")
+        if response.status == 403 and self._is_local(caller[ACCESSOR_HEADER]):
+            refusal = reason_of(PermissionDenied(response.body.decode(errors="replace")))
+            raise PermissionDenied(
+                f"{refusal}; it is a Local token, which permits only lookups there"
+            )
         return response
+
+    def _is_local(self, accessor: str) -> bool:
+        token = self._context.machine.state.acl.tokens.get(accessor)
+        return token is not None and token.local
 
     async def _write(self, request: web.Request, body: bytes) -> web.StreamResponse:
         caller = self._caller(request)
@@ -189,7 +204,7 @@ class Forwarding:
             with suppress(*((Moved,) if now() < until_s else ())):
                 async with Wait(self._remote.waits):
                     response = await self._send(request, caller, wait_s=left_s)
-                await self._context.authorizer.catch_up()
+                await confirm_rights(self._context, request)
                 if self._caller(request) == caller:
                     return _reply(request, response)
 
@@ -199,7 +214,7 @@ class Forwarding:
 
         async def permitted(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
             async for chunk in chunks:
-                await self._context.authorizer.catch_up()
+                await confirm_rights(self._context, request)
                 if self._caller(request) != caller:
                     return
                 yield chunk

@@ -38,7 +38,8 @@ _FORWARDED: Final = tuple(
         *("status/", "internal/ui/"),
     )
 )
-_FORWARDED_READS: Final = "/v1/config/"
+_FORWARDED_READS: Final = ("/v1/config/", "/v1/history/why/")
+_TIMELINE: Final = "/v1/history"
 
 _Secret = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}\Z")]
 
@@ -89,8 +90,9 @@ class Polled(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 def is_forwarded(method: str, route: str) -> bool:
     """Return whether a route, given by its path pattern, may be called across datacenters."""
-    is_read = method in {"GET", "HEAD"}
-    return route.startswith(_FORWARDED) or (is_read and route.startswith(_FORWARDED_READS))
+    if method in {"GET", "HEAD"} and (route == _TIMELINE or route.startswith(_FORWARDED_READS)):
+        return True
+    return route.startswith(_FORWARDED)
 
 
 def digest(profile: Profile) -> str:

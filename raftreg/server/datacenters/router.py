@@ -10,6 +10,7 @@ from raftreg.core.datacenters.directory import Directory, directory_of
 from raftreg.http.access.permissions import PermissionDenied
 from raftreg.http.datacenters import DatacenterRouter
 from raftreg.http.middleware import Handler, admitted, route_of
+from raftreg.server.datacenters.callers import try_to_confirm_rights
 from raftreg.server.datacenters.forwarding import Forwarding
 from raftreg.server.datacenters.guests import Guests
 from raftreg.server.datacenters.lookups import Lookups
@@ -54,5 +55,6 @@ class ServerRouter:
             return await forwarding.handle(request)
         await self._remotes.copy_of(name)
         if context.authorizer.is_on:
+            await try_to_confirm_rights(context, request)
             return await admitted(context.authorizer, lookups.handle, request)
         return await lookups.handle(request)

@@ -20,7 +20,7 @@ from tests.support.waiting import eventually
 KEYS = 'key_prefix "" { policy = "write" }'
 OPEN = re.compile(
     r"\w+ /v1/(kv|txn|session|event|query|catalog|health|coordinate|status|internal/ui)\b"
-    r"|GET /v1/config/"
+    r"|GET /v1/(config/|history$|history/why/)"
 )
 
 
@@ -61,7 +61,8 @@ async def test_local_tokens_and_policies_stay_local(trusting, valid_in, local, s
     west, _ = trusting
     await west.admin("PUT", "/v1/acl/policy", {"Name": "p", "Rules": KEYS, "Datacenters": valid_in})
     made = await west.admin("PUT", "/v1/acl/token", {"Policies": [{"Name": "p"}], "Local": local})
-    assert (await west.ask("PUT", "/v1/kv/a?dc=east", **by(made["SecretID"])))[0] == status
+    found, text, _ = await west.ask("PUT", "/v1/kv/a?dc=east", **by(made["SecretID"]))
+    assert (found, "it is a Local token" in str(text)) == (status, local)
 
 
 async def test_no_route_answers_locally_and_no_secret_crosses(trusting):

@@ -128,3 +128,27 @@ async def test_a_prepared_query_fails_over_and_tries_a_lost_datacenter_last(pair
     assert (await south.json("GET", "/v1/query/q/execute?dc=west"))["Nodes"] == []
     await west.add("n1", "api")
     assert await served_by() == (["dc1"], "dc1")
+
+
+async def test_a_failover_query_has_every_earlier_write(pair):
+    west, east = pair
+    query = {"Name": "q", "Service": {"Service": "db", "Failover": {"NearestN": 1}}}
+    await west.admin("POST", "/v1/query", query)
+    for number in range(1, 6):
+        await east.add(f"n{number}", "db")
+        _, found, response = await west.ask("GET", "/v1/query/q/execute?consistent", **ADMIN)
+        assert (len(found["Nodes"]), response.headers[CONSISTENCY]) == (number, "consistent")
+
+
+@pytest.mark.parametrize("path", [API, "/v1/session/list?dc=east"])
+async def test_a_follower_confirms_the_rights_of_a_default_read(pair, path):
+    west, _ = pair
+    caller = by(await token(west, ""))
+    accessor = (await west.json("GET", "/v1/acl/token/self", **caller))["AccessorID"]
+
+    async def catch_up(_):
+        del west.replica.read_index
+        await west.admin("DELETE", f"/v1/acl/token/{accessor}")
+
+    west.server.authorizer.lags, west.replica.read_index = lambda: True, catch_up
+    assert (await west.ask("GET", path, **caller))[0] == 403
