@@ -125,10 +125,12 @@ TEMPLATES: Final[Mapping[str, tuple[Rule, ...]]] = {
 }
 
 
-def expanded(grants: Grants, *names: str) -> Iterator[Rule]:
+def expanded(grants: Grants, *names: str, is_own: bool = True) -> Iterator[Rule]:
     """Return the rules of identities and templated policies, without those of linked policies.
 
     Rules that are not for the datacenter with these names are left out, as are unknown templates.
+    A template that lists no datacenters means a host of the token's own datacenter. So its rules
+    for that host are left out too, unless `is_own`.
     """
     for service in grants.service_identities:
         if is_valid_in(service.datacenters, *names):
@@ -138,7 +140,13 @@ def expanded(grants: Grants, *names: str) -> Iterator[Rule]:
             yield from _node(node.name)
     for templated in grants.templated_policies:
         if is_valid_in(templated.datacenters, *names):
-            yield from rules_of_template(templated)
+            rules = rules_of_template(templated)
+            has_hosts = is_own or templated.datacenters
+            yield from (rule for rule in rules if has_hosts or not _names_a_host(rule))
+
+
+def _names_a_host(rule: Rule) -> bool:
+    return not rule.is_prefix and rule.resource in (Resource.AGENT, Resource.NODE, Resource.SESSION)
 
 
 def rules_of_template(templated: TemplatedPolicy) -> Iterator[Rule]:

@@ -194,7 +194,7 @@ class Principals:
 
     def _granted(self, table: AclTable, grants: Grants) -> Iterator[frozenset[Rule]]:
         """Return the rules of grants, those of each policy apart."""
-        if own := frozenset(expanded(grants, *self._names())):
+        if own := frozenset(expanded(grants, *self._names(), is_own=self._is_own)):
             yield own
         for policy_id in grants.policies:
             policy = table.policies.get(policy_id)

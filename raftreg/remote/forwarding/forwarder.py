@@ -45,7 +45,7 @@ from raftreg.http.error_responses import TooManyWatches
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import undocumented
 from raftreg.http.overload.signs import Overloaded, reason_in
-from raftreg.http.params import Consistency, read_options
+from raftreg.http.params import Consistency, ReadOptions, read_options
 from raftreg.http.reads.delta_streams import BEAT_S, relay, wants_events
 from raftreg.http.reads.source_age import CURRENT_S, Wait
 from raftreg.http.reply import AGENT_HEADER, Reply, wants_gzip
@@ -209,7 +209,7 @@ class Forwarder:
                 raise self._client_error(error, reads=request.method == "GET") from error
         options = read_options(query_of(request))
         follows = wants_events(request) and self._has_events(request) and "at" not in request.query
-        is_stale = options.consistency is Consistency.STALE
+        is_stale = self._takes_old(options)
         if not options.index and not follows:
             return await self._ask(request, 0.0, is_stale=is_stale)
         request[UNTIMED] = True
@@ -222,6 +222,10 @@ class Forwarder:
             if follows:
                 return await self._follow(request, is_stale=is_stale)
             return await self._ask(request, options.wait_s, is_stale=is_stale)
+
+    def _takes_old(self, options: ReadOptions) -> bool:
+        """Return whether a read goes on while no server is current."""
+        return options.consistency is Consistency.STALE
 
     def _has_events(self, request: web.Request) -> bool:
         return request.path.startswith(KV_PREFIX) and "recurse" in request.query
@@ -446,8 +450,11 @@ class Forwarder:
         """Return the body; a new session without a node is bound to this host."""
         body = await request.read()
         if request.path == SESSION_PATH and request.method == "PUT":
-            return bound_session(body, self._node)
+            return self._bound(body)
         return body
+
+    def _bound(self, session: bytes) -> bytes:
+        return bound_session(session, self._node)
 
     def _forwarded(self, request: web.Request) -> dict[str, str]:
         """Return the headers for the server, with this agent's name and the client's address."""

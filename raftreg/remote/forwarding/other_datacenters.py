@@ -21,6 +21,7 @@ from raftreg.errors import InvalidRequest, RaftregError, UnknownOutcome
 from raftreg.http.datacenters import datacenter_of
 from raftreg.http.error_responses import NoPathToDatacenter, TooManyWatches
 from raftreg.http.middleware import route_of
+from raftreg.http.params import ReadOptions
 from raftreg.http.reads.delta_queries import can_follow
 from raftreg.remote.forwarding.current_server import CurrentServer
 from raftreg.remote.forwarding.first_attempts import ForwardingClient
@@ -119,6 +120,18 @@ class DatacenterForwarder(Forwarder):
             return await self.handle(request)
         finally:
             self._requests -= 1
+
+    def _bound(self, session: bytes) -> bytes:
+        """Refuse a session without a node: this host's name would mean another host there."""
+        if super()._bound(session) != session:
+            raise InvalidRequest(
+                "a session in another datacenter needs Node, a host of that datacenter. "
+                "Add a TTL, so that it also ends when its holder dies"
+            )
+        return session
+
+    def _takes_old(self, options: ReadOptions) -> bool:
+        return options.cached or super()._takes_old(options)  # as from the agent's view
 
     def _has_events(self, request: web.Request) -> bool:
         is_catalog = can_follow(route_of(request)) or request.path == "/v1/health/services"

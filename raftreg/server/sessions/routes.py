@@ -21,6 +21,7 @@ from raftreg.schema.json import dumps
 from raftreg.server.access.permissions import require_by_state, unwritten_head
 from raftreg.server.catalog.own_node import until_registered
 from raftreg.server.catalog.spelling import as_stored
+from raftreg.server.datacenters.protocol import FROM
 from raftreg.server.expiry.renewals import Renewal
 from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.sessions.json import SessionBody, SessionJson, session_json, session_of
@@ -67,6 +68,10 @@ class Sessions(Endpoints):
             node=node,
             ttl_min_s=self._context.settings.session_ttl_min_s,
         )
+        if FROM in request.query and not fields.text("Node") and not session.ttl_s:
+            # It would be bound to this server, and outlive the host of its holder.
+            here = request.query["dc"]
+            raise InvalidRequest(f"a session in {here} needs Node, a host of {here}, or a TTL")
         command = SessionCreate(session=session)
         await until_registered(self._context, request, command)
         command = await as_stored(self._context.reads, command)

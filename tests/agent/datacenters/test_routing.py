@@ -123,3 +123,24 @@ async def test_an_agent_does_not_belong_to_a_joined_datacenter(pair):
         async with running(settings):
             await asyncio.sleep(LIMIT_S)
     assert ended.group_contains(ConfigurationError, match="servers are of 'dc1':")
+
+
+async def test_a_session_is_not_bound_to_a_namesake_of_this_host(pair, host):
+    west, east = pair
+    await east.grant(west, 'session_prefix "" { policy = "write" }')
+    await east.add("h1", "api")
+    body = {"Checks": [], "TTL": "1h"}
+    for query, more in (("?dc=east", {}), ("", {"Datacenter": "east"})):
+        async with host.http.put(f"/v1/session/create{query}", json=body | more) as response:
+            assert (response.status, "needs Node" in await response.text()) == (400, True)
+    async with host.http.put("/v1/session/create?dc=east", json=body | {"Node": "h1"}) as response:
+        assert list(east.machine.state.sessions) == [(await response.json())["ID"]]
+
+
+async def test_a_cached_watch_needs_no_current_server(pair, host):
+    index = pair[0].of(pair[1]).copy.catalog.index
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(host.get(f"/v1/catalog/nodes?dc=east&cached&index={index}"))
+        await eventually(lambda: host.app._current.reads)
+        assert not any(read.needs_current for read in host.app._current.reads)
+        await pair[1].add("n2", "api")
