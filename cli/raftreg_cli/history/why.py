@@ -37,8 +37,8 @@ async def why(call: Call, service: str, read: Read) -> None:
 
     Also shows the problems of the service and of its hosts, instances and addresses that were
     removed in the last day, and this host's refused registrations. Exit code 4 for an unknown
-    service, and 1 if the history has a gap; problems do not change it. Another datacenter
-    tells neither its problems nor who made a change.
+    service, and 1 if the history has a gap; problems do not change it. With --datacenter,
+    problems and actors are not shown.
     """
     if not service:
         raise click.UsageError("SERVICE is empty")
@@ -46,10 +46,8 @@ async def why(call: Call, service: str, read: Read) -> None:
     refusals, listed, doubt = [], None, "The problems of another datacenter are not shown."
     if not call.client.datacenter:
         hosts = (each.node for each in found.instances if each.state != "removed")
-        refusals, listed = (
-            await _refusals(call),
-            await service_problems(call.client, service, hosts),
-        )
+        refusals = await _refusals(call)
+        listed = await service_problems(call.client, service, hosts)
         doubt = doubt_of(listed)
     problems = [each for each in (listed.problems if listed else ()) if str(each) not in refusals]
     refused, told = _shown(call, refusals), _shown(call, problem_lines(problems))

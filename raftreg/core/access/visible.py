@@ -269,9 +269,13 @@ class VisibleCatalog(Catalog):
 class GuestCatalog(VisibleCatalog):
     """The same for a caller in another datacenter, whose checks are `without_headers`."""
 
-    def _only(self, rows: Iterable[_R]) -> list[_R]:
-        shown = super()._only(rows)
-        return [without_headers(row) if isinstance(row, Check) else row for row in shown]
+    def all_checks(self) -> list[Check]:
+        """See `CatalogRows.all_checks`."""
+        return list(map(without_headers, super().all_checks()))
+
+    def checks_of(self, node: str) -> list[Check]:
+        """See `CatalogRows.checks_of`."""
+        return list(map(without_headers, super().checks_of(node)))
 
     def check(self, node: str, check_id: str) -> Check | None:
         """See `CatalogRows.check`."""

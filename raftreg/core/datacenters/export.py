@@ -81,5 +81,6 @@ class Export:
 
 def _public(delta: CatalogDelta) -> CatalogDelta:
     row = delta.row
-    is_plain = not isinstance(row, Check) or (row := without_headers(row)) is delta.row
-    return delta if is_plain else replace(delta, row=row)
+    if isinstance(row, Check) and row.definition:
+        return replace(delta, row=without_headers(row))
+    return delta
