@@ -393,7 +393,7 @@ class _Compiler:
     def _fail_over(self, resolver: ChainResolver, ref: TargetRef, failover: Failover) -> None:
         """Add the failover targets to a resolver, unless all of them are the target itself."""
         targets: list[str] = []
-        for place in _failover_places(failover):
+        for place in failover_places(failover):
             other = _rewritten(ref, place, self._canonical)
             if other.id == ref.id:
                 self._spend(1)
@@ -522,7 +522,7 @@ def _rewritten(
     return TargetRef(service, subset, canonical(other.get("Datacenter") or ref.datacenter))
 
 
-def _failover_places(failover: Failover) -> Sequence[Mapping[str, Any]]:
+def failover_places(failover: Failover) -> Sequence[Mapping[str, Any]]:
     """Return the places to try after a target, in order.
 
     `Datacenters` excludes `Targets`; without both, the failover itself names the place.

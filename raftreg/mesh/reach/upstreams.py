@@ -20,6 +20,7 @@ from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.datacenters.directory import Directory
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
+from raftreg.mesh.rollout.failovers import with_version_failovers
 from raftreg.mesh.settings_reader import merged
 from raftreg.model import ServiceInstance
 from raftreg.schema.catalog.proxies import LOCAL_ADDRESS
@@ -181,14 +182,17 @@ def chain_of(
     Raises:
         ChainError: The entries form no valid chain.
     """
-    table = _SubsetOf(entries, upstream) if upstream.subset else entries
-    return compile_chain(
-        table,
-        upstream.service,
-        datacenter=upstream.datacenter,
-        canonical=lambda name: directory.canonical(name, datacenter),
-        trust_domain=trust_domain,
-        overrides=Overrides(protocol=upstream.protocol, connect_timeout=upstream.connect_timeout),
+    overrides = Overrides(protocol=upstream.protocol, connect_timeout=upstream.connect_timeout)
+    return with_version_failovers(
+        entries,
+        lambda table: compile_chain(
+            _SubsetOf(table, upstream) if upstream.subset else table,
+            upstream.service,
+            datacenter=upstream.datacenter,
+            canonical=lambda name: directory.canonical(name, datacenter),
+            trust_domain=trust_domain,
+            overrides=overrides,
+        ),
     )
 
 

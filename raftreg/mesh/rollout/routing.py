@@ -8,13 +8,12 @@ from typing import Any, Final
 
 from raftreg.core.config.entries.rollout import Rollout
 from raftreg.errors import InvalidRequest
+from raftreg.mesh.rollout.failovers import further_targets
 from raftreg.mesh.rollout.legs import Leg
 from raftreg.mesh.rollout.split_plan import OTHERS, plan, unmarked
 
 #: Versions without calls and instances that stay in the split.
 UNUSED_MAX: Final = 8
-#: Failover targets of a version in other datacenters.
-REMOTE_TARGETS_MAX: Final = 32
 
 Body = dict[str, Any]
 
@@ -122,7 +121,7 @@ def _failovers(known: Mapping[str, Any], before: Sequence[str], subsets: Sequenc
     """Return the failovers of a resolver: from each version to all others.
 
     Those that a person has defined stay. If the failover of all subsets only names datacenters,
-    these follow the local versions.
+    these follow the local versions: agents of version 0.4 do not add them when they compile.
 
     Args:
         known: The present failovers.
@@ -132,12 +131,12 @@ def _failovers(known: Mapping[str, Any], before: Sequence[str], subsets: Sequenc
     datacenters = _datacenters(known.get("*", {}))
     if "*" in known and not datacenters:
         return dict(known)
-    far = [{"Datacenter": name, "ServiceSubset": each} for name in datacenters for each in subsets]
+    far = further_targets({"Datacenters": datacenters}, subsets)
     ours = {
         subset: {
             "Targets": [
                 *({"ServiceSubset": other} for other in subsets if other != subset),
-                *far[:REMOTE_TARGETS_MAX],
+                *far,
             ]
         }
         for subset in subsets

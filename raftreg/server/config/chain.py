@@ -21,6 +21,7 @@ from raftreg.http.operation import Param, operation
 from raftreg.http.params import Consistency
 from raftreg.http.reply import Reply
 from raftreg.http.request_options import query_of
+from raftreg.mesh.rollout.failovers import with_version_failovers
 from raftreg.schema import json
 from raftreg.schema.config.body import typed
 from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
@@ -107,15 +108,15 @@ class DiscoveryChains(Endpoints):
             await self._issuer.ensure()  # the trust domain is part of the answer
 
         def compiled(state: State) -> Found[Chain]:
-            chain = compile_chain(
-                state.config,
-                service,
+            compile_ = partial(
+                compile_chain,
+                service=service,
                 datacenter=datacenter,
                 canonical=partial(directory_of(state.config).canonical, setting=self._datacenter),
                 trust_domain=state.connect.trust_domain,
                 overrides=overrides,
             )
-            return Found(reads.chain_index(state), chain)
+            return Found(reads.chain_index(state), with_version_failovers(state.config, compile_))
 
         try:
             found = await reading.find(reads.topics_chain(), compiled)

@@ -31,9 +31,9 @@ class RolloutRegistry(Registry):
         """The rollout of `api`."""
         return stored_rollout(self.table, "api")
 
-    def put(self, kind, **body):
-        """Write an entry of `api`, as somebody who knows of no rollout."""
-        assert self.run(ConfigSet(entry=ConfigEntry(kind=kind, name="api", body=body))) is True
+    def put(self, kind, name="api", **body):
+        """Write an entry, as somebody who knows of no rollout."""
+        assert self.run(ConfigSet(entry=ConfigEntry(kind=kind, name=name, body=body))) is True
 
     def start(self, **given):
         """Start a rollout of v2."""
