@@ -1,21 +1,20 @@
 """Endpoints of a service in another datacenter. Pure.
 
-The rows are untrusted. Only instances with the TLS of the mesh and an IP address are called: a host
-name would make Envoy's whole cluster, with its local instances, wait for DNS. Each host uses its
-own sample of a large service, so that the other datacenter does not set the size of configurations.
+The rows are untrusted. Only instances with the TLS of the mesh and an IP address are called. Each
+host uses its own sample of a large service, so that the other datacenter does not set the size of
+configurations.
 """
 
 from __future__ import annotations
 
 import heapq
-import ipaddress
 from typing import Final
 
 from raftreg.config.addresses import is_loopback_ip
 from raftreg.core.catalog.table import Catalog
 from raftreg.digests import blake2b
 from raftreg.mesh.proxy_config import Endpoint, Health
-from raftreg.mesh.reach.endpoints import Endpoints, Instances, remote_rows
+from raftreg.mesh.reach.endpoints import Endpoints, Instances, remote_ip, remote_rows
 from raftreg.mesh.types import REMOTE_KEY
 from raftreg.model import Node, ServiceInstance
 from raftreg.schema.fields import WEIGHT_MAX
@@ -56,16 +55,12 @@ def remote_endpoints(
 
 def _checked(found: Endpoint, datacenter: str, host: Node) -> Endpoint | None:
     """Return an endpoint in a form that every proxy accepts; None if it must not be called."""
-    try:
-        ip = ipaddress.ip_address(found.address)
-    except ValueError:
+    if (ip := remote_ip(found.address)) is None:
         return None
-    is_special = ip.is_unspecified or ip.is_multicast or ip.is_link_local
-    is_alias = isinstance(ip, ipaddress.IPv6Address) and bool(ip.scope_id or ip.ipv4_mapped)
     # Two clusters on one machine, as in development, have loopback addresses.
     is_this_host = ip.is_loopback and not is_loopback_ip(host.address)
     is_valid = 0 < found.port <= _PORT_MAX and found.key.isprintable()
-    if is_special or is_alias or is_this_host or not is_valid:
+    if is_this_host or not is_valid:
         return None
     return Endpoint(
         key=f"{REMOTE_KEY}{datacenter}/{found.key}"[:_KEY_CHARS_MAX],

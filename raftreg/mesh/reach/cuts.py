@@ -6,7 +6,8 @@ with recent calls. The list of problems and the warnings of writes both use `Rea
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Mapping
+from collections.abc import Container, Generator, Iterable, Mapping
+from itertools import product
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -19,8 +20,8 @@ from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.core.datacenters.directory import is_granted
 from raftreg.core.mesh.reads import topics_health_connected
 from raftreg.core.state import State
-from raftreg.mesh.reach.endpoints import topics_endpoints
-from raftreg.mesh.reach.paths import Path, Place, Routing
+from raftreg.mesh.reach.endpoints import Instances, topics_endpoints
+from raftreg.mesh.reach.paths import PATHS_MAX, Path, Place, Routing
 from raftreg.mesh.reach.supply import Cause, Supply, supply_of
 from raftreg.mesh.reach.upstreams import Upstream, registered_upstreams
 from raftreg.mesh.stats.callers import Called
@@ -29,7 +30,8 @@ from raftreg.model import Check, Status
 #: Results that are kept, of entries and of catalogs each. Then all are computed anew.
 KEPT_MAX: Final = 50_000
 DENIALS: Final = (Cause.INTENTION, Cause.JWT)
-OF_DATACENTERS: Final = (Cause.NOT_JOINED, Cause.NOT_GRANTED)
+#: Causes in the settings for other datacenters, rather than in their instances.
+OF_DATACENTERS: Final = (Cause.NOT_JOINED, Cause.NOT_GRANTED, Cause.NO_EFFECT)
 
 
 class Other(NamedTuple):
@@ -69,6 +71,17 @@ class Cut(NamedTuple):
     def is_denial(self) -> bool:
         """True if an instance is there, and refuses the callers."""
         return self.gaps[0].cause in DENIALS
+
+    @property
+    def remote_gaps(self) -> tuple[Gap, ...]:
+        """The gaps in other datacenters, unless calls can use another target there."""
+        empty = {gap.place for gap in self.gaps}
+        usable = {"", *(place.datacenter for place in self.path.places if place not in empty)}
+        return tuple(
+            gap
+            for gap in self.gaps
+            if gap.cause in OF_DATACENTERS or gap.place.datacenter not in usable
+        )
 
 
 class Kept:
@@ -116,10 +129,12 @@ class Reach:
     ) -> Generator[None, None, list[Cut]]:
         """Return the cuts of all called services, and `also` of some without callers."""
         callers = yield from self._callers(calls)
-        for service in also:
-            callers.setdefault(Upstream(key="", service=service), {})
+        resolved = [Upstream(key="", service=service) for service in also]
+        for upstream in resolved:
+            callers.setdefault(upstream, {})
             yield
         found: list[Cut] = []
+        reached: set[tuple[str, str]] = set()
         for upstream, by_name in callers.items():
             if (paths := self.of_entries.get(upstream)) is None:
                 paths = self.of_entries[upstream] = self.routing.paths(upstream)
@@ -128,8 +143,29 @@ class Reach:
                 if path.sources:
                     own = tuple(each for each in own if fold(each.name) in path.sources)
                 found += yield from self.cuts_of(upstream, path, own)
+                names = fold(upstream.service), fold(path.places[0].service)
+                reached.update(product(names, {place.datacenter for place in path.places}))
                 yield
+        for upstream in resolved:
+            found += self._without_effect(upstream, reached)
+            yield
         return found
+
+    def _without_effect(self, upstream: Upstream, reached: Container[tuple[str, str]]) -> list[Cut]:
+        """Return a cut if the resolver of a service names datacenters that no call gets to.
+
+        `reached` has the pairs of service and datacenter of all paths.
+        """
+        service = upstream.service
+        gaps = tuple(
+            Gap(Place(service, "", name, Instances(service)), Cause.NO_EFFECT)
+            for name in self.routing.named_datacenters(service)
+            if (fold(service), name) not in reached
+        )
+        if not gaps or not 0 < len(self.of_entries[upstream]) < PATHS_MAX:
+            return []
+        path = Path(tuple(gap.place for gap in gaps), 100.0)
+        return [Cut(upstream, path, gaps, (), is_latent=True)]
 
     def cuts_of(
         self, upstream: Upstream, path: Path, callers: tuple[Caller, ...]
@@ -149,10 +185,11 @@ class Reach:
                 if supply.has_sidecar and not place.datacenter:
                     cause, denied = yield from self._denied(place.service, callers)
                     found += [Cut(upstream, path, (Gap(place, cause),), denied)] if denied else []
+        cut = Cut(upstream, path, tuple(gaps), callers)
         if not is_served:
-            return [Cut(upstream, path, tuple(gaps), callers)]
-        if gaps and (latent := tuple(each for each in gaps if each.cause in OF_DATACENTERS)):
-            found.append(Cut(upstream, path, latent, callers, is_latent=True))
+            return [cut]
+        if gaps and (latent := cut.remote_gaps):
+            found.append(cut._replace(gaps=latent, is_latent=True))
         return found
 
     def _callers(

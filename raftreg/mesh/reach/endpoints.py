@@ -21,6 +21,7 @@ This module decides for all proxies which instances get calls (ADR 44):
 
 from __future__ import annotations
 
+import ipaddress
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from typing import Any, Final, TypedDict
 
@@ -206,6 +207,20 @@ def remote_rows(catalog: Catalog, row: ServiceInstance) -> Rows | None:
     other = catalog.service(row.node, named) if named else None
     row = msgspec.structs.replace(row, proxy={"DestinationServiceID": named}, connect={})
     return node, row, other, checks_of(catalog, row, other)
+
+
+def remote_ip(address: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    """Return the IP address of an instance in another datacenter; None if it must not be called.
+
+    A host name would make Envoy's whole cluster, with its local instances, wait for DNS.
+    """
+    try:
+        ip = ipaddress.ip_address(address)
+    except ValueError:
+        return None
+    is_special = ip.is_unspecified or ip.is_multicast or ip.is_link_local
+    is_alias = isinstance(ip, ipaddress.IPv6Address) and bool(ip.scope_id or ip.ipv4_mapped)
+    return None if is_special or is_alias else ip
 
 
 def checks_of(

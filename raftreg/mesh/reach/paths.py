@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from raftreg.core.changes import fold
+from raftreg.core.config.chain import failover_places
 from raftreg.core.config.chain_graph import Chain, ChainError, ChainTarget
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.datacenters.directory import directory_of
@@ -74,6 +75,19 @@ class Routing:
         except ChainError:
             return ()
         return tuple(dict.fromkeys(islice(self._paths(chain), PATHS_MAX)))
+
+    def named_datacenters(self, service: str) -> list[str]:
+        """Return the other datacenters in the redirect and the failovers of a service."""
+        resolver = self.entries.resolver(service)
+        if resolver is None:
+            return []
+        failovers = resolver.get("Failover", {}).values()
+        places = (
+            resolver.get("Redirect", {}),
+            *(to for each in failovers for to in failover_places(each)),
+        )
+        names = (fold(place.get("Datacenter") or "") for place in places)
+        return sorted({name for name in names if not self.directory.is_own(name, self._datacenter)})
 
     def _paths(self, chain: Chain) -> Iterator[Path]:
         places = {id_: self._place(target) for id_, target in chain["Targets"].items()}

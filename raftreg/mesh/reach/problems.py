@@ -106,7 +106,7 @@ def _harmful(reach: Reach, cut: Cut) -> Cut | None:
         callers = tuple(each for each in cut.callers if _is_expected(reach, cut, each))
         return cut._replace(callers=callers) if callers else None
     if not cut.callers:
-        gaps = tuple(each for each in cut.gaps if each.cause in OF_DATACENTERS)
+        gaps = cut.remote_gaps
         return cut._replace(gaps=gaps, is_latent=True) if gaps else None
     # A name that only routes to other services has no instances.
     is_virtual = cut.path.is_rest and cut.gaps[0].cause is Cause.UNREGISTERED
@@ -161,13 +161,15 @@ def _problem(reach: Reach, cut: Cut, undo: str) -> Problem:
         found,
         subject=f"service {cut.upstream.service}",
         reads=tuple(dict.fromkeys((*texts.reads(cut), *texts.remedy_reads(reach, cut)))),
-        after_s=0.0 if cut.is_latent or _is_lasting(reach, cut) else SETTLE_S,
+        after_s=0.0 if _is_lasting(reach, cut) else SETTLE_S,
     )
 
 
 def _is_lasting(reach: Reach, cut: Cut) -> bool:
     """Return whether a setting is the cause, rather than a restart or a few stray calls."""
     state, gap = reach.state, cut.gaps[0]
+    if cut.is_latent:
+        return any(each.cause in OF_DATACENTERS for each in cut.gaps)
     if not any(each.is_declared for each in cut.callers):
         return False
     if gap.cause not in (Cause.FILTER, Cause.NO_SIDECAR) or gap.place.datacenter:

@@ -12,7 +12,14 @@ from msgspec.structs import replace
 from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.catalog.table import Catalog
 from raftreg.errors import InvalidRequest
-from raftreg.mesh.reach.endpoints import Endpoints, Instances, Rows, called_rows, remote_rows
+from raftreg.mesh.reach.endpoints import (
+    Endpoints,
+    Instances,
+    Rows,
+    called_rows,
+    remote_ip,
+    remote_rows,
+)
 from raftreg.model import Check, ServiceInstance, Status
 
 
@@ -25,6 +32,8 @@ class Cause(enum.Enum):
     FILTER = enum.auto()
     UNHEALTHY = enum.auto()
     NO_WEIGHT = enum.auto()
+    NO_ADDRESS = enum.auto()
+    NO_EFFECT = enum.auto()
     NOT_JOINED = enum.auto()
     NOT_GRANTED = enum.auto()
     INTENTION = enum.auto()
@@ -55,10 +64,13 @@ def supply_of(
         return Supply(Cause.FILTER)
     found = None
     for rows in _rows(catalog, wanted, is_remote=is_remote):
-        if (endpoint := endpoints.endpoint(*rows)) is not None and endpoint.weight > 0:
+        endpoint = endpoints.endpoint(*rows)
+        if endpoint is not None and is_remote and remote_ip(endpoint.address) is None:
+            found = Supply(Cause.NO_ADDRESS)
+        elif endpoint is not None and endpoint.weight > 0:
             return Supply(has_sidecar=endpoint.secure)
         # Without its checks, an instance is not withdrawn, and only the filter excludes it.
-        if endpoint is None and endpoints.endpoint(*rows[:3], ()) is None:
+        elif endpoint is None and endpoints.endpoint(*rows[:3], ()) is None:
             found = found or Supply(Cause.FILTER)
         elif found is None or found.check is None:
             failing = (each for each in rows[3] if each.status is not Status.PASSING)
@@ -68,9 +80,10 @@ def supply_of(
     if wanted.strict and not is_remote and (found is None or found.cause is Cause.FILTER):
         plain = yield from supply_of(catalog, replace(wanted, strict=False), is_remote=False)
         return plain if plain.cause else Supply(Cause.NO_SIDECAR)
-    if found is None and catalog.instances(wanted.service):
-        return Supply(Cause.NO_SIDECAR if is_remote else Cause.NO_PORT)
-    return found or Supply(Cause.UNREGISTERED)
+    without_rows = Cause.NO_SIDECAR if is_remote else Cause.NO_PORT
+    return found or Supply(
+        without_rows if catalog.instances(wanted.service) else Cause.UNREGISTERED
+    )
 
 
 def _rows(catalog: Catalog, wanted: Instances, *, is_remote: bool) -> Iterator[Rows]:

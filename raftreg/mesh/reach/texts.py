@@ -9,7 +9,7 @@ from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.catalog.sidecars import is_sidecar
 from raftreg.core.changes import fold
 from raftreg.core.config import intentions
-from raftreg.core.config.entries import SERVICE_DEFAULTS, SERVICE_INTENTIONS
+from raftreg.core.config.entries import SERVICE_DEFAULTS, SERVICE_INTENTIONS, SERVICE_RESOLVER
 from raftreg.mesh.advice import STRICT_TEXT
 from raftreg.mesh.reach.cuts import DENIALS, OF_DATACENTERS, Cut, Gap, Reach
 from raftreg.mesh.reach.endpoints import STRICT
@@ -28,6 +28,7 @@ _FACTS: Final = {
     Cause.FILTER: "{target} is empty, as no instance matches its filter ({filter})",
     Cause.UNHEALTHY: "{target} has no healthy instance",
     Cause.NO_WEIGHT: "all instances of {target} have the weight 0",
+    Cause.NO_ADDRESS: "no instance of {target} has a sidecar with an IP address",
     Cause.NOT_JOINED: "no datacenter {other} is joined",
     Cause.NOT_GRANTED: "{other} does not grant {service} to {own}",
     Cause.INTENTION: "an intention denies calls to {service}",
@@ -41,6 +42,9 @@ _REMEDIES: Final = {
     Cause.FILTER: "Start an instance that matches, or correct the filter.",
     Cause.UNHEALTHY: "`{why}` tells more.",
     Cause.NO_WEIGHT: "Register them with a weight above 0.",
+    Cause.NO_ADDRESS: "Register the sidecars{there} by IP address, not by host name.",
+    Cause.NO_EFFECT: "The failover of a subset replaces that of all subsets, and applies only to "
+    "calls that go to the subset. Name {other} where the calls go: `{resolver}` shows the entry.",
     Cause.NOT_JOINED: "Join {other}, or correct the name: `raftreg datacenter list` shows the "
     "joined ones.",
     Cause.JWT: "Remove JWT from the entry that `{intentions}` shows.",
@@ -50,6 +54,10 @@ _REMEDIES: Final = {
 def fact(reach: Reach, cut: Cut, *, is_trial: bool = False) -> str:
     """Say whose calls fail, and why."""
     path, callers = cut.path, _callers(cut)
+    if cut.gaps[0].cause is Cause.NO_EFFECT:
+        names = ", ".join(gap.place.datacenter for gap in cut.gaps[:_NAMED_MAX])
+        service = cut.upstream.service
+        return f"The resolver of {service} names {names} without effect: no call is routed there."
     reasons = "; ".join(dict.fromkeys(_reason(reach, cut, gap) for gap in cut.gaps[:_NAMED_MAX]))
     if cut.is_latent and cut.gaps[0].place != path.places[0]:
         return f"The failover of {cut.upstream.service} can't work: {reasons}."
@@ -109,6 +117,7 @@ def _words(reach: Reach, gap: Gap) -> dict[str, str]:
         "why": command("health", service=[service], datacenter=[other])
         if other
         else command("why", service),
+        "resolver": command("config read", SERVICE_RESOLVER, service),
         "intentions": command("config read", SERVICE_INTENTIONS, service),
     }
 
