@@ -188,3 +188,15 @@ def test_endpoints_change_alone() -> None:
     envoy.settle()
     at_once(envoy.order.update(leading({"x": ["a"]}, body=1), 0.0))
     assert envoy.request_all() == [(Kind.ENDPOINTS, ("a",))]
+
+
+def test_a_changed_cluster_requests_its_endpoints_anew_without_refusing_them() -> None:
+    envoy = FakeEnvoy(UpdateOrder())
+    for timeout in range(4):
+        changed = leading({"x": ["a"]})
+        changed.by_kind[Kind.CLUSTER]["a"]["connect_timeout"] = timeout
+        at_once(envoy.order.update(changed, 0.0))
+        assert envoy.request(Kind.CLUSTER)
+        envoy.versions.pop((Kind.ENDPOINTS, ("a",)), None)
+        assert envoy.request(Kind.ENDPOINTS, ("a",))
+        assert not envoy.order.refused()

@@ -72,7 +72,7 @@ class _Sent(msgspec.Struct):
     Attributes:
         version: Version of the response.
         names: Names of its resources.
-        misses: Number of later requests in a row without this version.
+        misses: Number of later requests in a row without this version, less the expected ones.
         repeat_s: Time to send a refused version again.
     """
 
@@ -186,11 +186,18 @@ class UpdateOrder:
         sent = self._sent.get(topic)
         if sent is None or sent.version != version:
             self._sent[topic] = _Sent(version, frozenset(found))
+            self._expect_new_subscriptions(request.kind)
         elif sent.refused:
             if now_s < sent.repeat_s:
                 return None
             sent.repeat_s = now_s + REPEAT_S
         return DiscoveryResponse(version, tuple(each.resource for each in found.values()))
+
+    def _expect_new_subscriptions(self, changed: Kind) -> None:
+        """Allow one more miss for endpoints: a changed cluster requests them without a version."""
+        for (kind, _), sent in self._sent.items() if changed is Kind.CLUSTER else ():
+            if kind is Kind.ENDPOINTS and not sent.refused:
+                sent.misses -= 1
 
     def _knows_more(self, request: DiscoveryRequest) -> bool:
         """Return whether Envoy has endpoints of a pending cluster from an earlier agent process."""
