@@ -10,6 +10,8 @@ from raftreg.mesh.steps import Refusal
 from raftreg.mesh.types import Failure, Reason
 
 STRICT_TEXT: Final = "its MutualTLSMode is strict"
+#: Targets that one refusal names.
+NAMED_MAX: Final = 4
 
 
 def advice(refusal: Refusal, attempts: int = 0) -> str:
@@ -31,8 +33,14 @@ def missing(targets: Sequence[Target]) -> str:
     Returns:
         Names separated by commas; a whole sentence if a target is strict or remote.
     """
+    refusals = list(dict.fromkeys(each.refusal for each in targets if each.refusal))[:NAMED_MAX]
+    targets = [each for each in targets if not each.refusal][:NAMED_MAX]
     near = [each.name for each in targets if not each.remote]
     far = [f"{each.name!r} of datacenter {each.datacenter!r}" for each in targets if each.remote]
+    if refusals:
+        names = " or ".join((*near, *far))
+        others = [f"there is no healthy instance of {names}"] if names else []
+        return "; ".join((*others, *refusals, "`raftreg status` names the remedy"))
     if not far and any(each.strict for each in targets):
         return (
             f"there is no healthy instance of {' or '.join(near)} with a sidecar, and "

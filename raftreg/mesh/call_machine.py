@@ -27,7 +27,7 @@ from raftreg.core.config.entries.mesh_settings import (
     OtherService,
     TimeoutSettings,
 )
-from raftreg.mesh.advice import missing
+from raftreg.mesh.advice import NAMED_MAX, missing
 from raftreg.mesh.blame import blamed, deadline_class, may_break_off, of_sidecar
 from raftreg.mesh.deadline import BadDeadline, caller_limit_s, deadline_s
 from raftreg.mesh.events import (
@@ -57,8 +57,6 @@ from raftreg.mesh.upstream import Generation, Leg, Upstream
 #: Greatest number of other services that one call can be sent to by fallbacks.
 HOPS_MAX: Final = 8
 _NO_HEADERS: Final[Mapping[str, str]] = {}
-#: Greatest number of targets that a refusal names.
-_NAMED_MAX: Final = 4
 #: Statuses of a service that is overloaded.
 _TOO_MUCH: Final = frozenset({429, 503})
 
@@ -581,9 +579,9 @@ class CallMachine:
         waits_s = [
             state.retry_after_s(now_s, self._short) for state in states if state.has_instances
         ]
-        targets = [state.target for state in states[:_NAMED_MAX]]
+        targets = [state.target for state in states]
         if waits_s:
-            names = ",".join(each.name for each in targets)
+            names = ",".join(each.name for each in targets[:NAMED_MAX])
             return self._fail(Reason.CIRCUIT_OPEN, now_s, retry_after_s=min(waits_s), detail=names)
         return self._fail(Reason.NO_INSTANCE, now_s, detail=missing(targets))
 

@@ -222,6 +222,7 @@ class ProxyConfig(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
         pending: Ids of remote targets whose instances the agent does not know yet. A proxy keeps
             the endpoints that it has for them.
         strict: Ids of the targets whose `MutualTLSMode` is strict, for the texts of errors.
+        refusals: By target id, the reason why its datacenter takes no calls. It has no endpoints.
     """
 
     revision: str
@@ -239,6 +240,7 @@ class ProxyConfig(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
     down: tuple[str, ...] = ()
     pending: tuple[str, ...] = ()
     strict: tuple[str, ...] = ()
+    refusals: Mapping[str, str] = {}
 
     @property
     def callers(self) -> list[PeerBody]:
@@ -277,6 +279,7 @@ def outbound_table(config: ProxyConfig) -> Generator[None, None, MeshTable]:
             datacenter=config.datacenter,
             down=config.down,
             strict=config.strict,
+            refusals=config.refusals,
         )
         upstreams[name] = UpstreamConfig(routes=routes)
         yield

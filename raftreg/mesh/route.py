@@ -51,6 +51,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
         remote: Whether it is in another datacenter than the caller.
         down: Whether that datacenter is down, so that failover tries the target last.
         strict: Whether instances without a sidecar are left out.
+        refusal: Reason why its datacenter takes no calls; "": none.
     """
 
     id: str
@@ -65,6 +66,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     remote: bool = False
     down: bool = False
     strict: bool = False
+    refusal: str = ""
 
     @property
     def name(self) -> str:
@@ -251,6 +253,7 @@ def compile_routes(
     datacenter: str = "",
     down: Sequence[str] = (),
     strict: Sequence[str] = (),
+    refusals: Mapping[str, str] | None = None,
 ) -> RoutingTable:
     """Compile the routing table of a service.
 
@@ -260,6 +263,7 @@ def compile_routes(
         datacenter: Datacenter of the caller; "": unknown.
         down: Datacenters that are down.
         strict: See `ProxyConfig`.
+        refusals: Likewise.
 
     Raises:
         MeshConfigError: The chain is invalid; the text names the place.
@@ -270,6 +274,9 @@ def compile_routes(
         raise MeshConfigError(f"the discovery chain can't be read: {error}") from error
     check_policies(sticky)
     targets = {key: _target(found, key, datacenter, down, strict) for key in found["Targets"]}
+    for key, text in (refusals or {}).items():
+        if key in targets:
+            targets[key] = msgspec.structs.replace(targets[key], refusal=text)
     return _Compiler(found, tuple(sticky), targets).compile()
 
 

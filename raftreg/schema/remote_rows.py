@@ -10,7 +10,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from raftreg.core.datacenters.rows import Kind
+from raftreg.core.datacenters.rows import CallTerms, Kind
 from raftreg.model import Check, Node, ServiceInstance
 
 #: Followed by the name of the datacenter.
@@ -47,7 +47,7 @@ class PackedRows(msgspec.Struct, frozen=True):
     """All rows of a name.
 
     Attributes:
-        digest: Hash of the rows, equal at all servers.
+        digest: Hash of the rows and the terms, equal at all servers.
         index: Index of the copy from which they were read.
         pages: Each is a `Page`, compressed by zlib.
         size_bytes: Size of the pages before compression.
@@ -58,6 +58,7 @@ class PackedRows(msgspec.Struct, frozen=True):
     index: int
     pages: list[bytes]
     size_bytes: int
+    terms: CallTerms = CallTerms()
 
 
 class RowsReply(msgspec.Struct, frozen=True):

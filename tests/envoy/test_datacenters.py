@@ -242,15 +242,49 @@ async def test_no_get_fails_when_all_local_instances_die(
             await served_by(west)
             for task in calls:
                 task.cancel()
-        if kind == "proxy":
-            await west.ask("DELETE", "config/service-resolver/api")
-            await east.ask("PUT", "datacenter/west", Services=[])
-            await becomes(True, names_the_grant, west, far)
+        await west.ask("DELETE", "config/service-resolver/api")
+        await east.ask("PUT", "datacenter/west", Services=[])
+        await becomes(True, names_the_grant, west, far)
 
 
 async def names_the_grant(site: Site, port: int) -> bool:
     """Return whether the error of a call names the missing grant."""
-    return "east does not grant api" in await get(site.http, f"http://127.0.0.1:{port}")
+    async with site.http.get(f"http://127.0.0.1:{port}") as response:
+        return "east does not grant api to west" in response.headers.get("x-raftreg-detail", "")
+
+
+async def test_a_version_that_east_has_rolled_back_is_the_last_choice(
+    sites: tuple[Site, Site], kind: str
+) -> None:
+    """West has released that version, and gets its failover after the rollout."""
+    west, east = sites
+    ports = {version: free_port() for version in ("good", "bad!")}
+    for version, port in ports.items():
+        await east.run(sys.executable, "-Sc", _PROGRAM, str(port), version)
+        await connected(port)
+        body = {"Name": "api", "ID": str(port), "Port": port, "Meta": {"version": version}}
+        await east.ask("PUT", "agent/service/register", **body)
+    await west.program("web", "web", free_port())
+    near = free_port()
+    await asyncio.gather(
+        *(east.sidecar(kind, "api", free_port(), f"--service-id={it}") for it in ports.values()),
+        west.sidecar(kind, "web", free_port(), f"--upstream=api:{near}"),
+    )
+    for site, last in ((east, ["undo"]), (west, ["promote", "--full"])):
+        subset = '--subset=v2=Service.Meta.version == "bad!"'
+        for words in (["start", "api", "v2", subset], [*last, "api"]):
+            process = await site.run(*raftreg("rollout", *words, f"--http-addr={site.address}"))
+            assert await process.wait() == 0
+    resolver = await west.ask("GET", "config/service-resolver/api")
+    resolver["Failover"]["*"] = {"Datacenters": ["east"]}
+    await west.ask("PUT", "config", **resolver)
+
+    async def all_get(version: str) -> bool:
+        return {await get(west.http, f"http://127.0.0.1:{near}") for _ in range(20)} == {version}
+
+    await becomes(True, all_get, "good")
+    await east.ask("PUT", f"agent/service/maintenance/{ports['good']}?enable=true")
+    await becomes(True, all_get, "bad!")
 
 
 def caller(root: Root, *uris: str, chain: str = "") -> ssl.SSLContext:

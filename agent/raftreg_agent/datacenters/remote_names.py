@@ -22,7 +22,7 @@ from raftreg.client.retry import Backoff
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.core.datacenters.directory import ALONE, ENTRY, Directory, directory_of
-from raftreg.core.datacenters.rows import Kind, RemoteRows
+from raftreg.core.datacenters.rows import CallTerms, Kind, RemoteRows
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import NotProposed, RaftregError
 from raftreg.model import ConfigEntry
@@ -69,6 +69,7 @@ class _Name:
     digest: bytes = b""
     index: int = 0
     size_bytes: int = 0
+    terms: CallTerms = field(default_factory=CallTerms)
     received_s: float = 0.0
 
     @property
@@ -224,7 +225,7 @@ class RemoteNames:
         for packed in sorted(reply.changed, key=lambda packed: packed.size_bytes):
             catalog = await slices.finish(_unpack(packed))
             if name := datacenter.names.get(packed.key):
-                name.digest, name.index = packed.digest, packed.index
+                name.digest, name.index, name.terms = packed.digest, packed.index, packed.terms
                 name.size_bytes, name.received_s = packed.size_bytes, self._now()
                 name.has_existed |= bool(packed.pages)
                 self._replace(datacenter, packed.key, catalog)
@@ -240,7 +241,7 @@ class RemoteNames:
             name.note_use(self._now())
             name.rows.usage.is_current = False
         if catalog is not None:
-            name.rows = RemoteRows(catalog, datacenter.is_down, next(self._versions))
+            name.rows = RemoteRows(catalog, datacenter.is_down, next(self._versions), name.terms)
         name.settled.set()
         for callback in self._callbacks if name.rows else ():
             asyncio.get_running_loop().call_soon(callback, datacenter.name, key[1])

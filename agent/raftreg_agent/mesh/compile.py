@@ -8,7 +8,7 @@ upstream are invalid, only that upstream is missing.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Mapping
-from typing import Any, Final
+from typing import Any, Final, cast
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -16,7 +16,7 @@ import msgspec
 from raftreg.caches import BY_CATALOG, KIB, MIB, Cache
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic, fold
-from raftreg.core.config.chain_graph import ChainError, ChainTarget
+from raftreg.core.config.chain_graph import Chain, ChainError, ChainTarget
 from raftreg.core.config.entries import OF_THE_MESH, PROXY_DEFAULTS
 from raftreg.core.config.entries.routing import AccessLogs, UpstreamConfig
 from raftreg.core.config.entries.settings import MeshConfigError
@@ -61,6 +61,7 @@ from raftreg_agent.datacenters.remote_names import RemoteRows
 from raftreg_agent.mesh.inbound import inbound_of
 from raftreg_agent.mesh.parts import Made, Part, UsedParts, digest_of, encode, part_of
 from raftreg_agent.mesh.remote_endpoints import remote_endpoints
+from raftreg_agent.mesh.standby import with_standby
 
 TOPICS_CONFIG: Final[tuple[Topic, ...]] = tuple(("config", kind) for kind in OF_THE_MESH)
 _NOTHING: Final = SettingsBody()
@@ -188,6 +189,7 @@ class _Compilation:
         self._called: dict[str, bool] = {}
         self._pending: set[str] = set()
         self._strict: set[str] = set()
+        self._refusals: dict[str, str] = {}
 
     def run(self) -> Steps[Compiled]:
         """Compile all parts. Equal content has the same revision at every agent."""
@@ -225,6 +227,7 @@ class _Compilation:
             down=tuple(sorted(name for name, is_down in self._called.items() if is_down)),
             pending=tuple(sorted(self._pending)),
             strict=tuple(sorted(self._strict)),
+            refusals=self._refusals,
             **{
                 field: {key: part.value for key, part in own.items()}
                 for field, own in parts.items()
@@ -282,6 +285,7 @@ class _Compilation:
         entries = self._entries_of(upstream.service)
         key = (upstream, entries is self._entries)
         body = self._parts.get(key, self._stamp, lambda: part_of(self._body(upstream, entries)))
+        body = self._with_standby(body)
         targets: Mapping[str, ChainTarget] = body.value.chain["Targets"]
         endpoints = {}
         for id_, target in targets.items():
@@ -367,6 +371,27 @@ class _Compilation:
 
     # -- other datacenters ---------------------------------------------------------------------
 
+    def _remote_rows(self, target: ChainTarget) -> RemoteRows | None:
+        """Return the rows of a target in another datacenter; None if there are none to use."""
+        datacenter, service = target["Datacenter"], target["Service"]
+        is_called = datacenter in self._peers and self._context.shows(service)
+        return self._context.remote(datacenter, service) if is_called else None
+
+    def _with_standby(self, body: Part[UpstreamBody]) -> Part[UpstreamBody]:
+        """Return an upstream with the standby targets of other datacenters."""
+        chain = cast("Chain", body.value.chain)
+        found = ((id_, self._remote_rows(target)) for id_, target in chain["Targets"].items())
+        serving = {id_: rows.terms.serving for id_, rows in found if rows and rows.terms.serving}
+        if not serving:
+            return body
+        return self._parts.get(
+            ("standby", body.digest),
+            serving,
+            lambda: part_of(
+                msgspec.structs.replace(body.value, chain=with_standby(chain, serving))
+            ),
+        )
+
     def _remote_endpoints(
         self, target: ChainTarget, wanted: Instances
     ) -> Steps[Part[tuple[Endpoint, ...]]]:
@@ -380,6 +405,11 @@ class _Compilation:
             self._pending.add(target["ID"])
             return _NO_ENDPOINTS
         self._called[datacenter] |= rows.is_down
+        # While the datacenter is down a new grant can't arrive, so the called sidecar decides.
+        if not rows.terms.is_granted and not rows.is_down:
+            own = self._directory.name
+            self._refusals[target["ID"]] = f"{datacenter} does not grant {wanted.service} to {own}"
+            return _NO_ENDPOINTS
         readable = context.visible(rows.catalog)
         steps = remote_endpoints(readable, wanted, datacenter, context.node)
         if readable is not rows.catalog:

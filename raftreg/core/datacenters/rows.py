@@ -5,9 +5,24 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Literal
 
+import msgspec
+
 from raftreg.core.catalog.table import Catalog
 
 Kind = Literal["service", "node"]
+
+
+class CallTerms(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The statements of a datacenter about calls to one of its services. Version 0.4 makes none.
+
+    Attributes:
+        is_granted: The sidecars of this datacenter may call it.
+        serving: Filter of the instances that its own split gives calls; "" for all. The others,
+            such as those of a version that was rolled back, are the last choice. It is untrusted.
+    """
+
+    is_granted: bool = True
+    serving: str = ""
 
 
 @dataclass(slots=True)
@@ -31,10 +46,12 @@ class RemoteRows:
         catalog: A node; or the instances and mesh endpoints of a service, with their nodes and
             checks. Checks have no output. The object never changes.
         is_down: The datacenter is down.
-        version: Changes with either.
+        version: Changes with the rows, `is_down` and `terms`.
+        terms: For a service.
     """
 
     catalog: Catalog
     is_down: bool
     version: int
+    terms: CallTerms = field(default_factory=CallTerms)
     usage: Usage = field(default_factory=Usage)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from random import Random
 from typing import Annotated, Final
 
@@ -22,8 +22,9 @@ from raftreg.clock import Clock
 from raftreg.config import ServerSettings
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.datacenters.catalog import RemoteCatalog
-from raftreg.core.datacenters.directory import DOWN_S
+from raftreg.core.datacenters.directory import DOWN_S, is_granted
 from raftreg.core.datacenters.records import Index
+from raftreg.core.datacenters.rows import CallTerms
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import RaftregError, TooLarge
 from raftreg.http.reads.watch import WatchHub
@@ -67,6 +68,8 @@ class CatalogCopy(CatalogView):
 
     Attributes:
         problem: Why the last stream has ended; "" while one feeds the copy.
+        granted: The services that the sidecars here may call; None while that is unknown.
+        terms_total: Number of changes of `terms_of`.
     """
 
     catalog: RemoteCatalog
@@ -85,6 +88,9 @@ class CatalogCopy(CatalogView):
         super().__init__(client, clock, rng, WatchHub(settings.http.watchers_max))
         self.name = name
         self.problem = ""
+        self.granted: tuple[str, ...] | None = None
+        self.terms_total = 0
+        self._serving: Mapping[str, str] = {}
         self._params = params
         self._bytes_max = settings.datacenter_copy_bytes_max
         #: Time of the last poll that has returned each epoch and index.
@@ -108,6 +114,18 @@ class CatalogCopy(CatalogView):
             self._polls = dict(list(self._polls.items())[1::2])
         self._polls[epoch, index] = asked_s
         self.look()
+
+    def take_terms(self, granted: tuple[str, ...] | None, serving: Mapping[str, str]) -> None:
+        """Record `services` and `serving` of a poll, and publish a change."""
+        if (granted, serving) != (self.granted, self._serving):
+            self.granted, self._serving = granted, serving
+            self.terms_total += 1
+            self.hub.publish([ALL])
+
+    def terms_of(self, service: str) -> CallTerms:
+        """Return the terms of a service, whose name is in lower case."""
+        may_call = self.granted is None or is_granted(self.granted, service)
+        return CallTerms(may_call, self._serving.get(service, ""))
 
     def look(self) -> None:
         """Update the age by the polls, and publish a change of it or of `is_down`."""

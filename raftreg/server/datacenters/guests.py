@@ -28,6 +28,7 @@ from raftreg.http.reply import Reply
 from raftreg.server.datacenters import protocol
 from raftreg.server.datacenters.protocol import FEED_PATH, POLL_PATH, Polled
 from raftreg.server.datacenters.remotes import Remotes
+from raftreg.server.datacenters.serving import ServingFilters
 from raftreg.server.handlers import Context, Endpoints
 from raftreg.server.view import ViewFeed
 from raftreg.server.view.writer import ViewWriter
@@ -45,6 +46,7 @@ class Guests(Endpoints):
         super().__init__(context)
         self._remotes = remotes
         self._open: Counter[tuple[str, int]] = Counter()
+        self._serving = ServingFilters()
         # From the join on, so that a stream can resume at a server that it has not used yet.
         remotes.on_start = lambda: self._feed
 
@@ -97,6 +99,7 @@ class Guests(Endpoints):
             index=feed.index,
             profile=profile if is_new else None,
             services=terms.services,
+            serving=self._serving.of(context.machine.state.config, terms.services),
         )
         return Reply(msgspec.json.encode(polled))
 

@@ -18,6 +18,7 @@ from raftreg.caches import Cache
 from raftreg.core.catalog.frozen import frozen
 from raftreg.core.changes import Topic
 from raftreg.core.datacenters.catalog import RemoteCatalog
+from raftreg.core.datacenters.rows import CallTerms
 from raftreg.core.mesh.reads import topics_health_connected
 from raftreg.core.reads import topics_health_service, topics_node
 from raftreg.core.view.delta import Row
@@ -73,10 +74,12 @@ class PackedNames:
     def _fill(
         self, copy: CatalogCopy, name: tuple[str, Key], version: Hashable
     ) -> slices.Steps[None]:
-        rows = yield from _pack(copy.catalog, name[1])
+        kind, service = name[1]
+        terms = copy.terms_of(service) if kind == "service" else CallTerms()
+        rows = yield from _pack(copy.catalog, name[1], terms)
         old, size_bytes = self._cache.get(name), _NAME_BYTES + sum(map(len, rows.pages))
         if rows.size_bytes >= ROWS_BYTES_MAX > (old.rows.size_bytes if old else 0):
-            _log.warning("remote_service_truncated", remote=copy.name, service=name[1][1])
+            _log.warning("remote_service_truncated", remote=copy.name, service=service)
         self._cache.put(name, _Cached(version, rows, asyncio.get_running_loop().time()), size_bytes)
 
 
@@ -89,11 +92,11 @@ def topics_of(key: Key) -> tuple[Topic, ...]:
 
 
 def version_of(copy: CatalogCopy, topics: tuple[Topic, ...]) -> Hashable:
-    """Return a value that changes with the rows of some topics."""
-    return copy.resets_total, copy.catalog.last_change(topics)
+    """Return a value that changes with the rows of some topics, and with the terms."""
+    return copy.resets_total, copy.terms_total, copy.catalog.last_change(topics)
 
 
-def _pack(catalog: RemoteCatalog, key: Key) -> slices.Steps[PackedRows]:
+def _pack(catalog: RemoteCatalog, key: Key, terms: CallTerms) -> slices.Steps[PackedRows]:
     index, digest, pages, size_bytes, paged_bytes = catalog.index, hashlib.sha256(), [], 0, 0
     page: dict[type, list[msgspec.Raw]] = {Node: [], ServiceInstance: [], Check: []}
 
@@ -114,7 +117,9 @@ def _pack(catalog: RemoteCatalog, key: Key) -> slices.Steps[PackedRows]:
             break
     if size_bytes > paged_bytes:
         end_page()
-    return PackedRows(key, digest.digest()[:16], index, pages, size_bytes)
+    if terms != CallTerms():  # otherwise the digest is that of a server of version 0.4
+        digest.update(_encode(terms))
+    return PackedRows(key, digest.digest()[:16], index, pages, size_bytes, terms)
 
 
 def _groups(catalog: RemoteCatalog, key: Key) -> Iterator[list[Row]]:

@@ -78,6 +78,7 @@ class Polled(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         index: The present index.
         profile: None if the sender has named its `digest`.
         services: The services that the sidecars of the sender may call; None from version 0.4.
+        serving: `CallTerms.serving` of these services, by their names in lower case.
     """
 
     epoch: Annotated[str, msgspec.Meta(max_length=64)] = ""
@@ -85,6 +86,7 @@ class Polled(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     index: Index = 0
     profile: Profile | None = None
     services: Services | None = None
+    serving: dict[str, str] = {}
 
 
 def is_forwarded(method: str, route: str) -> bool:

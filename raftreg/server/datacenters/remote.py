@@ -55,7 +55,6 @@ class Remote:
         client: Client for its servers. Each request needs `params`.
         rtt_s: Smoothed time of a poll; None while polls fail.
         announced: Unverified addresses from its own polls, if they are new.
-        granted: Its services that the sidecars here may call; None while that is unknown.
         waits: Blocking queries at its servers.
         in_flight: Number of forwarded requests.
         buffered_bytes: Size of their incomplete responses.
@@ -71,7 +70,6 @@ class Remote:
         self.copy = CatalogCopy(self.name, self.client, self.params, settings, clock, rng)
         self.rtt_s: float | None = None
         self.announced: tuple[str, ...] = ()
-        self.granted: tuple[str, ...] | None = None
         self.waits: dict[Wait, None] = {}
         self.in_flight = self.buffered_bytes = 0
         self._saved: SavedView | None = None
@@ -178,7 +176,7 @@ class Remote:
             self._failure = "it has no leader"
             self.client.distrust(address)
             return
-        self.granted = self._polled.services
+        self.copy.take_terms(self._polled.services, self._polled.serving)
         self.copy.polled(asked_s, self._polled.epoch, self._polled.newest)
         if address != self._answered_by:
             self._end_waits(Moved("another server is current"))

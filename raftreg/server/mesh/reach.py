@@ -86,7 +86,7 @@ class MeshReach:
 
     def _reach(self, state: State, kept: Kept) -> Reach:
         others = {
-            name: Other(None if each.copy.age_s is None else each.copy.catalog, each.granted)
+            name: Other(None if each.copy.age_s is None else each.copy.catalog, each.copy.granted)
             for name, each in self._remotes.by_name.items()
         }
         return Reach(state, self._context.settings.datacenter, others, kept, self._departures.hosts)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import groupby
+from operator import itemgetter
 from random import Random
 from typing import Any
 
@@ -12,6 +14,7 @@ from raftreg.clock import SystemClock
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.datacenters.directory import Directory, Peer
+from raftreg.core.datacenters.rows import CallTerms
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.follower import ConfigFollower
@@ -165,3 +168,30 @@ def test_prioritize_by_locality_prefers_the_own_zone() -> None:
     config = config_of({"PrioritizeByLocality": {"Mode": "failover"}})
     assert at_once(outbound_table(config)).settings["api"].near_first
     assert not config_of({"PrioritizeByLocality": {"Mode": "none"}}).settings
+
+
+def with_terms(found: RemoteRows, **terms: Any) -> RemoteRows:
+    """Return rows with `CallTerms`."""
+    return RemoteRows(found.catalog, found.is_down, 1, CallTerms(**terms))
+
+
+def test_a_datacenter_without_a_grant_is_skipped() -> None:
+    east = with_terms(sidecars(1), is_granted=False)
+    assert set(attempts(config_of(FAILOVER, east=east, south=sidecars(3)), REFUSED)) == {"south"}
+
+
+def test_a_standby_instance_comes_after_all_datacenters() -> None:
+    east = with_terms(sidecars(1, 2), serving="Service.Port == 2")
+    config = config_of(FAILOVER, east=east, south=sidecars(3))
+    assert list(map(itemgetter(0), groupby(attempts(config, REFUSED)))) == ["east", "south", "east"]
+    (found,) = at_once(resources(config, None, {}, 0.0)).by_kind[Kind.ENDPOINTS].values()
+    hosts = [each["endpoint"] for level in found["endpoints"] for each in level["lb_endpoints"]]
+    assert [each["address"]["socket_address"]["port_value"] for each in hosts] == [2, 3, 1]
+
+
+@pytest.mark.parametrize(
+    "text", ["(", "No.Field == 1", "Service.Port == 1) or (Service.Port == 2", "x" * 20_000]
+)
+def test_an_invalid_filter_of_another_datacenter_is_ignored(text: str) -> None:
+    config = config_of(REDIRECT, east=with_terms(sidecars(1, 2), serving=text))
+    assert config.endpoints == config_of(REDIRECT, east=sidecars(1, 2)).endpoints

@@ -21,7 +21,7 @@ async def test_a_failover_without_a_grant(pair, tmp_path):
     await west.add("n1", "", Service=sidecar("api"))
     await east.add("n1", "", Service=sidecar("api"))
     await east.admin("PUT", "/v1/datacenter/west", {"Services": ["db-*"]})
-    await eventually(lambda: west.of(east).granted)
+    await eventually(lambda: west.of(east).copy.granted)
     fact = "The failover of api can't work: east does not grant api to west."
     batch = {"Operations": [{"Write": RESOLVER}]}
     tried = await west.admin("PUT", "/v1/mesh/config?dry-run&warnings", batch)
@@ -38,5 +38,5 @@ async def test_a_failover_without_a_grant(pair, tmp_path):
         "RAFTREG_HTTP_TOKEN": MANAGEMENT,
     }
     await Shell(tmp_path, environment).run(re.findall("`(.+)`", found["Remedy"])[0])
-    await eventually(lambda: set(west.of(east).granted) == {"db-*", "api"})
+    await eventually(lambda: set(west.of(east).copy.granted) == {"db-*", "api"})
     assert await problems() == []

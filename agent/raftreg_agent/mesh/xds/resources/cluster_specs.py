@@ -55,6 +55,12 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
         first = next((at for at, target in enumerate(up) if target.peer != up[0].peer), 0)
         return first * (len(self.pool.locality.zones) + 1)
 
+    @property
+    def refusal(self) -> str:
+        """The first `Target.refusal`, if no instance can be called; otherwise ""."""
+        found = next((target.refusal for target, _ in self.instances if target.refusal), "")
+        return found if found and not any(each.weight for each in self.endpoints()) else ""
+
     def endpoints(self) -> list[Endpoint]:
         """Return the instances of all targets."""
         return [each for _, members in self.instances for each in members]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
+from urllib.parse import quote
 
 import msgspec
 
@@ -229,6 +230,9 @@ class _Rule:
         """Return the header changes and the filters of one destination."""
         made = _header_changes("request", leg.request) | _header_changes("response", leg.response)
         spec = self._spec(leg)
+        if spec.refusal:  # Envoy's own response has only "no healthy upstream"
+            detail = _header("x-raftreg-detail", quote(spec.refusal, safe=" "), "ADD_IF_ABSENT")
+            made.setdefault("response_headers_to_add", []).append(detail)
         filters = version_of(leg) if self._logs_versions else {}
         if spec.settings.breaker is not None and not spec.has_fallback:
             filters |= breaker_of(
