@@ -66,6 +66,7 @@ class CallEnded(msgspec.Struct, frozen=True):
         status: HTTP status that the caller got; 0: none.
         attempts: Number of requests that were sent.
         duration_s: Duration of the whole call in seconds.
+        datacenter: Datacenter of the calling service; "" for this one.
     """
 
     upstream: str
@@ -76,6 +77,7 @@ class CallEnded(msgspec.Struct, frozen=True):
     status: int
     attempts: int
     duration_s: float
+    datacenter: str = ""
 
 
 class VersionCalled(msgspec.Struct, frozen=True):

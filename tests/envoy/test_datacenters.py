@@ -282,7 +282,12 @@ async def test_a_version_that_east_has_rolled_back_is_the_last_choice(
     async def all_get(version: str) -> bool:
         return {await get(west.http, f"http://127.0.0.1:{near}") for _ in range(20)} == {version}
 
+    async def east_sees_them() -> bool:
+        edges = (await east.ask("GET", "mesh/traffic"))["Edges"]
+        return await all_get("good") and [edge["Source"] for edge in edges] == ["@west/web"]
+
     await becomes(True, all_get, "good")
+    await becomes(True, east_sees_them)
     await east.ask("PUT", f"agent/service/maintenance/{ports['good']}?enable=true")
     await becomes(True, all_get, "bad!")
 

@@ -16,8 +16,9 @@ from typing import Final
 
 import msgspec
 
+from raftreg.dataplane.telemetry.calls import remote_call
 from raftreg.dataplane.telemetry.telemetry import Window
-from raftreg.mesh.events import VersionCalled
+from raftreg.mesh.events import CallEnded, VersionCalled
 from raftreg.mesh.histogram import Histogram
 from raftreg.mesh.resilience.retry_planner import Plan
 from raftreg.mesh.rollout.leg_counts import LegCounts
@@ -25,7 +26,7 @@ from raftreg.mesh.stats.causes import CauseCounts
 from raftreg.mesh.stats.traffic import CodeClass, Key, Sums, Traffic
 from raftreg.mesh.types import BLOCKING, Cause
 from raftreg_agent.mesh.xds.resources.messages import STRANGERS
-from raftreg_cli.envoy.version_log import Blocked
+from raftreg_cli.envoy.version_log import Logged
 
 _HTTP: Final = rf"http\.(?:outbound/(.+)|{STRANGERS})\.downstream_rq_(time|[2-5]xx)"
 _TCP: Final = r"tcp\.(.+/.+)\.downstream_cx_total"
@@ -159,7 +160,7 @@ class EnvoyCallStatistics:
         self._calls: defaultdict[tuple[str, str], _Calls] = defaultdict(_Calls)
         self._causes = CauseCounts()
         self._versions = LegCounts()
-        self._blocked: defaultdict[Key, Sums] = defaultdict(Sums)
+        self._logged: defaultdict[Key, Sums] = defaultdict(Sums)
 
     @property
     def waiting(self) -> bool:
@@ -181,20 +182,23 @@ class EnvoyCallStatistics:
             self._add(name, duration_s, count - before if count >= before else count)
         self._before = counts
 
-    def count_logged(self, calls: Iterable[VersionCalled | Blocked]) -> None:
-        """Count calls to services in a rollout by version, and blocked calls."""
+    def count_logged(self, calls: Iterable[Logged]) -> None:
+        """Count calls to services in a rollout by version, and blocked and remote calls."""
         for call in calls:
             if isinstance(call, VersionCalled):
                 self._versions.count(call)
+            elif isinstance(call, CallEnded):
+                key, sums = remote_call(call)
+                self._logged[key].merge(sums)
             elif call.reason in BLOCKING:
                 key = Key(self._service, call.upstream, "", CodeClass.CLIENT_ERROR)
-                self._blocked[key].block(BLOCKING[call.reason])
+                self._logged[key].block(BLOCKING[call.reason])
 
     def take(self) -> Window:
         """End a reporting window and return its calls."""
         traffic = Traffic()
-        traffic.merge(self._blocked.items())
-        self._blocked.clear()
+        traffic.merge(self._logged.items())
+        self._logged.clear()
         for (source, destination), calls in self._calls.items():
             rows = [(Key(source, destination, "", code), sums) for code, sums in calls.take()]
             traffic.merge(rows)

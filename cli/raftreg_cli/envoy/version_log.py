@@ -1,4 +1,4 @@
-"""Reads Envoy's log of the calls to services in a rollout, and of blocked calls.
+"""Reads Envoy's log of the calls to services in a rollout, and of blocked and remote calls.
 
 `raftreg_agent.mesh.xds.resources.version_log` describes the log. What was read is removed from the
 file.
@@ -9,10 +9,11 @@ from __future__ import annotations
 import os
 import tempfile
 from typing import IO, Final, Literal
+from urllib.parse import unquote
 
 import msgspec
 
-from raftreg.mesh.events import VersionCalled
+from raftreg.mesh.events import CallEnded, Result, VersionCalled
 from raftreg.mesh.rollout.legs import Leg
 from raftreg.mesh.types import BLOCKING, Outcome
 
@@ -62,8 +63,28 @@ class Blocked(msgspec.Struct, frozen=True):
     reason: str | None = None
 
 
+class _Remote(msgspec.Struct, frozen=True):
+    """A call from another datacenter. `flags` is "-" unless Envoy has seen a failure."""
+
+    datacenter: str
+    caller: str
+    status: int | None = None
+    flags: str = "-"
+    duration_ms: int | None = None
+    reason: str | None = None
+
+    def event(self, service: str) -> CallEnded:
+        """Return the event that a sidecar of raftreg has for such a call to a service."""
+        source, status = unquote(self.caller.rpartition("/")[2]), self.status or 0
+        result = Result.ANSWERED if self.flags == "-" else Result.ABANDONED
+        reason, took_s = BLOCKING.get(self.reason or ""), (self.duration_ms or 0) / 1e3
+        return CallEnded(service, "", source, result, reason, status, 1, took_s, self.datacenter)
+
+
+Logged = VersionCalled | Blocked | CallEnded
 _decode: Final = msgspec.json.Decoder(_Line, strict=False).decode
 _decode_blocked: Final = msgspec.json.Decoder(Blocked).decode
+_decode_remote: Final = msgspec.json.Decoder(_Remote, strict=False).decode
 
 
 class VersionLog:
@@ -87,7 +108,7 @@ class VersionLog:
         if self._file is not None:
             self._file.close()
 
-    def read(self) -> list[VersionCalled | Blocked]:
+    def read(self) -> list[Logged]:
         """Return the calls since the last time.
 
         Calls that Envoy logs at the same moment can be lost, whatever their version.
@@ -100,11 +121,14 @@ class VersionLog:
         return events(data, self._source)
 
 
-def events(data: bytes, source: str) -> list[VersionCalled | Blocked]:
+def events(data: bytes, source: str) -> list[Logged]:
     """Decode lines of the log. Lines that were cut and late calls are ignored."""
-    found: list[VersionCalled | Blocked] = []
+    found: list[Logged] = []
     for line in data.splitlines():
         try:
+            if b'"datacenter":' in line:
+                found.append(_decode_remote(line).event(source))
+                continue
             call = _decode(line) if b'"version":' in line else _decode_blocked(line)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             continue

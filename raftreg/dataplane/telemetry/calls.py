@@ -30,7 +30,15 @@ from raftreg.mesh.rollout.leg_counts import LegCounts
 from raftreg.mesh.rollout.legs import LegRow
 from raftreg.mesh.stats.causes import OF_REASON, CauseCounts, of_attempt
 from raftreg.mesh.stats.instance_calls import PROXY_KEYS_MAX, InstanceCalls, InstanceRow
-from raftreg.mesh.stats.traffic import NAME_CHARS_MAX, OTHERS, Key, Sums, code_class
+from raftreg.mesh.stats.traffic import (
+    NAME_CHARS_MAX,
+    OTHERS,
+    Key,
+    Sums,
+    Traffic,
+    code_class,
+    remote_source,
+)
 from raftreg.mesh.types import Failure, Outcome
 
 CELLS_MAX: Final = 2000
@@ -148,10 +156,21 @@ class Cell:
         return found
 
 
-def _outcome(code: int) -> Outcome:
+def _outcome(code: int, duration_s: float = 0.0) -> Outcome:
     if code == NO_RESPONSE:
-        return Outcome(failure=Failure.RESET)
-    return Outcome(status=max(code, 0))
+        return Outcome(failure=Failure.RESET, duration_s=duration_s)
+    return Outcome(status=max(code, 0), duration_s=duration_s)
+
+
+def remote_call(event: CallEnded) -> tuple[Key, Sums]:
+    """Return the row of one call from another datacenter."""
+    code = event.status or (TCP if event.result is Result.ANSWERED else NO_RESPONSE)
+    outcome, sums = _outcome(code, event.duration_s), Sums()
+    sums.add(outcome, 0)
+    sums.block(event.reason)
+    names = remote_source(event.datacenter, event.source), event.upstream, event.route
+    source, destination, route = (name[:NAME_CHARS_MAX] for name in names)
+    return Key(source, destination, route, code_class(outcome)), sums
 
 
 def _histogram(buckets: dict[int, int], count: int, sum_s: float, max_s: float) -> Histogram:
@@ -190,6 +209,7 @@ class CallMeter:
         self.transitions = Tally()
         self.ejections = Tally()
         self.causes = CauseCounts()
+        self._remote = Traffic()
         self._legs = LegCounts()
         self._instances = InstanceCalls(PROXY_KEYS_MAX)
 
@@ -241,9 +261,11 @@ class CallMeter:
         if event.reason is not None:
             tally = self.refusals if event.result is Result.REFUSED else self.fallbacks
             tally.add(event.upstream, event.reason.value)
-            cell.fresh.block(event.reason)
+            cell.fresh.block(None if event.datacenter else event.reason)
             if not event.attempts and (cause := OF_REASON.get(event.reason.value)):
                 self.causes.count(event.upstream, "", cause)
+        if event.datacenter:
+            self._remote.merge([remote_call(event)])
 
     def _new_cell(self, source: str, destination: str, route: str, code: int) -> Cell:
         """Create a cell; with `CELLS_MAX` cells, return the shared one of the class of statuses."""
@@ -278,6 +300,14 @@ class CallMeter:
     def take(self) -> list[tuple[Key, Sums]]:
         """Return the statistics since the last call of this method; keys may appear repeatedly."""
         return [(cell.key, cell.take()) for cell in self if cell.count]
+
+    def take_remote(self) -> Traffic:
+        """Return the calls from other datacenters since the last call of this method.
+
+        `take` has them too, under the plain name of the caller, and never as blocked.
+        """
+        remote, self._remote = self._remote, Traffic()
+        return remote
 
     def take_legs(self) -> tuple[LegRow, ...]:
         """Return the calls to services in a rollout since the last call of this method."""

@@ -33,7 +33,7 @@ class Window(msgspec.Struct, frozen=True):
     """Statistics of the time since the previous window.
 
     Attributes:
-        traffic: Outbound calls, and inbound calls from callers without a sidecar.
+        traffic: Outbound calls, and inbound calls from unknown or remote callers.
         recoveries: Durations of failures, by service.
         legs: Outbound calls to both versions of services in a rollout.
         breakers: Present states of breakers and bulkheads.
@@ -140,11 +140,12 @@ class Telemetry(Collector):
     def _move_counts(self) -> None:
         """Add the meters' new counts to the current window.
 
-        Inbound calls of an identified caller are skipped: its own sidecar reports them. Only it
-        can't know which TCP connections were blocked. Requests to exposed paths are skipped too:
-        they are health checks.
+        Inbound calls of an identified local caller are skipped: its own sidecar reports them. Only
+        it can't know which TCP connections were blocked. Requests to exposed paths are skipped
+        too: they are health checks.
         """
         self._traffic.merge(self.outbound.take())
+        self._traffic.merge(self.inbound.take_remote())
         for key, sums in self.inbound.take():
             if not key.source and not is_exposed(key.destination):
                 self._traffic.merge([(key, sums)])

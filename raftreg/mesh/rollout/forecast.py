@@ -16,6 +16,7 @@ from raftreg.mesh.rollout.progress import effective_limits
 from raftreg.mesh.rollout.verdict import ALIKE_AT, CALLS_MIN, MEASURES, WORSE_AT
 from raftreg.mesh.stats.report_pace import REPORT_EVERY_S
 from raftreg.mesh.stats.traffic_json import TrafficJson
+from raftreg.mesh.types import REMOTE_KEY
 
 #: Evidence that one ratio of one measure needs alone, since the mean counts.
 _LOG_WORSE: Final = math.log(WORSE_AT * MEASURES * len(RATIOS))
@@ -76,12 +77,14 @@ def traffic_to(service: str, found: TrafficJson, *, sticky: bool) -> Traffic:
 def unjudged_share(service: str, found: TrafficJson, *, sticky: bool) -> float:
     """Return the share of the calls to a service that are not counted by version.
 
-    These are calls past the mesh, which have no caller. With `Sticky`, calls by Envoy are not
-    counted either; Envoy's reports have no routes.
+    These are calls past the mesh, which have no caller, and calls from other datacenters. With
+    `Sticky`, calls by Envoy are not counted either; Envoy's reports have no routes.
     """
     rows = [row for row in found["Rows"] if fold(row["Destination"]) == fold(service)]
     unjudged = sum(
-        row["Count"] for row in rows if not row["Source"] or (sticky and not row["Route"])
+        row["Count"]
+        for row in rows
+        if row["Source"][:1] in ("", REMOTE_KEY) or (sticky and not row["Route"])
     )
     return unjudged / max(sum(row["Count"] for row in rows), 1)
 

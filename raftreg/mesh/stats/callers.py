@@ -63,7 +63,7 @@ class RecentCallers:
             self._pairs = {k: v for k, v in self._pairs.items() if now_s - v.last_s <= KEPT_S}
             self._swept_s = now_s
         for row in rows:
-            pair = row.key.source, row.key.destination
+            pair = row.key.caller, row.key.destination
             has_room = pair in self._pairs or len(self._pairs) < PAIRS_MAX
             if has_room and all(pair) and OTHERS not in pair and (row.count or row.denied):
                 times = self._pairs.setdefault(pair, _Times(now_s))

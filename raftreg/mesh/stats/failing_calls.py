@@ -175,9 +175,9 @@ def _counts(report: MeshReport, host: str) -> Iterator[tuple[Scope, int, int]]:
     """Yield scopes with numbers of calls and of failed calls. A scope may come repeatedly."""
     for row in report.traffic.rows:
         blocked = row.denied + row.limited
-        if row.key.source or not blocked:  # to block strangers is no failure
+        if row.key.caller or not blocked:  # to block strangers is no failure
             # A row without calls comes from the host of the called service.
-            for scope in _scopes(row.key.destination, row.key.source, host if row.count else ""):
+            for scope in _scopes(row.key.destination, row.key.caller, host if row.count else ""):
                 yield scope, row.count, max(row.errors, blocked)
     for each in report.instances:
         yield Scope(each.service, instance=each.instance), each.calls, each.errors
@@ -189,9 +189,9 @@ def _counts(report: MeshReport, host: str) -> Iterator[tuple[Scope, int, int]]:
 def _causes(report: MeshReport, host: str) -> Iterator[tuple[Scope, Cause, str, int]]:
     """Yield scopes with a cause, the instance that had it or "", and its count."""
     for row in report.traffic.rows:
-        if row.key.source and (row.denied or row.limited):
+        if row.key.caller and (row.denied or row.limited):
             blocked = Cause.DENIED if row.denied > row.limited else Cause.RATE_LIMIT
-            for scope in _scopes(row.key.destination, row.key.source, host):
+            for scope in _scopes(row.key.destination, row.key.caller, host):
                 yield scope, blocked, "", row.denied + row.limited
     for each in report.causes:
         if cause := _CAUSES.get(each.cause):

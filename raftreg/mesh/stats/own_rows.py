@@ -31,8 +31,8 @@ def own_rows(
 ) -> Generator[None, None, MeshReport]:
     """Return a report with the rows that count, in steps (`raftreg.slices`).
 
-    Calls of unknown callers and blocked TCP connections are reported by the called service, and
-    judge nothing.
+    Calls of unknown or remote callers and blocked TCP connections are reported by the called
+    service, and judge nothing.
     """
     exists = cache(partial(_exists, catalog))
     calls = {}
@@ -48,7 +48,7 @@ def own_rows(
 
 def _calls(report: MeshReport) -> set[Call]:
     """Return the pairs of services that a report is about."""
-    calls = {(row.key.source, row.key.destination) for row in report.traffic.rows}
+    calls = {(row.key.caller, row.key.destination) for row in report.traffic.rows}
     calls.update((row.caller, row.service) for row in report.legs)
     calls.update((row.caller, row.service) for row in report.breakers)
     calls.update((report.service or row.caller, row.service) for row in report.causes)
@@ -71,7 +71,7 @@ def _only(report: MeshReport, calls: Mapping[Call, bool], speaks_for: SpeaksFor)
     rows = (
         row
         for row in report.traffic.rows
-        if (row.key.source, row.key.destination) in counted
+        if (row.key.caller, row.key.destination) in counted
         or (not row.count and not row.retries and speaks_for(row.key.destination))
     )
     return msgspec.structs.replace(

@@ -20,7 +20,7 @@ from raftreg.core.config.entries.settings import within
 from raftreg.errors import InvalidRequest
 from raftreg.mesh import histogram
 from raftreg.mesh.histogram import COUNT_MAX, Histogram, WireHistogram
-from raftreg.mesh.types import Outcome, Reason
+from raftreg.mesh.types import REMOTE_KEY, Outcome, Reason
 
 NAME_CHARS_MAX: Final = 256
 KEYS_MAX: Final = 1000
@@ -64,7 +64,7 @@ class Key(msgspec.Struct, frozen=True, array_like=True):
     """Properties by which calls are counted.
 
     Attributes:
-        source: Calling service; "": unknown.
+        source: Calling service, or a `remote_source`; "": unknown.
         destination: Called service.
         route: Name of the route; "": none.
         code: Class of the result.
@@ -74,6 +74,16 @@ class Key(msgspec.Struct, frozen=True, array_like=True):
     destination: str
     route: str
     code: CodeClass
+
+    @property
+    def caller(self) -> str:
+        """The calling service of this datacenter; "" for others, which the called proxy reports."""
+        return "" if self.source.startswith(REMOTE_KEY) else self.source
+
+
+def remote_source(datacenter: str, service: str) -> str:
+    """Return the `Key.source` of a service in another datacenter: `@west/web`."""
+    return f"{REMOTE_KEY}{datacenter}/{service}"
 
 
 class Sums:

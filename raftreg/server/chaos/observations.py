@@ -155,7 +155,7 @@ class Observations:
     def _count(self, traffic: Report, called: list[InstanceRow], now_s: float) -> None:
         for key, sums in traffic.sums():
             if fold(key.destination) in self.followed:
-                self.calls_to(key.destination).add(key.source, sums, now_s)
+                self.calls_to(key.destination).add(key.caller, sums, now_s)
             if fold(key.source) in self.followed:
                 self.calls_to(key.source).add_upstream(key.destination, now_s)
         for row in called:

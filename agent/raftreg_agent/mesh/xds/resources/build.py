@@ -139,7 +139,8 @@ class _Builder:
         needs = frozenset({INBOUND})
         if inbound.protocol != "tcp":
             self._add(Kind.ROUTES, inbound_routes(config, table), needs)
-        self._add(Kind.LISTENER, inbound_listener(inbound, config, table, self._source), needs)
+        listener = inbound_listener(inbound, config, table, self._source, self._log_path)
+        self._add(Kind.LISTENER, listener, needs)
         for each in inbound.exposed:
             settings = table.settings[exposed_at(each.port)]
             self._add(Kind.CLUSTER, local_cluster(inbound, settings, each))

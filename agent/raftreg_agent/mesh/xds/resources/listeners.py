@@ -34,7 +34,12 @@ from raftreg_agent.mesh.xds.resources.messages import (
 )
 from raftreg_agent.mesh.xds.resources.rate_limits import peer_filter, rate_limit_filter
 from raftreg_agent.mesh.xds.resources.secrets import from_services
-from raftreg_agent.mesh.xds.resources.version_log import blocked_log, version_filter, version_log
+from raftreg_agent.mesh.xds.resources.version_log import (
+    blocked_log,
+    remote_logs,
+    version_filter,
+    version_log,
+)
 
 _NETWORK: Final = f"{FILTERS}.network"
 _ROUTER: Final[Json] = {
@@ -95,23 +100,24 @@ def outbound_listener(
 
 
 def inbound_listener(
-    inbound: InboundBody, config: ProxyConfig, table: MeshTable, source: Json
+    inbound: InboundBody, config: ProxyConfig, table: MeshTable, source: Json, log_path: str = ""
 ) -> Json:
     """Build the listener for other services of the mesh.
 
     With `inbound.plain` (mutual TLS is permissive) it also accepts connections without TLS. Their
-    metrics are counted apart, under `STRANGERS`.
+    metrics are counted apart, under `STRANGERS`. `log_path` is as in `outbound_listener`.
     """
     settings = table.settings[inbound.service]
+    remote = remote_logs(log_path, config)
     if inbound.protocol == "tcp":
         idle_s = partial(table.upstreams[inbound.service].tcp_idle_s, settings)
         access = connection_filter(inbound, config)
-        filters = [access, _tcp(INBOUND, idle_s(is_peer=True))]
+        filters = [access, _tcp(INBOUND, idle_s(is_peer=True), remote)]
         strange = [access, _tcp(INBOUND, idle_s(is_peer=False))]
     else:
         own = [*intentions_filters(), peer_filter(), rate_limit_filter()]
         log = access_log("inbound", inbound.service) if config.access_log else []
-        filters = [_http(INBOUND, own, log, source)]
+        filters = [_http(INBOUND, own, [*log, *remote], source)]
         strange = [_http(INBOUND, own, log, source, counted=STRANGERS)]
     chains: list[Json] = [
         {"filters": filters, "transport_socket": from_services(source, config.callers)}
@@ -155,13 +161,14 @@ def exposed_listener(inbound: InboundBody, port: int) -> Json:
     }
 
 
-def _tcp(cluster: str, idle_s: float) -> Json:
+def _tcp(cluster: str, idle_s: float, log: Sequence[Json] = ()) -> Json:
     """Return the filter that forwards a connection to a cluster."""
     config = typed(
         f"{_NETWORK}.tcp_proxy.v3.TcpProxy",
         stat_prefix=cluster,
         cluster=cluster,
         idle_timeout=span(idle_s),
+        **({"access_log": list(log)} if log else {}),
     )
     return {"name": "tcp", "typed_config": config}
 

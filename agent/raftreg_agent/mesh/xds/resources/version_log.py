@@ -6,13 +6,15 @@ which notes service, route and version of the call. Only such calls are logged.
 
 Calls to services with `Sticky` are not logged: the log would need the users' cookies.
 
-The same file gets the calls that may have been blocked, as the statistics have only their class.
+The same file gets the calls that may have been blocked, as the statistics have only their class,
+and the calls from other datacenters, as they have no callers.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+from raftreg.mesh.proxy_config import ProxyConfig
 from raftreg.mesh.route import Routed
 from raftreg_agent.mesh.xds.resources.messages import FILTERS, Json, typed, with_status
 
@@ -41,6 +43,15 @@ _LINE: Final = {
     "duration_ms": "%DURATION%",
     "reason": _REASON,
 }
+_REMOTE_LINE: Final = {
+    "caller": "%DOWNSTREAM_PEER_URI_SAN%",
+    "status": "%RESPONSE_CODE%",
+    "flags": "%RESPONSE_FLAGS%",
+    "duration_ms": "%DURATION%",
+    "reason": _REASON,
+}
+_CEL_NAME: Final = "envoy.access_loggers.extension_filters.cel"
+_CEL: Final = "envoy.extensions.access_loggers.filters.cel.v3.ExpressionFilter"
 
 
 def version_filter() -> Json:
@@ -78,6 +89,19 @@ def blocked_log(path: str, upstream: str) -> Json:
     return _log(
         "blocked", chosen, path, {"upstream": upstream.replace("%", "%%"), "reason": _REASON}
     )
+
+
+def remote_logs(path: str, config: ProxyConfig) -> list[Json]:
+    """Return an access log for each datacenter that may call; none without a path."""
+    logs = []
+    for name, peer in config.peers.items():
+        if path and peer.may_call:
+            prefix = f"spiffe://{peer.trust_domain}/"
+            expression = f"connection.uri_san_peer_certificate.startsWith('{prefix}')"
+            chosen = {"name": _CEL_NAME, "typed_config": typed(_CEL, expression=expression)}
+            line = {"datacenter": name, **_REMOTE_LINE}
+            logs.append(_log("remote", {"extension_filter": chosen}, path, line))
+    return logs
 
 
 def _log(name: str, chosen: Json, path: str, line: Json) -> Json:
