@@ -290,6 +290,17 @@ async def test_a_version_that_east_has_rolled_back_is_the_last_choice(
     await becomes(True, east_sees_them)
     await east.ask("PUT", f"agent/service/maintenance/{ports['good']}?enable=true")
     await becomes(True, all_get, "bad!")
+    await east.ask("PUT", "datacenter/west", Services=[])
+    for command in ("status", "doctor"):
+        await becomes(True, prints_the_grant, west, command)
+
+
+async def prints_the_grant(site: Site, command: str) -> bool:
+    """Return whether a command names the missing grant."""
+    start = len(site.log.read_bytes())
+    await (await site.run(*raftreg(command, f"--http-addr={site.address}"))).wait()
+    lines = site.log.read_bytes()[start:].splitlines()
+    return any(b"east does not grant api to west." in line for line in lines)
 
 
 def caller(root: Root, *uris: str, chain: str = "") -> ssl.SSLContext:
