@@ -276,6 +276,7 @@ class IntentionSet(
 
     Attributes:
         source, destination: Service names, or "*".
+        peer: `Peer` of the source; "" for all datacenters.
         id: Id of an intention written through the older API by id; "" otherwise.
         update: An intention with this id must exist; if False, none may exist.
         action: "allow" or "deny"; "" if `permissions` decide.
@@ -286,6 +287,7 @@ class IntentionSet(
 
     source: str
     destination: str
+    peer: str = ""
     id: str = ""
     update: bool = False
     action: str = ""
@@ -304,6 +306,7 @@ class IntentionDelete(
     id: str = ""
     source: str = ""
     destination: str = ""
+    peer: str = ""
     stamp: Stamp = UNSIGNED
 
 

@@ -10,7 +10,7 @@ import msgspec
 
 from raftreg.core.access.invitations import HostAdmit, Invitation
 from raftreg.core.access.records import AclToken
-from raftreg.core.commands import KVOp, RestoreChunk
+from raftreg.core.commands import IntentionDelete, IntentionSet, KVOp, RestoreChunk
 from raftreg.core.levels import (
     ABSENCES,
     DATACENTERS,
@@ -18,6 +18,7 @@ from raftreg.core.levels import (
     INVITATION_ADDRESSES,
     READABLE_TREES,
     ROOT_DEADLINES,
+    SOURCE_PEERS,
 )
 from raftreg.core.mesh.connect_ca import AuthoritySet, Root
 
@@ -29,6 +30,8 @@ FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
     AclToken: {"origin": GRANTS, "dormant": ABSENCES},
     AuthoritySet: {"passive": 1, "now_s": ROOT_DEADLINES, "replaced_s": ROOT_DEADLINES},
     HostAdmit: {"keys_policy": GRANTS},
+    IntentionDelete: {"peer": SOURCE_PEERS},
+    IntentionSet: {"peer": SOURCE_PEERS},
     Invitation: {
         "keys": GRANTS,
         "user": GRANTS,

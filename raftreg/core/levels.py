@@ -33,7 +33,8 @@ FEATURES: Final = {
     2: "invitations, limits of rows, request ids by token",
     3: "grants, access for people, login, undo, datacenters, lock delays for semaphores and "
     "restores",
-    4: "deadlines of replaced mesh roots that outlast downtime, times of absent hosts",
+    4: "deadlines of replaced mesh roots that outlast downtime, times of absent hosts, "
+    "intentions by datacenter",
 }
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.
 SAME_ENTRY: Final = 1
@@ -87,3 +88,5 @@ ABSENCES: Final = 4
 OPERATORS_ALWAYS_JOIN: Final = 4
 #: An invitation has the addresses of its servers.
 INVITATION_ADDRESSES: Final = 4
+#: The source of an intention can name a datacenter.
+SOURCE_PEERS: Final = 4

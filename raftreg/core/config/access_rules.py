@@ -6,6 +6,10 @@ entry that matches its type. They raise `BadEntry` for the first broken rule.
 
 from __future__ import annotations
 
+import re
+from typing import Final
+
+from raftreg.core.changes import fold
 from raftreg.core.config.common_rules import WILDCARD, http_conditions, require
 from raftreg.core.config.entries.access import (
     JWTProvider,
@@ -15,9 +19,11 @@ from raftreg.core.config.entries.access import (
 )
 from raftreg.core.results import quoted
 
+_PEER: Final = re.compile(r"[A-Za-z0-9_.-]{0,128}")
 
-def check_intentions(name: str, body: ServiceIntentions) -> None:
-    """Check the body of a service-intentions entry."""
+
+def check_intentions(name: str, body: ServiceIntentions, *, peers: bool = True) -> None:
+    """Check the body of a service-intentions entry. With `peers`, a source may have a `Peer`."""
     _no_partial_wildcard("Name", name)
     sources = body.get("Sources", [])
     require(sources, "Sources: At least one source is required")
@@ -26,8 +32,10 @@ def check_intentions(name: str, body: ServiceIntentions) -> None:
         named = source.get("Name", "")
         require(named, f"Sources[{at}].Name is required")
         _no_partial_wildcard(f"Sources[{at}].Name", named)
-        require(named not in seen, f"Sources[{at}] defines {quoted(named)} more than once")
-        seen.add(named)
+        key = named, fold(source.get("Peer", "")) if peers else ""
+        require(key not in seen, f"Sources[{at}] defines {quoted(named)} more than once")
+        seen.add(key)
+        _peer(f"Sources[{at}]", source, peers=peers)
         _source(f"Sources[{at}]", name, source)
 
 
@@ -39,6 +47,16 @@ def _no_partial_wildcard(field: str, name: str) -> None:
     )
 
 
+def _peer(where: str, source: SourceIntention, *, peers: bool) -> None:
+    """Check the datacenter of a source. It need not be joined yet."""
+    for field in ("SamenessGroup",) if peers else ("Peer", "SamenessGroup"):
+        require(not source.get(field), f"{where}.{field} is not supported: there are no peers")
+    require(
+        _PEER.fullmatch(source.get("Peer", "")),
+        f"{where}.Peer must be the name of a datacenter, or 'local'; leave it out for all of them",
+    )
+
+
 def _source(where: str, destination: str, source: SourceIntention) -> None:
     """Check a source: it has either an action or permissions.
 
@@ -47,8 +65,6 @@ def _source(where: str, destination: str, source: SourceIntention) -> None:
         destination: Name of the entry; "*" excludes permissions.
         source: The source.
     """
-    for field in ("Peer", "SamenessGroup"):
-        require(not source.get(field), f"{where}.{field} is not supported: there are no peers")
     action, permissions = source.get("Action", ""), source.get("Permissions", [])
     require(
         action or permissions, f"{where}.Action must be set to 'allow' or 'deny'"

@@ -9,12 +9,13 @@ Consul's documentation of each kind
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final
 
 from raftreg.core import levels
 from raftreg.core.config import access_rules, gateway_rules, routing_rules
 from raftreg.core.config.common_rules import BadEntry, require
-from raftreg.core.config.entries import SERVICE_RESOLVER, SERVICE_ROUTER
+from raftreg.core.config.entries import SERVICE_INTENTIONS, SERVICE_RESOLVER, SERVICE_ROUTER
 from raftreg.core.config.entry_table import GLOBAL, schema_error
 from raftreg.core.results import quoted
 from raftreg.model import META_KEY_CHARS_MAX, META_PAIRS_MAX, META_VALUE_CHARS_MAX, ConfigEntry
@@ -41,6 +42,8 @@ def entry_refusal(entry: ConfigEntry, level: int = levels.NEWEST) -> str | None:
     try:
         _check_common_fields(entry)
         rule = _RULES.get(entry.kind)
+        if entry.kind == SERVICE_INTENTIONS and level < levels.SOURCE_PEERS:
+            rule = partial(access_rules.check_intentions, peers=False)
         if rule is not None:
             body = entry.body
             if level >= levels.NO_TIMEOUT:

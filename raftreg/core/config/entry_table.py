@@ -29,6 +29,7 @@ from raftreg.core.config.entries.routing import (
     ServiceRouter,
     ServiceSplitter,
 )
+from raftreg.core.config.peer_sources import from_view
 from raftreg.core.config.source_index import SourceIndex
 from raftreg.core.limits.sizes import size_of
 from raftreg.core.view.delta import ConfigDelta
@@ -116,10 +117,10 @@ class ConfigTable(dict[Key, ConfigEntry]):
         return other
 
     def apply_delta(self, delta: ConfigDelta) -> Topic:
-        """Apply a changed entry of another table and return the changed topic."""
+        """Apply a changed entry in the form of views, and return the changed topic."""
         entry, key = delta.entry, (delta.kind, delta.name)
         if entry is not None:
-            self[entry.kind, entry.name] = entry
+            self[entry.kind, entry.name] = from_view(entry)
         elif key in self:
             del self[key]
         return ("config", delta.kind)

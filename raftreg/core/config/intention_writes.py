@@ -1,7 +1,7 @@
 """Writes of single intentions, stored as sources of service-intentions entries.
 
 This is Consul's older API, which names intentions by id. Both APIs write the same entries, and
-there is one intention for each pair of source and destination.
+there is one intention for each source, peer and destination. An intention with an id has no peer.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ def write(state: State, command: IntentionSet, changes: Changes) -> bool | Refus
     """
     table = state.config
     known = intentions.by_id(table, command.id) if command.id else None
-    existing = intentions.exact(table, command.source, command.destination)
+    existing = intentions.exact(table, command.source, command.destination, command.peer)
     refused = _conflict(command, known, existing)
     if refused is not None:
         return refused
     replaced = command.source if known is None else known.source
     entry = _entry(state, command.destination)
-    sources = [each for each in entry.body.get("Sources", ()) if each.get("Name") != replaced]
+    sources = _others(entry, replaced, command.peer)
     if len(sources) >= SOURCES_MAX:
         return Refused("too_many", f"a service may have at most {SOURCES_MAX} intentions", 413)
     # Commands of earlier versions have no stamp.
@@ -53,14 +53,20 @@ def delete(state: State, command: IntentionDelete, changes: Changes) -> bool | R
     if command.id:
         found = intentions.by_id(state.config, command.id)
     else:
-        found = intentions.exact(state.config, command.source, command.destination)
+        found = intentions.exact(state.config, command.source, command.destination, command.peer)
     if found is None:
         return False
     entry = _entry(state, found.destination)
-    sources = [each for each in entry.body["Sources"] if each.get("Name") != found.source]
+    sources = _others(entry, found.source, found.peer)
     if sources:
         return _put(state, entry, sources, command.stamp, changes)
     return entry_writes.remove(state, entry, command.stamp, changes)
+
+
+def _others(entry: ConfigEntry, name: str, peer: str) -> list[dict[str, Any]]:
+    """Return the sources of an entry, except that with this name and peer."""
+    sources = entry.body.get("Sources", ())
+    return [it for it in sources if (it.get("Name"), intentions.peer_of(it)) != (name, peer)]
 
 
 def _conflict(
@@ -84,6 +90,8 @@ def _conflict(
 def _source(command: IntentionSet, known: Intention | None) -> dict[str, Any]:
     """Return an intention as a source of its entry. An update by id keeps the creation time."""
     source: dict[str, Any] = {"Name": command.source}
+    if command.peer:
+        source["Peer"] = command.peer
     if command.action:
         source["Action"] = command.action
     if command.permissions:

@@ -1,6 +1,6 @@
 """Intentions: rules that allow or deny calls between services.
 
-They are stored as sources of service-intentions entries, one for each pair of source and
+They are stored as sources of service-intentions entries, one for each source, `Peer` and
 destination. The matching intention with the highest precedence decides. Without one, calls are
 allowed, as in Consul without ACLs (https://developer.hashicorp.com/consul/docs/connect/intentions).
 
@@ -12,22 +12,30 @@ exact          `*`      8
 `*`            exact    6
 `*`            `*`      5
 =============  =======  ==========
+
+`Peer` limits an intention to the callers of one datacenter. At the same precedence, the name of a
+datacenter comes first, then `local`, then the intention without `Peer`.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
+from raftreg.core.changes import fold
 from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.core.config.entries.access import Permission, ServiceIntentions, SourceIntention
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.source_index import Sources
+from raftreg.core.datacenters.directory import ENTRY, LOCAL
 from raftreg.model import ConfigEntry
 
 WILDCARD = "*"
+_WITH_PEER = re.compile(r"peer:([^/]*)/(.*)", re.DOTALL)
 _LEGACY = ("LegacyID", "LegacyMeta", "LegacyCreateTime", "LegacyUpdateTime")
 
 
@@ -35,6 +43,7 @@ class Intention(msgspec.Struct, frozen=True, kw_only=True):
     """An intention.
 
     Attributes:
+        peer: Datacenter of the source in lower case, or `LOCAL`; "" for all datacenters.
         id: Id from the older API; "" if the intention was written as an entry.
         action: "allow" or "deny"; "" if `permissions` decide for each request.
         precedence: See the table above.
@@ -43,6 +52,7 @@ class Intention(msgspec.Struct, frozen=True, kw_only=True):
 
     source: str
     destination: str
+    peer: str = ""
     action: str = ""
     permissions: tuple[Permission, ...] = ()
     id: str = ""
@@ -53,6 +63,45 @@ class Intention(msgspec.Struct, frozen=True, kw_only=True):
     updated: str = ""
     create_index: int = 0
     modify_index: int = 0
+
+    @property
+    def caller(self) -> str:
+        """The source with its datacenter, as commands and routes take it."""
+        return caller_text(self.source, self.peer)
+
+
+def caller_text(source: str, peer: str) -> str:
+    """Return `peer:PEER/SOURCE`, as Consul spells it, or only the source if `peer` is empty."""
+    return f"peer:{peer}/{source}" if peer else source
+
+
+def split_caller(text: str) -> tuple[str, str]:
+    """Return the source and the peer of `caller_text`; the peer in lower case."""
+    found = _WITH_PEER.match(text)
+    return (text, "") if found is None else (found[2], fold(found[1]))
+
+
+def peer_of(source: SourceIntention) -> str:
+    """Return the `Peer` of a source in lower case; "" if it covers all datacenters."""
+    return fold(source.get("Peer", ""))
+
+
+def localised(table: ConfigTable, peer: str) -> str:
+    """Return `LOCAL` for the public name of this datacenter, and any other `peer` unchanged."""
+    directory = table.get(ENTRY)
+    return LOCAL if peer and directory and directory.body.get("name") == peer else peer
+
+
+def without_peers(found: Iterable[Intention]) -> list[Intention]:
+    """Return intentions that are safe for a reader that ignores `peer`, in the same order.
+
+    An intention with a peer is left out if it allows all calls, and denies all calls otherwise.
+    """
+    return [
+        replace(each, action="deny", permissions=()) if each.peer else each
+        for each in found
+        if not (each.peer and each.action == "allow")
+    ]
 
 
 def precedence(source: str, destination: str) -> int:
@@ -82,7 +131,7 @@ def normalised(entry: ConfigEntry, *, keeps_ids: bool = False) -> ConfigEntry:
         source["Precedence"] = precedence(str(source.get("Name")), entry.name)
         sources.append(source)
     body["Sources"] = sorted(sources, key=lambda source: -int(source["Precedence"]))
-    return msgspec.structs.replace(entry, body=body)
+    return replace(entry, body=body)
 
 
 def needs_http(table: ConfigTable, service: str) -> bool:
@@ -115,20 +164,20 @@ def by_id(table: ConfigTable, intention_id: str) -> Intention | None:
     return next(iter(_sorted(_built(table, table.sources.with_id(intention_id)))), None)
 
 
-def exact(table: ConfigTable, source: str, destination: str) -> Intention | None:
-    """Return the intention with exactly this source and destination; None if there is none."""
+def exact(table: ConfigTable, source: str, destination: str, peer: str = "") -> Intention | None:
+    """Return the intention with exactly these three names; None if there is none."""
     found = _built(table, table.sources.named(source), (destination,))
-    return next((intention for intention in found if intention.source == source), None)
+    return next((each for each in found if (each.source, each.peer) == (source, peer)), None)
 
 
-def spelled(table: ConfigTable, source: str, destination: str) -> tuple[str, str]:
+def spelled(table: ConfigTable, source: str, destination: str, peer: str = "") -> tuple[str, str]:
     """Return source and destination as their intention spells them; unchanged if there is none.
 
-    A pair of services has one intention, whatever the letter case of their names.
+    A pair of services has one intention for each peer, whatever the letter case of their names.
     """
     known = table.spelling(SERVICE_INTENTIONS, destination)
     found = _built(table, table.sources.named(source), (known,))
-    return next((intention.source for intention in found), source), known
+    return next((each.source for each in found if each.peer == peer), source), known
 
 
 def matching_destination(table: ConfigTable, service: str) -> list[Intention]:
@@ -142,9 +191,18 @@ def matching_source(table: ConfigTable, service: str) -> list[Intention]:
     return _covering(table, service, None)
 
 
-def deciding(table: ConfigTable, source: str, destination: str) -> Intention | None:
-    """Return the intention that decides calls from source to destination; None if there is none."""
-    return next(iter(_covering(table, source, _destinations(table, destination))), None)
+def for_datacenter(table: ConfigTable, found: Iterable[Intention], peer: str) -> list[Intention]:
+    """Return the intentions that cover the callers of a datacenter, in the same order."""
+    covering = ("", localised(table, peer))
+    return [each for each in found if localised(table, each.peer) in covering]
+
+
+def deciding(
+    table: ConfigTable, source: str, destination: str, peer: str = LOCAL
+) -> Intention | None:
+    """Return the intention that decides calls from a source in a datacenter; None if none does."""
+    found = _covering(table, source, _destinations(table, destination))
+    return next(iter(for_datacenter(table, found, peer)), None)
 
 
 def _destinations(table: ConfigTable, service: str) -> Collection[str]:
@@ -182,8 +240,13 @@ def is_allowed(intention: Intention | None, *, default: bool = True) -> bool:
     return intention.action == "allow"
 
 
+def rank(intention: Intention) -> tuple[int, bool, bool]:
+    """Return the sort key that puts the deciding intention first."""
+    return -intention.precedence, not intention.peer, intention.peer == LOCAL
+
+
 def _sorted(found: Iterable[Intention]) -> list[Intention]:
-    return sorted(found, key=lambda each: (-each.precedence, each.destination, each.source))
+    return sorted(found, key=lambda each: (*rank(each), each.destination, each.source, each.peer))
 
 
 def _intention(entry: ConfigEntry, body: ServiceIntentions, source: SourceIntention) -> Intention:
@@ -197,6 +260,7 @@ def _intention(entry: ConfigEntry, body: ServiceIntentions, source: SourceIntent
         id=own_id,
         source=source.get("Name", ""),
         destination=entry.name,
+        peer=peer_of(source),
         action=source.get("Action", ""),
         permissions=tuple(source.get("Permissions", ())),
         description=source.get("Description", ""),

@@ -17,6 +17,8 @@ ENTRY: Final = (DATACENTERS, "all")
 TOPIC: Final[Topic] = ("config", DATACENTERS)
 #: A datacenter is down when its copy is this old.
 DOWN_S: Final = 10.0
+#: This datacenter, as the origin of a call.
+LOCAL: Final = "local"
 
 
 class Peer(msgspec.Struct, frozen=True, kw_only=True):
@@ -44,6 +46,19 @@ def is_granted(grants: tuple[str, ...], service: str) -> bool:
     """Return whether a service is among names, and prefixes with `*`."""
     name = fold(service)
     return any(name.startswith(g[:-1]) if g.endswith("*") else name == g for g in map(fold, grants))
+
+
+def callers_by_domain(own: str, others: Mapping[str, str]) -> dict[str, str]:
+    """Return the datacenter of callers by their trust domain, as intentions and headers name it.
+
+    Another datacenter whose name is `LOCAL` goes by its trust domain.
+
+    Args:
+        own: Trust domain of this datacenter.
+        others: Trust domains by the names of the datacenters that may call.
+    """
+    named = {domain: domain if name == LOCAL else name for name, domain in others.items()}
+    return {**named, own: LOCAL}
 
 
 class Directory(msgspec.Struct, frozen=True, kw_only=True):

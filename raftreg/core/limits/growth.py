@@ -179,7 +179,7 @@ def of_entries(state: State, operations: Iterable[ConfigSet | ConfigDelete]) -> 
 
 def of_intention(state: State, command: IntentionSet) -> Iterator[RowGrowth]:
     """Yield the change by an intention. A new action of an existing one is no growth."""
-    old = intentions.exact(state.config, command.source, command.destination)
+    old = intentions.exact(state.config, command.source, command.destination, command.peer)
     if old is None:
         yield (), Growth(size_of(command))
         return

@@ -37,6 +37,7 @@ from raftreg.core.commands import (
 )
 from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.core.config.intention_writes import SOURCES_MAX
+from raftreg.core.config.intentions import peer_of
 from raftreg.core.limits.row_limits import is_small, object_bytes, over_limit, row_refusal
 from raftreg.core.results import Refused
 from raftreg.core.state import State
@@ -313,7 +314,8 @@ def batch_refusal(state: State, command: ConfigBatch) -> Refused | None:
 def intention_refusal(state: State, command: IntentionSet) -> Refused | None:
     """Refuse an intention that makes the entry of its destination too large."""
     name = command.destination
-    replaced = state.config.sources.named(command.source).get(name, ())
+    named = state.config.sources.named(command.source).get(name, ())
+    replaced = [each for each in named if peer_of(each) == command.peer]
     added = object_bytes(command) - object_bytes(replaced)
     stored = object_bytes(state.config.body(SERVICE_INTENTIONS, name))
     return _growth_refusal(

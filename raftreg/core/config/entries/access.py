@@ -60,7 +60,8 @@ class Permission(TypedDict, total=False):
 class SourceIntention(TypedDict, total=False):
     """The intention for one source: `Action` for all requests, or `Permissions` for each request.
 
-    The registry sets `Precedence` and the `Legacy…` fields.
+    `Peer` limits it to the callers of one datacenter; `local` is this one. Without `Peer` it covers
+    all datacenters. The registry sets `Precedence` and the `Legacy…` fields.
     """
 
     Name: str
