@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from datetime import datetime
 from random import Random
 from typing import Any, Final
@@ -20,6 +20,7 @@ from raftreg.client.options import segment
 from raftreg.client.retry import Backoff
 from raftreg.clock import Clock, SystemClock
 from raftreg.core.changes import fold
+from raftreg.core.mesh.spiffe import parse_service
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.clock_faults import clock_fault
 from raftreg.dataplane.log import get_logger
@@ -157,6 +158,12 @@ class ServiceCertificates:
     def source(self, certificate: dict[str, Any] | None) -> str:
         """Return the service of a caller; "" unless it is local or its datacenter may call."""
         return "" if self._contexts is None else _service(certificate, self._contexts.callers)
+
+    def datacenter(self, certificate: dict[str, Any] | None) -> str:
+        """Return the datacenter of a caller by its trust domain; "" if it has no `source`."""
+        if self._contexts is None or not self.source(certificate):
+            return ""
+        return self._contexts.callers[parse_service(_uri(certificate)).trust_domain]
 
     def refuses(self, certificate: dict[str, Any] | None) -> bool:
         """Return whether a caller has a certificate without a `source`. None: it has no TLS."""
@@ -314,11 +321,16 @@ class _Watch:
         self._index = response.index
 
 
-def _service(certificate: dict[str, Any] | None, trust_domains: frozenset[str]) -> str:
+def _service(certificate: dict[str, Any] | None, trust_domains: Container[str]) -> str:
     """Return the service that a certificate names; "" if it names none of these trust domains."""
+    return source_of(_uri(certificate), trust_domains=trust_domains)
+
+
+def _uri(certificate: dict[str, Any] | None) -> str:
+    """Return the identity in a certificate; "" if it has none."""
     uris = [name for kind, name in (certificate or {}).get("subjectAltName", ()) if kind == "URI"]
     # An X509-SVID has exactly one URI. With several it would be unclear which one counts.
-    return source_of(uris[0], trust_domains=trust_domains) if len(uris) == 1 else ""
+    return uris[0] if len(uris) == 1 else ""
 
 
 def _unix_s(text: str) -> float:

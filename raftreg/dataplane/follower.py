@@ -260,6 +260,7 @@ class ConfigFollower:
             revision=self._engine.config.revision if self._engine.config is not None else "",
             refused=self._refused,
             datacenters=True,
+            source_peers=True,
             error=self.refusal[:ERROR_CHARS_MAX],
         )
 

@@ -6,7 +6,7 @@ import ssl
 from collections.abc import Mapping
 
 from raftreg.config.certificates import in_memory
-from raftreg.mesh.proxy_config import PeerBody
+from raftreg.mesh.proxy_config import PeerBody, caller_datacenters
 from raftreg.schema.certificate_json import LeafJson, RootsJson
 
 
@@ -17,7 +17,7 @@ class TlsContexts:
     fail.
 
     Attributes:
-        callers: Trust domains whose services may call.
+        callers: Datacenters whose services may call, by their trust domains.
 
     Raises:
         ssl.SSLError, OSError, ValueError: The certificate or the roots can't be used.
@@ -37,7 +37,7 @@ class TlsContexts:
         """Set the other datacenters."""
         granted = [peer for peer in peers.values() if peer.may_call]
         self._peers = peers
-        self.callers = frozenset({self._domain, *(peer.trust_domain for peer in granted)})
+        self.callers = caller_datacenters(self._domain, peers)
         self._of_callers = "\n".join((self._roots, *(peer.trusted for peer in granted)))
         used = {self._roots, self._of_callers, *(peer.trusted for peer in peers.values())}
         self._made = {key: context for key, context in self._made.items() if key[0] in used}

@@ -351,7 +351,9 @@ class CallMachine:
         upstream, call = self._upstream, self._call
         if upstream.config.intentions is not None:
             http = is_http(upstream.config.routes.protocol) and call.method != ""
-            verdict = upstream.config.intentions.decide(call.source, call if http else None)
+            verdict = upstream.config.intentions.decide(
+                call.source, call if http else None, call.source_datacenter
+            )
             if not verdict.allowed:
                 return self._refuse(Reason.DENIED, now_s, detail=verdict.why)
         if upstream.rate_limit is not None:

@@ -1,10 +1,10 @@
 """Access control: decides by the intentions of a service whether a call is allowed. Pure.
 
-Of the intentions that cover the caller, the one with the highest precedence decides. If it has
-permissions, the first one that the request meets decides; if none is met, the next intention
-decides, and after the last one the default policy. So `* => *` can decide over all calls that no
-other intention covers. (In Consul the default policy follows at once, and has a setting of its
-own.)
+Of the intentions that cover the caller's name and datacenter, the first by `intentions.rank`
+decides. If it has permissions, the first one that the request meets decides; if none is met, the
+next intention decides, and after the last one the default policy. So `* => *` can decide over all
+calls that no other intention covers. (In Consul the default policy follows at once, and has a
+setting of its own.)
 https://developer.hashicorp.com/consul/docs/reference/config-entry/service-intentions
 
 Services read paths in different ways (`//admin`, `/x/../admin`). So a request is only allowed if it
@@ -16,7 +16,7 @@ those that need a token, and those with permissions that are not HTTP.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Final
 
 import msgspec
@@ -24,12 +24,16 @@ import msgspec
 from raftreg.core.changes import fold
 from raftreg.core.config.entries.access import Permission
 from raftreg.core.config.entries.settings import MeshConfigError
-from raftreg.core.config.intentions import WILDCARD, Intention
+from raftreg.core.config.intentions import WILDCARD, Intention, rank
 from raftreg.core.mesh.spiffe import parse_service
 from raftreg.mesh.match import Condition, always, http_condition
 from raftreg.mesh.types import Call
 
 INTENTIONS_MAX: Final = 8192
+#: Verified identity of the calling service. Only the sidecar that verified it sets this header.
+SOURCE_HEADER: Final = "x-raftreg-source"
+#: Datacenter of that service, or `local`, in the same way.
+SOURCE_DATACENTER_HEADER: Final = "x-raftreg-source-datacenter"
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 
 
@@ -49,12 +53,14 @@ class _Ruling(msgspec.Struct, frozen=True):
     """Compiled form of one intention.
 
     Attributes:
-        precedence: The highest number decides.
+        rank: The lowest one decides.
+        peer: Datacenter of the callers that it covers; "" for all.
         verdict: Decision over all calls; None if there are permissions.
         permissions: Conditions and decisions in order.
     """
 
-    precedence: int
+    rank: tuple[int, ...]
+    peer: str
     verdict: Verdict | None
     permissions: tuple[tuple[Condition, Verdict], ...] = ()
 
@@ -63,7 +69,7 @@ class Intentions:
     """Intentions of one service.
 
     Args:
-        intentions: Intentions that cover calls to it, from `intentions.matching_destination`.
+        intentions: Intentions that cover calls to it, as in `InboundBody`.
         default_allow: Whether calls are allowed if no intention decides.
         needs_token: Whether the service requires tokens. They can't be checked here, so all calls
             are denied.
@@ -90,12 +96,13 @@ class Intentions:
         self._shared = _ordered(shared)
         self._by_source = {name: _ordered(own + shared) for name, own in by_source.items()}
 
-    def decide(self, source: str, call: Call | None = None) -> Verdict:
+    def decide(self, source: str, call: Call | None = None, datacenter: str = "") -> Verdict:
         """Decide over one call.
 
         Args:
             source: Calling service by its verified identity, in any letter case; "": no identity.
             call: The request; None if it is not HTTP.
+            datacenter: Datacenter of the source, from `directory.callers_by_domain`.
         """
         if self._needs_token:
             return _NO_TOKEN
@@ -103,17 +110,17 @@ class Intentions:
             rulings = self._by_source.get(fold(source), self._shared)
         else:
             rulings = self._for_strangers()
-        verdict = self._decided(rulings, call)
+        verdict = self._decided(rulings, call, datacenter)
         if call is None or not verdict.allowed or (read := lenient_path(call.path)) == call.path:
             return verdict
-        return self._decided(rulings, msgspec.structs.replace(call, path=read))
+        return self._decided(rulings, msgspec.structs.replace(call, path=read), datacenter)
 
-    def shut_out(self, source: str) -> bool:
+    def shut_out(self, source: str, datacenter: str = "") -> bool:
         """Return whether all calls of a source are denied, whatever they request.
 
         False if the deciding intention has permissions, as they may allow some HTTP requests.
         """
-        verdict = self.decide(source)
+        verdict = self.decide(source, None, datacenter)
         return not verdict.allowed and verdict is not _NOT_HTTP
 
     def _for_strangers(self) -> tuple[_Ruling, ...]:
@@ -121,20 +128,22 @@ class Intentions:
 
         Without an intention for all sources (`*`), the result is empty, so the default policy
         decides. With one, these callers are denied even if it allows calls, since `*` means all
-        services of the mesh.
+        services of the mesh. That holds for any peer, as their datacenter is unknown.
         """
-        first = self._shared[:1]
-        if not first or (first[0].verdict is not None and not first[0].verdict.allowed):
-            return first
-        return (_Ruling(0, _UNKNOWN),)
+        if not self._shared:
+            return ()
+        first = self._shared[0].verdict
+        return (_Ruling((), "", _UNKNOWN if first is None or first.allowed else first),)
 
-    def _decided(self, rulings: tuple[_Ruling, ...], call: Call | None) -> Verdict:
+    def _decided(self, rulings: tuple[_Ruling, ...], call: Call | None, datacenter: str) -> Verdict:
         """Return the decision of the first ruling that applies, otherwise the default policy.
 
         A connection that is not HTTP (`call` is None) is denied by the first ruling with
         permissions, as these can't be checked.
         """
         for ruling in rulings:
+            if ruling.peer and ruling.peer != datacenter:
+                continue
             if ruling.verdict is not None:
                 return ruling.verdict
             if call is None:
@@ -151,10 +160,10 @@ _UNKNOWN: Final = Verdict(False, "the source has no identity")
 
 
 def _ordered(rulings: list[_Ruling]) -> tuple[_Ruling, ...]:
-    return tuple(sorted(rulings, key=lambda each: -each.precedence))
+    return tuple(sorted(rulings, key=lambda each: each.rank))
 
 
-def source_of(uri: str, *, trust_domains: frozenset[str]) -> str:
+def source_of(uri: str, *, trust_domains: Container[str]) -> str:
     """Return the service that a certificate identifies; "" if it is not one of this mesh.
 
     Args:
@@ -192,18 +201,17 @@ def lenient_path(path: str) -> str:
 
 
 def _ruling(intention: Intention) -> _Ruling:
-    name = f"{intention.source} to {intention.destination}"
+    name = f"{intention.caller} to {intention.destination}"
     if not intention.permissions:
         if intention.action not in ("allow", "deny"):
             raise MeshConfigError(f"intention {name}: Action must be 'allow' or 'deny'")
-        return _Ruling(
-            intention.precedence, Verdict(intention.action == "allow", f"intention {name}")
-        )
+        verdict = Verdict(intention.action == "allow", f"intention {name}")
+        return _Ruling(rank(intention), intention.peer, verdict)
     rows = [
         _permission(each, f"intention {name}: Permissions[{at}]")
         for at, each in enumerate(intention.permissions)
     ]
-    return _Ruling(intention.precedence, None, tuple(rows))
+    return _Ruling(rank(intention), intention.peer, None, tuple(rows))
 
 
 def _permission(permission: Permission, where: str) -> tuple[Condition, Verdict]:

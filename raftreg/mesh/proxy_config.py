@@ -18,6 +18,7 @@ from raftreg.core.config.entries.mesh_settings import TimeoutSettings
 from raftreg.core.config.entries.routing import UpstreamConfig as UpstreamOverrides
 from raftreg.core.config.entries.settings import adjusted
 from raftreg.core.config.intentions import Intention
+from raftreg.core.datacenters.directory import callers_by_domain
 from raftreg.decoding import JsonDecoder
 from raftreg.mesh.intention import Intentions
 from raftreg.mesh.route import CONNECT_S, compile_routes, direct_routes, exposed_routes
@@ -60,6 +61,7 @@ class ConfigRequest(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", 
         error: Cause of the refusal.
         admin: Address of the proxy's admin port, "host:port"; "": none.
         datacenters: Whether the proxy can verify peers in other datacenters.
+        source_peers: Whether the proxy applies the `peer` of intentions.
     """
 
     service: str
@@ -71,6 +73,7 @@ class ConfigRequest(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", 
     error: str = ""
     admin: str = ""
     datacenters: bool = False
+    source_peers: bool = False
 
 
 class Health(enum.Enum):
@@ -155,6 +158,7 @@ class InboundBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
         address, port: Address where the sidecar listens for other proxies.
         local_address, local_port: Address where the service itself listens.
         intentions: Intentions that cover calls to it. The first that covers a caller decides.
+            Their `peer` for this datacenter is `local`.
         default_allow: Whether calls are allowed if no intention covers the caller.
         needs_token: Whether the service requires tokens. They can't be checked, so all calls are
             denied.
@@ -200,6 +204,12 @@ class PeerBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_
     setting: str
     trusted: str
     may_call: bool = False
+
+
+def caller_datacenters(trust_domain: str, peers: Mapping[str, PeerBody]) -> dict[str, str]:
+    """Return the datacenters that may call, this one included, by their trust domains."""
+    granted = {name: peer.trust_domain for name, peer in peers.items() if peer.may_call}
+    return callers_by_domain(trust_domain, granted)
 
 
 class ProxyConfig(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):

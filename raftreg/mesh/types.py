@@ -49,6 +49,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
         query: First value of each query parameter.
         headers: Values by name in lower case; several lines of one name are joined by ", ".
         source: Calling service; "": unknown.
+        source_datacenter: Its datacenter, or `local`, for an inbound call; "": unknown.
         source_address: IP address of the caller.
         upgrade: Whether the request asks for another protocol, such as WebSocket.
     """
@@ -60,6 +61,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
     source: str = ""
     source_address: str = ""
     upgrade: bool = False
+    source_datacenter: str = ""
 
 
 class Failure(enum.Enum):

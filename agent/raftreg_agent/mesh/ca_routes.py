@@ -16,8 +16,8 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.http import TOKEN_HEADER
 from raftreg.core.changes import fold
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.core.config.intentions import WILDCARD
-from raftreg.core.datacenters.directory import directory_of
+from raftreg.core.config.intentions import WILDCARD, caller_text, localised
+from raftreg.core.datacenters.directory import callers_by_domain, directory_of
 from raftreg.core.mesh.spiffe import ServiceIdentity, parse_service
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC
@@ -55,6 +55,7 @@ class MatchedIntention(msgspec.Struct, frozen=True, rename="pascal"):
     precedence: int
     action: str = ""
     id: str = msgspec.field(default="", name="ID")
+    source_peer: str = ""
 
 
 class ConnectRoutes:
@@ -144,15 +145,18 @@ class ConnectRoutes:
             raise InvalidRequest("ClientCertURI not a valid Connect identifier") from error
         token = ProxyCaller(request, target).token
         roots = await self._certificates.roots()
-        peers = directory_of(self._entries()).peers.values()
-        granted = (peer.trust_domain for peer in peers if peer.may_call(target))
-        if caller.trust_domain not in (roots.json["TrustDomain"], *granted):
+        entries = self._entries()
+        peers = directory_of(entries).peers
+        granted = {name: peer.trust_domain for name, peer in peers.items() if peer.may_call(target)}
+        datacenter = callers_by_domain(roots.json["TrustDomain"], granted).get(caller.trust_domain)
+        if datacenter is None:
             reason = f"Identity from an external trust domain: {caller.trust_domain}"
             return self._answer(
                 AuthorizeJson(Authorized=False, Reason=reason), roots.index, options
             )
-        judged = judge(caller, target, await self._intentions(target, token))
-        return self._answer(judged, roots.index, options)
+        found = await self._intentions(target, token)
+        covering = [it for it in found if localised(entries, it.source_peer) in ("", datacenter)]
+        return self._answer(judge(caller, target, covering), roots.index, options)
 
     def _answer(self, body: Any, index: int, options: ReadOptions) -> web.Response:
         return web.Response(
@@ -177,7 +181,7 @@ class ConnectRoutes:
         Raises:
             RaftregError: None are known, and no server answers.
         """
-        params = {"by": "destination", "name": target}
+        params = {"by": "destination", "name": target, "peers": ""}
         try:
             response = await self._client.request(
                 "GET",
@@ -205,11 +209,12 @@ def judge(caller: ServiceIdentity, target: str, covering: list[MatchedIntention]
     Args:
         caller: Identity in the caller's certificate.
         target: The service that is called.
-        covering: Intentions of the target, highest precedence first.
+        covering: Intentions of the target for the caller's datacenter, highest precedence first.
     """
     for each in covering:
         if each.source_name == WILDCARD or fold(each.source_name) == fold(caller.service):
-            pair = f"default/{each.source_name} => default/{each.destination_name}"
+            source = caller_text(f"default/{each.source_name}", each.source_peer)
+            pair = f"{source} => default/{each.destination_name}"
             what = each.action.upper() or "by PERMISSIONS, which decide request by request"
             reason = f"Matched intention: {what} {pair} (ID: {each.id}, Precedence: "
             return AuthorizeJson(

@@ -21,6 +21,7 @@ from raftreg.core.config.entries import OF_THE_MESH, PROXY_DEFAULTS
 from raftreg.core.config.entries.routing import AccessLogs, UpstreamConfig
 from raftreg.core.config.entries.settings import MeshConfigError
 from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.config.intentions import without_peers
 from raftreg.core.datacenters.directory import directory_of
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.proxy_config import (
@@ -445,14 +446,16 @@ class _Compilation:
         id_ = sidecar.proxy.get("DestinationServiceID", "")
         instance = context.own.get(id_) or context.catalog.service(sidecar.node, id_)
         withdrawn = is_withdrawn(context.catalog, sidecar)
+        knows_peers = self._request.source_peers
 
         def compiled() -> Part[InboundBody] | None:
             found = inbound_of(sidecar, context.node, instance, self._entries)
             if found is None:
                 return None
-            return part_of(msgspec.structs.replace(found, withdrawn=withdrawn))
+            rules = found.intentions if knows_peers else tuple(without_peers(found.intentions))
+            return part_of(msgspec.structs.replace(found, intentions=rules, withdrawn=withdrawn))
 
-        source = (self._stamp, sidecar, context.node, instance, withdrawn)
+        source = (self._stamp, sidecar, context.node, instance, withdrawn, knows_peers)
         return self._parts.get(("inbound", sidecar.id), source, compiled)
 
 

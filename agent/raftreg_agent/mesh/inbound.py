@@ -59,7 +59,10 @@ def inbound_of(
         port=bind_port if isinstance(bind_port, int) and bind_port else sidecar.port,
         local_address=proxy.get("LocalServiceAddress") or LOCAL_ADDRESS,
         local_port=local_port,
-        intentions=tuple(intentions.matching_destination(entries, service)),
+        intentions=tuple(
+            msgspec.structs.replace(each, peer=intentions.localised(entries, each.peer))
+            for each in intentions.matching_destination(entries, service)
+        ),
         needs_token=bool(body.get("JWT")),
         plain=(proxy.get("MutualTLSMode") or entries.mutual_tls(service)) == PERMISSIVE,
     )

@@ -153,6 +153,7 @@ class DownstreamConnection(asyncio.Protocol):
         active: The request under way; None between requests.
         address: IP address of the client.
         closing: The current request is the last one on this connection.
+        datacenter: Datacenter of `source` on an inbound connection; "" otherwise.
         idle_since_s: Time of the last response, or of the start of the connection.
         now: Returns monotonic seconds.
         policy: Policy of the listener.
@@ -185,6 +186,7 @@ class DownstreamConnection(asyncio.Protocol):
         "active",
         "address",
         "closing",
+        "datacenter",
         "idle_since_s",
         "now",
         "policy",
@@ -209,7 +211,7 @@ class DownstreamConnection(asyncio.Protocol):
         self._idle_s = proxy.limits.idle_s
         self.pools = proxy.pools
         self.wake: Callable[[], None] = self._wake
-        self.source = self.address = ""
+        self.source = self.datacenter = self.address = ""
         self.active: ActiveRequest | None = None
         self._buffer = b""  # an incomplete request, or requests behind the active one
         self._body: BodyDecoder | None = None  # of the active request, while its body arrives
@@ -234,6 +236,7 @@ class DownstreamConnection(asyncio.Protocol):
         peer = transport.get_extra_info("peername")
         self.address = str(peer[0]) if isinstance(peer, tuple) and peer else ""
         self.source = self.policy.source(transport)
+        self.datacenter = self.policy.datacenter(transport)
         self.timer = DeadlineTimer(asyncio.get_running_loop(), self.now, self._deadline_reached)
         self.timer.set(self.now() + self._proxy.limits.head_s)
         if not self._proxy.opened(self):

@@ -16,10 +16,11 @@ from raftreg.caches import KIB, memo
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.http.fields import CODEC
-from raftreg.dataplane.http.names import FORWARDED_FOR, SOURCE_HEADER
+from raftreg.dataplane.http.names import FORWARDED_FOR
 from raftreg.dataplane.http.request_fields import RequestFields
 from raftreg.dataplane.observe import Observer
 from raftreg.mesh.decide import Mesh
+from raftreg.mesh.intention import SOURCE_DATACENTER_HEADER, SOURCE_HEADER
 
 
 class ListenerPolicy(ABC):
@@ -60,13 +61,21 @@ class ListenerPolicy(ABC):
     def source(self, transport: asyncio.BaseTransport) -> str:
         """Return the calling service; "" for a caller without a verified identity."""
 
+    def datacenter(self, transport: asyncio.BaseTransport) -> str:
+        """Return the datacenter in the caller's certificate; "" without a verified one."""
+        del transport
+        return ""
+
     @abstractmethod
-    def identity_lines(self, fields: RequestFields, source: str, address: str) -> bytes:
+    def identity_lines(
+        self, fields: RequestFields, source: str, datacenter: str, address: str
+    ) -> bytes:
         """Encode the headers that identify the caller to the next hop.
 
         Args:
             fields: Fields of the request.
             source: Calling service; "" if unknown.
+            datacenter: Its datacenter; "" if unknown.
             address: IP address of the caller.
         """
 
@@ -85,9 +94,11 @@ class _OutboundPolicy(ListenerPolicy):
         config = self._engine.config
         return config.service if config is not None else ""
 
-    def identity_lines(self, fields: RequestFields, source: str, address: str) -> bytes:
+    def identity_lines(
+        self, fields: RequestFields, source: str, datacenter: str, address: str
+    ) -> bytes:
         """Copy `X-Forwarded-For`. The called sidecar verifies and adds this service."""
-        del source, address
+        del source, datacenter, address
         forwarded_for = fields.forwarded_for
         return _line(FORWARDED_FOR, forwarded_for) if forwarded_for else b""
 
@@ -191,12 +202,20 @@ class InboundPolicy(ListenerPolicy):
             return ""
         return self._identity.source(transport.get_extra_info("peercert"))
 
-    def identity_lines(self, fields: RequestFields, source: str, address: str) -> bytes:
+    def datacenter(self, transport: asyncio.BaseTransport) -> str:
+        """Return the datacenter of the caller's trust domain; "" without a certificate."""
+        if self._identity is None:
+            return ""
+        return self._identity.datacenter(transport.get_extra_info("peercert"))
+
+    def identity_lines(
+        self, fields: RequestFields, source: str, datacenter: str, address: str
+    ) -> bytes:
         """Add the verified identity, and the caller's address to `X-Forwarded-For`."""
         if not fields.forwarded_for:
-            return _caller_lines(source, address)
+            return _caller_lines(source, datacenter, address)
         addresses = f"{fields.forwarded_for}, {address}"
-        return _line(SOURCE_HEADER, source) + _line(FORWARDED_FOR, addresses)
+        return _caller_lines(source, datacenter, "") + _line(FORWARDED_FOR, addresses)
 
 
 class ExposedPathPolicy(InboundPolicy):
@@ -219,9 +238,10 @@ class ExposedPathPolicy(InboundPolicy):
 
 
 @memo("header_lines", 512 * KIB, lambda _, lines: 180 + 2 * len(lines))
-def _caller_lines(source: str, address: str) -> bytes:
+def _caller_lines(source: str, datacenter: str, address: str) -> bytes:
     """Encode the identity headers; cached, as most requests of a caller have the same ones."""
-    return _line(SOURCE_HEADER, source) + _line(FORWARDED_FOR, address)
+    identity = _line(SOURCE_HEADER, source) + _line(SOURCE_DATACENTER_HEADER, datacenter)
+    return identity + _line(FORWARDED_FOR, address)
 
 
 def _line(name: str, text: str) -> bytes:

@@ -5,10 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from raftreg.mesh.deadline import ENVOY_EXPECTED, GRPC_TIMEOUT, RAFTREG_DEADLINE
+from raftreg.mesh.intention import SOURCE_DATACENTER_HEADER, SOURCE_HEADER
 from raftreg.mesh.resilience.retry_on import UNBEGUN_HEADER
 
-#: Verified identity of the calling service. Only the sidecar that verified it sets this header.
-SOURCE_HEADER: Final = "x-raftreg-source"
 #: Number of mesh proxies that a request has passed. `Via` would serve too, but some services
 #: answer differently when they see it (nginx does not compress), so only responses carry `Via`.
 HOPS_HEADER: Final = "x-raftreg-hops"
@@ -34,8 +33,10 @@ HOP_BY_HOP: Final = frozenset(
     }
 )
 DEADLINES: Final = frozenset({RAFTREG_DEADLINE, GRPC_TIMEOUT, ENVOY_EXPECTED})
-#: Fields by which a client could claim another identity. The second one is Envoy's.
-IDENTITY_CLAIMS: Final = frozenset({SOURCE_HEADER, "x-forwarded-client-cert"})
+#: Fields by which a client could claim another identity. The last one is Envoy's.
+IDENTITY_CLAIMS: Final = frozenset(
+    {SOURCE_HEADER, SOURCE_DATACENTER_HEADER, "x-forwarded-client-cert"}
+)
 #: Fields that are never copied: the proxy writes its own value, or drops them.
 NOT_COPIED: Final = HOP_BY_HOP | DEADLINES | IDENTITY_CLAIMS | {HOPS_HEADER}
 

@@ -11,12 +11,13 @@ from raftreg.caches import KIB, memo
 from raftreg.core.config.entries.mesh_settings import TimeoutSettings
 from raftreg.dataplane.http.fields import Field, read_fields
 from raftreg.dataplane.http.local_responses import header_line
-from raftreg.dataplane.http.names import DEADLINES, HOP_BY_HOP, HOPS_HEADER, SOURCE_HEADER
+from raftreg.dataplane.http.names import DEADLINES, HOP_BY_HOP, HOPS_HEADER
 from raftreg.dataplane.http.request import RequestLine
 from raftreg.dataplane.http.request_fields import RequestFields
 from raftreg.dataplane.http.response_head import ResponseHead
 from raftreg.mesh.deadline import GRPC_TIMEOUT, deadline_headers
 from raftreg.mesh.header_changes import HeaderChanges
+from raftreg.mesh.intention import SOURCE_DATACENTER_HEADER, SOURCE_HEADER
 from raftreg.mesh.route import Routed
 from raftreg.mesh.types import Call
 
@@ -26,7 +27,11 @@ _PATH_CHARS: Final = "".join(map(chr, range(0x21, 0x7F))).replace("?", "").repla
 _LESS_THAN_A_MS: Final = 1e-9
 
 #: Fields that a route can't change: message framing, deadlines and the caller's identity.
-_NOT_CHANGED: Final = HOP_BY_HOP | DEADLINES | {"content-length", HOPS_HEADER, SOURCE_HEADER}
+_NOT_CHANGED: Final = (
+    HOP_BY_HOP
+    | DEADLINES
+    | {"content-length", HOPS_HEADER, SOURCE_HEADER, SOURCE_DATACENTER_HEADER}
+)
 
 
 def request_head(

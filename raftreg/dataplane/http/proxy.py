@@ -31,7 +31,7 @@ from raftreg.dataplane.http.response_head import read_response_head
 from raftreg.dataplane.http.upload import Upload
 from raftreg.dataplane.observe import Observer
 from raftreg.http.date_line import DateLine
-from raftreg.mesh.proxy_config import local_instances
+from raftreg.mesh.proxy_config import caller_datacenters, local_instances
 from raftreg.mesh.upstream import Upstream
 
 #: An invalid request counts for this time: too short for a single one to become a problem.
@@ -86,7 +86,7 @@ class HttpProxy:
         self._waiting: dict[DownstreamConnection, str] = {}
         self._connection_closed = asyncio.Event()
         self._draining = False
-        self._callers: set[str] = set()  # trust domains of other datacenters
+        self._callers: dict[str, str] = {}  # datacenters by their trust domains
 
     # -- listeners -----------------------------------------------------------------------------
 
@@ -141,12 +141,17 @@ class HttpProxy:
             if name in connection.policy.mesh.upstreams:
                 del self._waiting[connection]
                 connection.upstream_available()
-        before, self._callers = self._callers, {peer.trust_domain for peer in config.callers}
-        if before - self._callers:
-            for connection in list(filter(self._is_refused, self._connections)):
-                connection.abort()
+        before, self._callers = self._callers, caller_datacenters(config.trust_domain, config.peers)
+        if before.items() - self._callers.items():
+            self._end_former_callers()
         if config.inbound is not None:
             self._end_denied_tunnels(self._engine.inbound.upstreams[config.inbound.service])
+
+    def _end_former_callers(self) -> None:
+        """Abort the connections of datacenters that have lost their grant, or their name."""
+        for connection in list(self._connections):
+            if connection.policy.datacenter(connection.transport) != connection.datacenter:
+                connection.abort()
 
     def _is_refused(self, connection: DownstreamConnection) -> bool:
         certificate = connection.transport.get_extra_info("peercert")
@@ -158,7 +163,8 @@ class HttpProxy:
         for connection in list(self._connections):
             tunnel = connection.transport.get_protocol() is not connection
             inbound = connection.policy.mesh is self._engine.inbound
-            if tunnel and inbound and intentions and intentions.shut_out(connection.source):
+            caller = connection.source, connection.datacenter
+            if tunnel and inbound and intentions and intentions.shut_out(*caller):
                 connection.abort()
 
     def sweep(self) -> None:

@@ -124,6 +124,7 @@ class RequestRelay:
             query=line.query,
             headers=fields.headers,
             source=downstream.source,
+            source_datacenter=downstream.datacenter,
             source_address=downstream.address,
             upgrade=fields.control.upgrade != "",
         )
@@ -299,7 +300,9 @@ class RequestRelay:
         head = request_head(
             self._line,
             fields,
-            downstream.policy.identity_lines(fields, downstream.source, downstream.address),
+            downstream.policy.identity_lines(
+                fields, downstream.source, downstream.datacenter, downstream.address
+            ),
             deadline_lines(fields, send.deadline_s - self._sent_s, self._machine.timeouts.hop_s),
             send.routed,
         )

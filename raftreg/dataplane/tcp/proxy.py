@@ -27,6 +27,7 @@ from raftreg.errors import RaftregError
 from raftreg.mesh.advice import advice
 from raftreg.mesh.call_machine import CallMachine
 from raftreg.mesh.decide import Mesh, UnknownUpstream
+from raftreg.mesh.proxy_config import caller_datacenters
 from raftreg.mesh.resilience.fault import Outage
 from raftreg.mesh.steps import Done, Refusal, Send, Substitute, Wait
 from raftreg.mesh.types import Call, Failure, Outcome, Reason
@@ -93,7 +94,7 @@ class TcpProxy:
         #: Logged refusals, with the time after which they are logged again.
         self._refused: dict[tuple[str, str, Reason], float] = {}
         self._http_upstreams: set[str] = set()  # logged as HTTP that is proxied as TCP
-        self._callers: set[str] = set()  # trust domains of other datacenters
+        self._callers: dict[str, str] = {}  # datacenters by their trust domains
 
     # -- listeners -----------------------------------------------------------------------------
 
@@ -119,7 +120,9 @@ class TcpProxy:
             inbound = config.inbound if config is not None else None
             name = inbound.service if inbound is not None else ""
             source = self._identity.source(client.certificate)
-            return _Connection("inbound", self._engine.inbound, name, source, client)
+            made = _Connection("inbound", self._engine.inbound, name, source, client)
+            made.datacenter = self._identity.datacenter(client.certificate)
+            return made
 
         return self._handler(connection)
 
@@ -138,15 +141,19 @@ class TcpProxy:
 
         Connection pools keep connections for days, so an intention must apply to existing ones too.
         """
-        callers = () if self._engine.config is None else self._engine.config.callers
-        before, self._callers = self._callers, {peer.trust_domain for peer in callers}
-        is_narrowed = bool(before - self._callers)
+        config = self._engine.config
+        if config is None:
+            return
+        before, self._callers = self._callers, caller_datacenters(config.trust_domain, config.peers)
+        is_narrowed = bool(before.items() - self._callers.items())
         for connection in self._connections:
-            if is_narrowed and self._identity.refuses(connection.client.certificate):
+            source, datacenter = connection.source, connection.datacenter
+            certificate = connection.client.certificate if is_narrowed else None
+            if certificate and self._identity.datacenter(certificate) != datacenter:
                 connection.deny()
             upstream = connection.mesh.upstreams.get(connection.upstream)
             intentions = upstream.config.intentions if upstream is not None else None
-            if intentions is not None and not intentions.decide(connection.source).allowed:
+            if intentions is not None and not intentions.decide(source, None, datacenter).allowed:
                 connection.deny()
 
     def sweep(self) -> None:
@@ -225,7 +232,11 @@ class TcpProxy:
         """
         began_s, began_unix_s = self._engine.now_s(), self._clock.wall()
         woken = asyncio.Event()
-        call = Call(source=connection.source, source_address=connection.client.address)
+        call = Call(
+            source=connection.source,
+            source_datacenter=connection.datacenter,
+            source_address=connection.client.address,
+        )
         try:
             machine = connection.mesh.begin(connection.upstream, call, began_s, wake=woken.set)
         except UnknownUpstream:
@@ -353,6 +364,7 @@ class _Connection:
         mesh: Makes the decisions.
         upstream: Service that is called.
         source: Service that calls; "" without a verified identity.
+        datacenter: Its datacenter on an inbound connection; "" otherwise.
         client: Connection of the client.
         server: Connection of the instance; None before it is made.
         relay: Joins the two; None before it is started.
@@ -367,6 +379,7 @@ class _Connection:
         self.mesh = mesh
         self.upstream = upstream
         self.source = source
+        self.datacenter = ""
         self.client = client
         self.server: Stream | None = None
         self.relay: Relay | None = None

@@ -107,6 +107,7 @@ def _decode(kind: Kind, body: bytes) -> tuple[EnvoyNode, DiscoveryRequest]:
         instance=_text(found.node, "instance"),
         admin=_text(found.node, "admin"),
         datacenters=True,
+        source_peers=True,
     )
     token, log_path = _text(found.node, "token"), _text(found.node, "version_log")
     return EnvoyNode(request, upstreams, token, log_path), DiscoveryRequest(

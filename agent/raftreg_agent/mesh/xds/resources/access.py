@@ -9,9 +9,9 @@ https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/rbac
 
 from __future__ import annotations
 
+import itertools
 import re
-from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pkgutil import get_data
 from typing import Final
 from urllib.parse import quote
@@ -19,8 +19,9 @@ from urllib.parse import quote
 from raftreg.core.changes import fold
 from raftreg.core.config.entries.access import HTTPPermission, Permission
 from raftreg.core.config.entries.common import HeaderMatch
-from raftreg.core.config.intentions import WILDCARD, Intention
-from raftreg.mesh.proxy_config import InboundBody, ProxyConfig
+from raftreg.core.config.intentions import WILDCARD, Intention, rank
+from raftreg.mesh.intention import SOURCE_DATACENTER_HEADER, SOURCE_HEADER
+from raftreg.mesh.proxy_config import InboundBody, ProxyConfig, caller_datacenters
 from raftreg_agent.mesh.xds.resources.matching import one_of, path_matcher, value_matcher
 from raftreg_agent.mesh.xds.resources.messages import FILTERS, SPIFFE, Json, typed
 
@@ -36,6 +37,19 @@ _HTTP: Final = f"{FILTERS}.http.rbac.v3"
 _INPUTS: Final = "envoy.extensions.matching.common_inputs.ssl.v3.UriSanInput"
 _HEADER: Final = "envoy.type.matcher.v3.HttpRequestHeaderMatchInput"
 _ACTION: Final = "envoy.config.rbac.v3.Action"
+#: Headers by which a caller could claim an identity, also with `_` for `-`, as WSGI reads them.
+CLAIMS: Final = tuple(
+    "".join(chars)
+    for name in (SOURCE_HEADER, SOURCE_DATACENTER_HEADER)
+    for chars in itertools.product(*("-_" if char == "-" else char for char in name))
+)
+#: Adds the name of the matching rule of `_datacenters`; nothing if no rule matches.
+DATACENTER_HEADER: Final[Json] = {
+    "header": {
+        "key": SOURCE_DATACENTER_HEADER,
+        "value": "%DYNAMIC_METADATA(envoy.filters.http.rbac:shadow_effective_policy_id)%",
+    }
+}
 
 
 def intentions_filters() -> list[Json]:
@@ -59,7 +73,10 @@ def intentions_of(inbound: InboundBody, config: ProxyConfig) -> dict[str, Json]:
     def rules(path: str) -> Json:
         # Also without a grant: routes and the listener with its roots change at different times.
         matcher = _only_granted(config, _rules(inbound, config, path))
-        return typed(f"{_HTTP}.RBACPerRoute", rbac={"matcher": matcher})
+        return typed(
+            f"{_HTTP}.RBACPerRoute",
+            rbac={"matcher": matcher, "shadow_matcher": _datacenters(config)},
+        )
 
     if not any(each.permissions for each in inbound.intentions):
         return {NAME: rules("")}
@@ -78,13 +95,26 @@ def connection_filter(inbound: InboundBody, config: ProxyConfig) -> Json:
     return {"name": NAME, "typed_config": message}
 
 
+def _datacenters(config: ProxyConfig) -> Json:
+    """Build rules that are named after the caller's datacenter. They only set metadata."""
+    rows = [
+        {"predicate": _caller(WILDCARD, [domain]), "on_match": _action(allow=True, name=name)}
+        for domain, name in _domains(config).items()
+    ]
+    return {"matcher_list": {"matchers": rows}}
+
+
+def _domains(config: ProxyConfig) -> dict[str, str]:
+    return caller_datacenters(config.trust_domain, config.peers)
+
+
 def _only_granted(config: ProxyConfig, rules: Json) -> Json:
     """Deny identities of datacenters without a grant, and malformed ones, before other rules."""
     if not config.trust_domain:  # not known yet, so the rule would deny all local callers
         return rules
     identified = _single(typed(_INPUTS), "peer", {"contains": SPIFFE})
     row = {
-        "predicate": _all([identified, _not(_caller(WILDCARD, config))]),
+        "predicate": _all([identified, _not(_caller(WILDCARD, _domains(config)))]),
         "on_match": _action(allow=False, name="the datacenter has no grant"),
     }
     return _tree([row, *rules.get("matcher_list", {}).get("matchers", ())], rules["on_no_match"])
@@ -105,15 +135,24 @@ def _rules(inbound: InboundBody, config: ProxyConfig, path: str) -> Json:
     for each in inbound.intentions:
         by_source.setdefault(fold(each.source), []).append(each)
     shared = by_source.get(WILDCARD, [])
-    rows: deque[Json] = deque()
-    for source, own in by_source.items():
-        covering = own if source == WILDCARD else own + shared
-        ruling = _rulings(sorted(covering, key=lambda one: -one.precedence), default, path)
-        row = {"predicate": _caller(source, config), "on_match": ruling}
-        (rows.append if source == WILDCARD else rows.appendleft)(row)
+    rows, domains = [], _domains(config)
+    for source in sorted(by_source, key=lambda name: name == WILDCARD):
+        covering = sorted(by_source[source] + ([] if source == WILDCARD else shared), key=rank)
+        for peer, group in _by_peer(domains, covering).items():
+            ruling = _rulings([it for it in covering if it.peer in ("", peer)], default, path)
+            rows.append({"predicate": _caller(source, group), "on_match": ruling})
     # If an intention covers all services, only callers without an identity match no rule.
     stranger = _action(allow=False, name="the source has no identity")
     return _tree(rows, stranger if shared else default)
+
+
+def _by_peer(domains: dict[str, str], intentions: Iterable[Intention]) -> dict[str, list[str]]:
+    """Group trust domains by their datacenter; by "" if none of the intentions names it."""
+    named = {each.peer for each in intentions}
+    found: dict[str, list[str]] = {}
+    for domain, datacenter in domains.items():
+        found.setdefault(datacenter if datacenter in named else "", []).append(domain)
+    return found
 
 
 def _tree(rows: Sequence[Json], otherwise: Json) -> Json:
@@ -127,7 +166,7 @@ def _rulings(intentions: Sequence[Intention], default: Json, path: str) -> Json:
     if not intentions:
         return default
     intention = intentions[0]
-    name = f"{intention.source} to {intention.destination}"
+    name = f"{intention.caller} to {intention.destination}"
     if not intention.permissions:
         return _action(allow=intention.action == "allow", name=name)
     if not path:
@@ -158,11 +197,10 @@ def _action(*, allow: bool, name: str) -> Json:
 # -- predicates ------------------------------------------------------------------------------------
 
 
-def _caller(source: str, config: ProxyConfig) -> Json:
-    """Match a service in any letter case, of this datacenter or of one that may call."""
+def _caller(source: str, domains: Iterable[str]) -> Json:
+    """Match a service in any letter case, of one of these trust domains."""
     service = "[^/]+" if source == WILDCARD else f"(?i:{re.escape(quote(source, safe=''))})"
     path = f"(/ap/default)?/ns/default/dc/[^/]+/svc/{service}"
-    domains = (config.trust_domain, *(peer.trust_domain for peer in config.callers))
     uris = ({"safe_regex": {"regex": SPIFFE + re.escape(domain) + path}} for domain in domains)
     found = [_single(typed(_INPUTS), "peer", uri) for uri in uris]
     return found[0] if len(found) == 1 else {"or_matcher": {"predicate": found}}

@@ -14,7 +14,7 @@ from raftreg.mesh.proxy_config import InboundBody, ProxyConfig, UpstreamBody, ex
 from raftreg.mesh.resilience.retry_on import UNBEGUN_HEADER
 from raftreg.mesh.types import Failure, Reason
 from raftreg.mesh.upstream import MeshTable
-from raftreg_agent.mesh.xds.resources.access import connection_filter, intentions_filters
+from raftreg_agent.mesh.xds.resources.access import CLAIMS, connection_filter, intentions_filters
 from raftreg_agent.mesh.xds.resources.breaker import breaker_filter
 from raftreg_agent.mesh.xds.resources.cluster_specs import ClusterSpec
 from raftreg_agent.mesh.xds.resources.faults import fault_filters
@@ -144,7 +144,10 @@ def exposed_listener(inbound: InboundBody, port: int) -> Json:
     manager = typed(
         f"{_NETWORK}.http_connection_manager.v3.HttpConnectionManager",
         stat_prefix=name,
-        route_config={"virtual_hosts": [{"name": name, "domains": ["*"], "routes": routes}]},
+        route_config={
+            "virtual_hosts": [{"name": name, "domains": ["*"], "routes": routes}],
+            "request_headers_to_remove": list(CLAIMS),
+        },
         http_filters=[_ROUTER],
     )
     return {

@@ -19,7 +19,13 @@ from raftreg.mesh.resilience.retry_on import IDEMPOTENT, UNBEGUN_HEADER
 from raftreg.mesh.route import Routed
 from raftreg.mesh.settings import DEFAULTS, ServiceSettings, retries_of_route, timeouts_of_route
 from raftreg.mesh.upstream import MeshTable
-from raftreg_agent.mesh.xds.resources.access import PATH_HEADER, READ_HEADER, intentions_of
+from raftreg_agent.mesh.xds.resources.access import (
+    CLAIMS,
+    DATACENTER_HEADER,
+    PATH_HEADER,
+    READ_HEADER,
+    intentions_of,
+)
 from raftreg_agent.mesh.xds.resources.breaker import breaker_of
 from raftreg_agent.mesh.xds.resources.cluster_specs import ClusterSpec
 from raftreg_agent.mesh.xds.resources.faults import faults_of
@@ -93,7 +99,8 @@ def inbound_routes(config: ProxyConfig, table: MeshTable) -> Json:
     made = _route_table(INBOUND, [_for_upgrades(route), route], filters)
     return {
         **made,
-        "request_headers_to_remove": [SOURCE_HEADER, PATH_HEADER, READ_HEADER],
+        "request_headers_to_remove": [SOURCE_HEADER, PATH_HEADER, READ_HEADER, *CLAIMS],
+        "request_headers_to_add": [DATACENTER_HEADER],  # after the removal
         "response_headers_to_remove": [UNBEGUN_HEADER],  # only the proxy may send it
     }
 
