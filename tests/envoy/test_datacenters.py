@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import datetime
+import itertools
 import os
 import signal
 import socket
@@ -12,6 +13,7 @@ import ssl
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -31,12 +33,13 @@ from raftreg.tls.builder import certificate_builder, common_name
 from raftreg_cli.supervise import die_with_parent
 from tests.e2e.cluster import clean_environment, raftreg
 from tests.envoy.environment import connected
+from tests.support.callers import CALLERS, CASES
 from tests.support.ports import free_port
 from tests.support.waiting import LIMIT_S, eventually, until
 
 pytestmark = pytest.mark.parametrize("kind", ["proxy", "envoy"])
 
-#: Responds to each GET with its second argument, after 20 ms.
+#: Responds to each GET with its second argument, after 20 ms, and with the caller's datacenter.
 _PROGRAM = """
 import http.server as h, sys, time
 name = sys.argv[2].encode()
@@ -44,7 +47,9 @@ class Handler(h.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     def do_GET(self):
         time.sleep(0.02)
-        self.wfile.write(b"HTTP/1.1 200 OK\\r\\nContent-Length: 4\\r\\n\\r\\n" + name)
+        seen = [v for k, v in self.headers.items() if k.lower().endswith("datacenter")]
+        head = f"HTTP/1.1 200 OK\\r\\nFrom: {','.join(seen)}\\r\\nContent-Length: 4\\r\\n\\r\\n"
+        self.wfile.write(head.encode() + name)
 h.ThreadingHTTPServer.request_queue_size = 128
 h.ThreadingHTTPServer.handle_error = lambda *_: None
 h.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
@@ -382,3 +387,62 @@ async def test_a_datacenter_gets_only_its_grant(sites: tuple[Site, Site], kind: 
         assert await asyncio.to_thread(session_of, ports[service], remote, session) is None
         assert not await authorized(service)
         assert await admits(ports[service], local)
+
+
+async def test_intentions_tell_datacenters_apart(sites: tuple[Site, Site], kind: str) -> None:
+    """Both datacenters have the setting dc1, so only the trust domains of callers differ."""
+    west, east = sites
+    ports = {"api": free_port(), "db": free_port()}
+    for service in ports:
+        await west.program(service, service, free_port())
+    await asyncio.gather(*(west.sidecar(kind, *each) for each in ports.items()))
+    site = {"local": west, "east": east}
+    uris = {f"{name}@{at}": (site[at].root, site[at].uri(name)) for name, at in CALLERS}
+    contexts = {name: caller(*each) for name, each in uris.items()}
+
+    async def decides(service: str, allowed: set[str]) -> bool:
+        port = ports[service]
+        assert {name for name, each in contexts.items() if await admits(port, each)} == allowed
+        for name, (_, uri) in uris.items():
+            body = {"Target": service, "ClientCertURI": uri}
+            found = await west.ask("POST", "agent/connect/authorize", **body)
+            assert found["Authorized"] is (name in allowed), found
+        return True
+
+    for (sources, allowed), service in itertools.product(CASES, ports):
+        await west.ask("PUT", "config", Kind="service-intentions", Name=service, Sources=sources)
+        await until(f"{service} decides by {sources}", partial(decides, service, allowed))
+
+    for service, port in ports.items():
+        near, far = [
+            await asyncio.open_connection("127.0.0.1", port, ssl=contexts[f"web@{at}"])
+            for at in site
+        ]
+        assert await is_served(far)
+        await west.ask(
+            "PUT",
+            f"connect/intentions/exact?source=peer:east/web&destination={service}",
+            Action="deny",
+        )
+        await becomes(False, is_served, far)
+        assert kind == "envoy" or await is_served(near)  # Envoy replaces a TCP listener
+        for stream in (near, far):
+            stream[1].transport.abort()
+
+
+async def test_the_service_learns_the_datacenter(sites: tuple[Site, Site], kind: str) -> None:
+    """Only from the certificate, whatever the caller claims."""
+    west, east = sites
+    permissive = {"Protocol": "http", "MutualTLSMode": "permissive"}
+    await west.ask("PUT", "config", Kind="service-defaults", Name="api", **permissive)
+    await west.program("api", "api", free_port())
+    await west.sidecar(kind, "api", port := free_port())
+    claims = {"X-Raftreg-Source-Datacenter": "north", "X_Raftreg-Source_Datacenter": "north"}
+    for site, name in ((west, "local"), (east, "east")):
+        context = caller(site.root, site.uri("web"))
+        await becomes(True, admits, port, context)
+        async with west.http.get(f"https://127.0.0.1:{port}", ssl=context, headers=claims) as seen:
+            assert seen.headers["From"] == name
+    async with west.http.get(f"http://127.0.0.1:{port}", headers=claims) as seen:
+        assert seen.headers.get("From", "") == ""
+        assert seen.status == 200 or kind == "envoy"  # its rules need a certificate

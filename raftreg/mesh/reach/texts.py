@@ -124,7 +124,7 @@ def _reason(reach: Reach, cut: Cut, gap: Gap) -> str:
     if gap.cause is Cause.INTENTION:
         entries, service = reach.state.config, gap.place.service
         found = (intentions.deciding(entries, name, service) for name in _callers(cut))
-        pairs = dict.fromkeys(f"{each.source} => {each.destination}" for each in found if each)
+        pairs = dict.fromkeys(f"{each.caller} => {each.destination}" for each in found if each)
         return f"{text} ({', '.join(pairs)})" if pairs else text
     return f"{text}, and {STRICT_TEXT}" if gap.cause is Cause.NO_SIDECAR else text
 
@@ -152,10 +152,17 @@ def _failure(reach: Reach, check: Check) -> str:
     return f"the check {check.name or check.check_id!r} of {owner} is {check.status.value}"
 
 
+def _allowing_source(reach: Reach, caller: str, service: str) -> str:
+    """Return the source of an intention that replaces the deciding one, or comes before it."""
+    found = intentions.deciding(reach.state.config, caller, service)
+    return intentions.caller_text(caller, found.peer if found else "")
+
+
 def _step(reach: Reach, cut: Cut, gap: Gap) -> str:
     (service, _, other, _), check = gap.place, gap.check
     if gap.cause is Cause.INTENTION:
-        allow = (command("intention create --replace", c, service) for c in _callers(cut))
+        sources = (_allowing_source(reach, name, service) for name in _callers(cut))
+        allow = (command("intention create --replace", each, service) for each in sources)
         return f"To allow them: `{' && '.join(allow)}`." if cut.callers else ""
     if gap.cause is Cause.NOT_GRANTED:
         grants = (*_granted(reach, gap), service)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
-from typing import Annotated, Any, Literal, TypedDict
+from typing import Annotated, Any, Literal, NotRequired, TypedDict
 from uuid import UUID
 
 from aiohttp import web
@@ -13,20 +13,22 @@ from msgspec.structs import replace
 
 from raftreg.core import reads
 from raftreg.core.access.rights import Level, Resource
+from raftreg.core.changes import fold
 from raftreg.core.commands import IntentionDelete, IntentionSet
 from raftreg.core.config import intentions
-from raftreg.core.config.entries import SERVICE_INTENTIONS
+from raftreg.core.config.entries import DATACENTERS, SERVICE_INTENTIONS
 from raftreg.core.config.entries.access import Permission
 from raftreg.core.config.entries.common import Pairs
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.core.config.intentions import Intention
+from raftreg.core.config.intentions import Intention, split_caller
+from raftreg.core.datacenters.directory import LOCAL, directory_of
 from raftreg.core.reads import Found
 from raftreg.core.results import Outcome
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.early_refusal import refuse_early
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
-from raftreg.http.operation import DATACENTER, IdJson, Param, operation
+from raftreg.http.operation import DATACENTER, Flag, IdJson, Param, operation
 from raftreg.http.reply import TEXT, TRUE, Reply
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
@@ -50,10 +52,14 @@ from raftreg.slices import finish, listed
 
 NAMES_MAX = 256  #: in one `match`
 PREFIX = "/v1/connect/intentions"
-_TOPICS = reads.topics_config(SERVICE_INTENTIONS)
+_TOPICS = (*reads.topics_config(SERVICE_INTENTIONS), *reads.topics_config(DATACENTERS))
 _NAMESPACED = re.compile(r"(?:(?P<partition>[^/]*)/)?(?:(?P<namespace>[^/]*)/)?(?P<name>[^/]+)\Z")
 _FIELDS = fields_of(IntentionJson, Permissions=None, CreatedAt=None, UpdatedAt=None)
-_SOURCE = Param("source", "the calling service, or `*`", required=True)
+_SOURCE = Param(
+    "source",
+    "the calling service, or `*`; `peer:DATACENTER/NAME` names its datacenter",
+    required=True,
+)
 _DESTINATION = Param("destination", "the called service, or `*`", required=True)
 
 
@@ -61,10 +67,12 @@ class IntentionBody(TypedDict, total=False):
     """An intention to write. Fields that only the server sets are accepted and ignored.
 
     Only an intention that denies may name a namespace or partition other than `default` or `*`.
+    `SourcePeer` may only repeat the datacenter in the parameter `source`.
     """
 
     ID: str
     Description: Annotated[str, Limits(max_length=512)]
+    SourcePeer: str
     SourcePartition: str
     SourceNS: str
     SourceName: str
@@ -83,9 +91,10 @@ class IntentionBody(TypedDict, total=False):
 
 
 class IntentionCheckJson(TypedDict):
-    """Result of a check."""
+    """Result of a check. `Reason` is present if the caller's datacenter may not call at all."""
 
     Allowed: bool
+    Reason: NotRequired[str]
 
 
 class Intentions(Endpoints):
@@ -153,17 +162,21 @@ class Intentions(Endpoints):
     )
     async def read_exact(self, request: web.Request) -> Reply:
         """Return the intention with this source and destination; `*` matches only itself."""
-        source, destination = _pair(request)
+        source, destination, peer = _pair(request)
         require_intention(authorization_of(request), source, destination)
-        return await self._read_one(
-            request,
-            lambda table: intentions.exact(table, *intentions.spelled(table, source, destination)),
-        )
+
+        def exact(table: ConfigTable) -> Intention | None:
+            pair = intentions.spelled(table, source, destination, peer)
+            return intentions.exact(table, *pair, peer)
+
+        return await self._read_one(request, exact)
 
     @operation(
         "Lists the intentions for calls from or to services",
         tag="connect",
         needs=BY_HANDLER,
+        about="Without `peers`, the result is safe for clients that ignore `SourcePeer`: an "
+        "intention with that field is left out if it allows all calls, and denies otherwise.",
         reads=True,
         query=(
             Param(
@@ -172,7 +185,13 @@ class Intentions(Endpoints):
                 Literal["source", "destination"],
                 required=True,
             ),
-            Param("name", "a service", required=True, repeats=True),
+            Param(
+                "name",
+                "a service; a source may be `peer:DATACENTER/NAME`",
+                required=True,
+                repeats=True,
+            ),
+            Param("peers", "list the intentions with `SourcePeer` unchanged", Flag),
         ),
         answer=dict[str, list[IntentionJson]],
     )
@@ -180,22 +199,30 @@ class Intentions(Endpoints):
         """Return the intentions for each service, in order of precedence."""
         reading = ReadRequest(self._context, request)
         params = query_of(request)
-        matching = _MATCHING.get(params.get("by", ""))
-        if matching is None:
+        by = params.get("by", "")
+        if by not in _MATCHING:
             raise InvalidRequest("'by' parameter must be one of 'source' or 'destination'")
         names = params.all("name")
         if not names:
             raise InvalidRequest("required query parameter 'name' not set")
         if len(names) > NAMES_MAX:
             raise InvalidRequest(f"at most {NAMES_MAX} names per request")
-        plain_names = {name: _plain(name, "name") for name in names}
-        for name in plain_names.values():
+        asked = {
+            name: _source(name, "name") if by == "source" else (_plain(name, "name"), "")
+            for name in names
+        }
+        for name, _ in asked.values():
             reading.require(Resource.INTENTION, name)
         found = await self._find(reading, ConfigTable.fork)
-        lists = await finish(listed(matching(found.value, plain) for plain in plain_names.values()))
-        rows = {
-            name: map(intention_json, each) for name, each in zip(plain_names, lists, strict=True)
-        }
+
+        def matching(name: str, peer: str) -> list[Intention]:
+            every = _MATCHING[by](found.value, name)
+            if peer:
+                return intentions.for_datacenter(found.value, every, peer)
+            return every if "peers" in params else intentions.without_peers(every)
+
+        lists = await finish(listed(matching(*each) for each in asked.values()))
+        rows = {name: map(intention_json, each) for name, each in zip(asked, lists, strict=True)}
         return reading.reply(found.index, rows)
 
     @operation(
@@ -203,7 +230,8 @@ class Intentions(Endpoints):
         tag="connect",
         needs=BY_HANDLER,
         about="`Allowed` is false if the intention has permissions, which decide for each request. "
-        "Without an intention it is true, whatever the default policy of access control is.",
+        "Without an intention it is true, whatever the default policy of access control is. "
+        "A source without `peer:` is local. Another datacenter also needs a grant.",
         reads=True,
         query=(
             _SOURCE,
@@ -215,13 +243,10 @@ class Intentions(Endpoints):
     async def check(self, request: web.Request) -> Reply:
         """Report whether a connection is allowed."""
         reading = ReadRequest(self._context, request)
-        source, destination = _pair(request)
+        source, destination, peer = _pair(request)
         reading.require(Resource.SERVICE, destination)
-        found = await self._find(
-            reading, lambda table: intentions.deciding(table, source, destination)
-        )
-        allowed = IntentionCheckJson(Allowed=intentions.is_allowed(found.value))
-        return reading.reply(found.index, allowed)
+        found = await self._find(reading, lambda table: _checked(table, source, destination, peer))
+        return reading.reply(found.index, found.value)
 
     # -- writes --------------------------------------------------------------------------------
 
@@ -280,11 +305,12 @@ class Intentions(Endpoints):
     )
     async def write_exact(self, request: web.Request) -> Reply:
         """Create or replace the intention of a source and a destination."""
-        source, destination = _pair(request)
-        body = await self._body(request, destination)
+        source, destination, peer = _pair(request)
+        body = await self._body(request, destination, peer)
         if body.get("Meta"):
             raise InvalidRequest("Meta must not be specified: it belongs to the config entry")
-        outcome = await self._write(request, self._command(body, source, destination))
+        command = replace(self._command(body, source, destination), peer=peer)
+        outcome = await self._write(request, command)
         return Reply(TRUE, head=write_head(outcome))
 
     @operation(
@@ -296,8 +322,8 @@ class Intentions(Endpoints):
     )
     async def delete_exact(self, request: web.Request) -> Reply:
         """Delete the intention of a source and a destination. It need not exist."""
-        source, destination = _pair(request)
-        command = IntentionDelete(source=source, destination=destination)
+        source, destination, peer = _pair(request)
+        command = IntentionDelete(source=source, destination=destination, peer=peer)
         return await self._delete(request, command)
 
     # -- shared parts --------------------------------------------------------------------------
@@ -307,7 +333,7 @@ class Intentions(Endpoints):
 
         def query(state: State) -> Found[Any]:
             index = reads.config_list(state, SERVICE_INTENTIONS).index
-            return Found(index, ask(state.config))
+            return Found(max(index, state.config.last_change(DATACENTERS)), ask(state.config))
 
         return await reading.find(_TOPICS, query)
 
@@ -323,14 +349,18 @@ class Intentions(Endpoints):
         require_intention(reading.access, found.value.source, found.value.destination, named)
         return reading.reply(found.index, intention_json(found.value))
 
-    async def _body(self, request: web.Request, destination: str = "") -> dict[str, Any]:
-        """Read the intention for a destination; "" for that in the body."""
+    async def _body(
+        self, request: web.Request, destination: str = "", peer: str = ""
+    ) -> dict[str, Any]:
+        """Read the intention for a destination ("" for that in the body) and the query's peer."""
         body = json.loads(await read_body(request, self._context.settings.http.body_bytes_max))
         named = Fields(body).get("DestinationName") if isinstance(body, dict) else ""
         access = authorization_of(request)
         if destination or named or not access.rights.allows_any(Resource.INTENTION, Level.WRITE):
             refuse_early(access, Resource.INTENTION, destination or str(named or ""))
         found = typed(IntentionBody, body)
+        if fold(found.get("SourcePeer", "")) not in ("", peer):
+            raise InvalidRequest(f"SourcePeer needs {PREFIX}/exact?source=peer:DATACENTER/NAME")
         if found.get("Action") != "deny":
             refuse_ignored(_ignored_limits(found, query_of(request)))
         return found
@@ -368,7 +398,7 @@ class Intentions(Endpoints):
         """Propose a command with the names as they are stored, and the author of the request."""
         if command.destination:  # otherwise the command has only an id
             config = self._context.reads.state.config
-            pair = intentions.spelled(config, command.source, command.destination)
+            pair = intentions.spelled(config, command.source, command.destination, command.peer)
             command = replace(command, source=pair[0], destination=pair[1])
         stamp = stamp_of(request, self._context.clock.wall())
         return await self._context.writes.run(request, replace(command, stamp=stamp))
@@ -399,18 +429,31 @@ class Intentions(Endpoints):
         return Reply(TRUE, head=write_head(await self._propose(request, command)))
 
 
-_MATCHING: dict[str, Callable[[ConfigTable, str], Any]] = {
+_MATCHING: dict[str, Callable[[ConfigTable, str], list[Intention]]] = {
     "source": intentions.matching_source,
     "destination": intentions.matching_destination,
 }
 
 
+def _checked(table: ConfigTable, source: str, destination: str, peer: str) -> IntentionCheckJson:
+    """Decide about a connection as a sidecar does: by the grant, then by the intentions."""
+    peer = intentions.localised(table, peer or LOCAL)
+    if peer != LOCAL:
+        other = directory_of(table).peers.get(peer)
+        if other is None or not other.may_call(destination):
+            lack = "is not joined" if other is None else f"has no grant for {destination}"
+            return IntentionCheckJson(Allowed=False, Reason=f"{peer} {lack}")
+    found = intentions.deciding(table, source, destination, peer)
+    return IntentionCheckJson(Allowed=intentions.is_allowed(found))
+
+
 def _ignored_limits(body: dict[str, Any], query: Mapping[str, str]) -> Iterator[str]:
     """Describe the other namespaces and partitions that a write names, also as in `ops/web`."""
     yield from in_fields(query, TENANCY_PARAMETERS)
-    for side in ("Source", "Destination"):
+    source = split_caller(query.get("source", ""))[0]
+    for side, text in (("Source", source), ("Destination", query.get("destination", ""))):
         yield from in_fields(body, (f"{side}NS", f"{side}Partition"))
-        above = query.get(side.lower(), "").split("/")[-2::-1]
+        above = text.split("/")[-2::-1]
         yield from in_fields(dict(zip(("Namespace", "Partition"), above, strict=False)))
 
 
@@ -426,8 +469,8 @@ def _id_of(request: web.Request) -> str:
         raise InvalidRequest(f"failed intention lookup: {text[:64]!r} is no UUID") from None
 
 
-def _pair(request: web.Request) -> tuple[str, str]:
-    """Return `source` and `destination` of the query string.
+def _pair(request: web.Request) -> tuple[str, str, str]:
+    """Return `source` and `destination` of the query string, and the peer of the source or "".
 
     Raises:
         InvalidRequest: One of them is missing or invalid.
@@ -435,12 +478,19 @@ def _pair(request: web.Request) -> tuple[str, str]:
     params = query_of(request)
     if params.get("source-type", "consul") != "consul":
         raise InvalidRequest("the only source-type is 'consul'")
-    names = []
     for field in ("source", "destination"):
         if not params.get(field):
             raise InvalidRequest(f"required query parameter {field!r} not set")
-        names.append(_plain(params[field], field))
-    return names[0], names[1]
+    source, peer = _source(params["source"], "source")
+    return source, _plain(params["destination"], "destination"), peer
+
+
+def _source(text: str, what: str) -> tuple[str, str]:
+    """Return the name of a source, and its datacenter or ""."""
+    rest, peer = split_caller(text)
+    if rest != text and not peer:
+        raise InvalidRequest(f"{what} {text[:64]!r} is invalid: it names no datacenter")
+    return _plain(rest, what), peer
 
 
 def _plain(text: str, what: str) -> str:

@@ -53,10 +53,14 @@ class EntryVersionJson(TypedDict):
 
 
 class IntentionJson(TypedDict):
-    """An intention. `ID` and times are present if it was written by id."""
+    """An intention. `ID` and times are present if it was written by id.
+
+    `SourcePeer` is the datacenter of the source. Without it, the intention covers all datacenters.
+    """
 
     ID: NotRequired[str]
     Description: NotRequired[str]
+    SourcePeer: NotRequired[str]
     SourceNS: str
     SourceName: str
     DestinationNS: str
@@ -142,6 +146,8 @@ def intention_json(intention: Intention) -> IntentionJson:
     if intention.id:
         out["ID"] = intention.id
         out["CreatedAt"], out["UpdatedAt"] = intention.created, intention.updated
+    if intention.peer:
+        out["SourcePeer"] = intention.peer
     if intention.description:
         out["Description"] = intention.description
     if intention.action:

@@ -49,9 +49,8 @@ async def test_an_intention_for_another_namespace_lets_nobody_in(api):
     ):
         assert (await api.ask(method, path, json=body))[0] == 400, (path, body)
     assert api.machine.state.index == index
-    for field in ("Peer", "SamenessGroup"):
-        _, text, _ = await api.ask("PUT", "/v1/config", json=entry(**ALLOW, **{field: "x"}))
-        assert "not supported" in text
+    _, text, _ = await api.ask("PUT", "/v1/config", json=entry(**ALLOW, SamenessGroup="x"))
+    assert "not supported" in text
     assert not await allowed(api, "web", "db")
     await api.json("POST", PATH, json={**pair, "SourceNS": "*", "DestinationNS": "default"})
     assert await allowed(api, "web", "db")
