@@ -9,6 +9,8 @@ from uuid import UUID
 import click
 
 from raftreg.client.options import Read, segment
+from raftreg.core.config.intentions import caller_text, split_caller
+from raftreg.core.datacenters.directory import LOCAL
 from raftreg.errors import Conflict, Forbidden, NotFound
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
@@ -22,7 +24,11 @@ _HEADERS = ("SOURCE", "DESTINATION", "ACTION", "PRECEDENCE", "DESCRIPTION")
 
 @click.group(cls=LazyGroup)
 def intention() -> None:
-    """Allow or deny calls between services. `*` stands for all services."""
+    """Allow or deny calls between services. `*` stands for all services.
+
+    A SOURCE covers the callers of all datacenters. `peer:west/admin` is only `admin` in the
+    datacenter west, and `peer:local/admin` is only that of this datacenter.
+    """
 
 
 @intention.command("create")
@@ -50,6 +56,8 @@ async def create(
             raise Conflict(f"there is an intention {source} => {destination}: use --replace")
     action = "allow" if allow else "deny"
     body = {"Action": action, "Description": description}
+    if peer := split_caller(source)[1]:
+        body["SourcePeer"] = peer  # a server of 0.4 refuses this, but ignores `peer:`
     response = await call.client.request(
         "PUT", f"{_PATH}/exact", params=pair, json=body, headers=author_headers
     )
@@ -63,12 +71,22 @@ async def create(
 @reads
 @with_client
 async def check(call: Call, source: str, destination: str, read: Read) -> None:
-    """Check whether SOURCE may call DESTINATION; exit code 3 if not."""
+    """Check whether SOURCE may call DESTINATION; exit code 3 if not.
+
+    A SOURCE without `peer:` is that of this datacenter.
+    """
     pair = {"source": source, "destination": destination}
     found = await call.get(f"{_PATH}/check", **pair, **read.params())
+    if reason := found.get("Reason"):
+        raise Forbidden(f"{source} may not call {destination}: {reason}")
     if not found["Allowed"]:
-        rows = await call.get(f"{_PATH}/match", by="destination", name=destination, **read.params())
-        deciding = [row for row in rows[destination] if row["SourceName"] in (source, "*")][:1]
+        name, peer = split_caller(source)
+        params = {"by": "destination", "name": destination, "peers": "", **read.params()}
+        deciding = [
+            row
+            for row in (await call.get(f"{_PATH}/match", **params))[destination]
+            if row["SourceName"] in (name, "*") and row.get("SourcePeer") in (None, peer or LOCAL)
+        ][:1]
         for row in deciding:
             if row.get("Permissions"):
                 raise Forbidden(
@@ -101,7 +119,7 @@ async def list_(call: Call, read: Read) -> None:
 @with_client
 async def match(call: Call, service: str, by: str, read: Read) -> None:
     """List the intentions for calls to SERVICE, or from it."""
-    found = await call.get(f"{_PATH}/match", by=by, name=service, **read.params())
+    found = await call.get(f"{_PATH}/match", by=by, name=service, peers="", **read.params())
     _show(call, found[service])
 
 
@@ -122,7 +140,8 @@ async def delete(
     else:
         raise click.UsageError("name SOURCE and DESTINATION, or the ID of an intention")
     known = await call.client.request("GET", path, params=pair, accept=(200, 404))
-    if known.status == 404:
+    # A server of 0.4 ignores `peer:`, and finds the intention for all datacenters.
+    if known.status == 404 or known.json().get("SourcePeer", "") != split_caller(source_or_id)[1]:
         raise NotFound(f"there is no intention {what}")
     response = await call.client.request("DELETE", path, params=pair, headers=author_headers)
     call.show({"Deleted": what}, f"Deleted intention {what}.")
@@ -142,7 +161,7 @@ def _show(call: Call, found: list[dict[str, Any]]) -> None:
     """Print intentions. One without an action has permissions, which decide for each request."""
     rows = [
         (
-            row["SourceName"],
+            caller_text(row["SourceName"], row.get("SourcePeer", "")),
             row["DestinationName"],
             row.get("Action") or "by request",
             str(row["Precedence"]),

@@ -119,6 +119,12 @@ async def invite(call: Call, /, reached_at: tuple[str, ...], **terms: Any) -> No
                 "invite again with --as NAME, such as --as east.",
                 err=True,
             )
+        if body.services:
+            click.echo(
+                "Every service of the other datacenter may call the granted services, unless an "
+                "intention denies it. See `raftreg intention --help`.",
+                err=True,
+            )
         step = (
             "raftreg datacenter join --insecure"
             if body.insecure

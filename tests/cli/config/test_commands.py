@@ -161,3 +161,17 @@ def test_intentions_are_created_checked_listed_and_deleted(raftreg_here: Raftreg
     assert raftreg_here("intention", "delete", "cli-a", "cli-b").code == 0
     assert raftreg_here("intention", "delete", "cli-a", "cli-b").code == 4
     assert raftreg_here("intention", "delete", "cli-a").code == 2
+
+
+def test_an_intention_names_the_datacenter_of_its_source(raftreg_here: Raftreg) -> None:
+    local, far = "peer:local/cli-e", "peer:north/cli-e"
+    assert raftreg_here("intention", "create", "cli-e", "cli-f", "--deny").code == 0
+    assert "matches no caller" in raftreg_here("intention", "create", far, "cli-f").err
+    assert raftreg_here("intention", "check", "cli-e", "cli-f").code == 3
+    assert "north is not joined" in raftreg_here("intention", "check", far, "cli-f").err
+    assert raftreg_here("intention", "create", local, "cli-f").code == 0
+    assert raftreg_here("intention", "check", "cli-e", "cli-f").code == 0
+    lines = raftreg_here("intention", "match", "cli-f").out.splitlines()
+    assert [line.split()[0] for line in lines[1:]] == [far, local, "cli-e"]
+    for source in (far, local, "cli-e"):
+        assert raftreg_here("intention", "delete", source, "cli-f").code == 0

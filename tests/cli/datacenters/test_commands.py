@@ -91,6 +91,7 @@ async def test_join_update_and_remove(apart: tuple[Side, Side], tmp_path: Path) 
     assert "datacenters-" not in (await west.run("doctor --json")).out
     assert "--insecure" in await east("datacenter invite", 5)
     assert "--as NAME" in await east("datacenter invite --insecure")
+    assert "unless an intention denies" in await east("datacenter invite --insecure --service api")
     assert "--as NAME" in await west(f"datacenter join --insecure {await east.invitation()}", 5)
 
     word = await east.invitation("--as east --service api")
