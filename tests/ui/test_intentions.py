@@ -32,3 +32,32 @@ async def test_may_web_call_api(api: Running, browser: Browser) -> None:
     await browser.shows("web may call api", ".answer")
     found = await api.json("GET", "/v1/config/service-intentions/api")
     assert [one["Description"] for one in found["Sources"]] == ["for carts"]
+
+
+async def test_the_rule_of_one_datacenter_leaves_those_of_others(
+    api: Running, browser: Browser
+) -> None:
+    async def actions() -> dict[str, str]:
+        found = await api.json("GET", "/v1/config/service-intentions/api")
+        return {one.get("Peer", ""): one["Action"] for one in found["Sources"]}
+
+    sources = [{"Name": "web", "Peer": "east", "Action": "deny"}]
+    entry = {"Kind": "service-intentions", "Name": "api", "Sources": sources}
+    assert await api.json("PUT", "/v1/config", json=entry) is True
+    await browser.open(f"{api.url}/ui/#/intentions?source=web&destination=api")
+    await browser.shows("web in east", "tbody")
+    await browser.shows("web may call api", ".answer")
+    await browser.click(".answer + .row button")
+    await browser.shows("web may not call api", ".answer")
+    assert await actions() == {"east": "deny", "": "deny"}
+    await browser.click("input[name=peer]")
+    await browser.type("local" + ENTER)
+    await browser.shows("web in this datacenter may not call api", ".answer")
+    await browser.click(".answer + .row button")
+    await browser.shows("web in this datacenter may call api", ".answer")
+    assert await actions() == {"east": "deny", "": "deny", "local": "allow"}
+    await browser.click("tbody a")
+    await browser.shows("east is not joined", ".answer")
+    await browser.click(".answer + .row button")
+    await browser.shows("web in this datacenter", "tbody tr:first-child")
+    assert await actions() == {"": "deny", "local": "allow"}

@@ -16,12 +16,13 @@ function isSame(a, b) {
 
 const fields = (...objects) => [...new Set(objects.flatMap(Object.keys))];
 
-/** Return the settings of an entry; undefined for a missing one. Sources of intentions are an object by their names. */
+/** Return the settings of an entry; undefined for a missing one. Sources of intentions are an object by their names and peers. */
 export function settings(entry) {
   if (!entry) return undefined;
   const { Kind, Name, CreateIndex, ModifyIndex, ...own } = entry;
   if (Kind !== INTENTIONS) return own;
-  const byName = Object.fromEntries(own.Sources.map((source) => [source.Name, source]));
+  const key = ({ Name, Peer }) => (Peer ? `peer:${Peer}/${Name}` : Name);
+  const byName = Object.fromEntries(own.Sources.map((source) => [key(source), source]));
   return Object.keys(byName).length === own.Sources.length ? { ...own, Sources: byName } : own;
 }
 

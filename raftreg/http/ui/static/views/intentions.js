@@ -10,13 +10,15 @@ const KIND = "service-intentions";
 
 export function Intentions({ params }) {
   const [source, destination] = [params.get("source") ?? "", params.get("destination") ?? ""];
+  const peer = (params.get("peer") ?? "").toLowerCase();
+  const caller = peer ? `peer:${peer}/${source}` : source;
   const isPair = Boolean(source && destination);
-  const live = useLive("connect/intentions", ...(isPair ? [path`connect/intentions/check?source=${source}&destination=${destination}`] : []));
+  const live = useLive("connect/intentions", ...(isPair ? [path`connect/intentions/check?source=${caller}&destination=${destination}`] : []));
   const [rules, check] = live.answers ?? [];
   const submit = (event) => {
     event.preventDefault();
     const pair = new FormData(event.target);
-    location.hash = path`#/intentions?source=${pair.get("source").trim()}&destination=${pair.get("destination").trim()}`;
+    location.hash = link(...["source", "destination", "peer"].map((field) => pair.get(field).trim()));
   };
   return html`<${Page} what="Intentions" live=${live} title=${html`<h1 tabindex="-1">Who may call whom?</h1>`}>
     ${() => html`
@@ -24,9 +26,10 @@ export function Intentions({ params }) {
         <form class="row" onSubmit=${submit}>
           <label>May <input name="source" defaultValue=${source} placeholder="web" required autocapitalize="off" spellcheck="false" aria-label="Calling service" /></label>
           <label>call <input name="destination" defaultValue=${destination} placeholder="api" required autocapitalize="off" spellcheck="false" aria-label="Called service" /></label>
+          <label>from datacenter <input name="peer" defaultValue=${peer} placeholder="optional: local, west" autocapitalize="off" spellcheck="false" /></label>
           <button>Check</button>
         </form>
-        ${isPair && check && html`<${Answer} source=${source} destination=${destination} check=${check} rules=${rules.data} />`}
+        ${isPair && check && html`<${Answer} source=${source} peer=${peer} destination=${destination} check=${check} rules=${rules.data} />`}
       </section>
       <section>
         <h2>Rules</h2>
@@ -38,23 +41,24 @@ export function Intentions({ params }) {
   <//>`;
 }
 
-function Answer({ source, destination, check, rules }) {
+function Answer({ source, peer, destination, check, rules }) {
   const [run, outcome] = useWrites();
   const lack = useLack("intention", destination);
-  const own = rules.find((rule) => rule.SourceName === source && rule.DestinationName === destination);
-  const decide = (action) => () => run("", () => write(source, destination, action), `${source} ${destination} ${action}`);
+  const own = rules.find((rule) => rule.SourceName === source && (rule.SourcePeer ?? "") === peer && rule.DestinationName === destination);
+  const decide = (action) => () => run("", () => write(source, peer, destination, action), `${source} ${peer} ${destination} ${action}`);
   if (!check.data) return html`<p class="note bad" role="alert">${check.message}</p>`;
-  const isAllowed = check.data.Allowed;
+  const { Allowed: isAllowed, Reason: reason } = check.data;
   return html`
-    <p class="answer" role="status">${own?.Permissions?.length
+    <p class="answer" role="status">${own?.Permissions?.length && !reason
       ? html`<${State} status="warning" word="It depends on the request:" /> ${count(own.Permissions.length, "rule")} for paths, headers or methods.`
       : html`<${State} status=${isAllowed ? "passing" : "critical"} word=${isAllowed ? "Yes" : "No"} />
-          <span>${source} ${isAllowed ? "may" : "may not"} call ${destination}.</span>`}</p>
+          <span>${source}${place(peer)} ${isAllowed ? "may" : "may not"} call ${destination}${reason && `: ${reason}`}.</span>`}</p>
     ${!own?.Permissions?.length && html`<div class="row">
-      <button disabled=${lack} title=${lack} onClick=${decide(isAllowed ? "deny" : "allow")}>${isAllowed ? "Deny" : "Allow"} these calls</button>
+      ${!reason && html`<button disabled=${lack} title=${lack} onClick=${decide(isAllowed ? "deny" : "allow")}>${isAllowed ? "Deny" : "Allow"} these calls</button>`}
       ${own && html`<button disabled=${lack} title=${lack} onClick=${decide(null)}>Remove the rule for this pair</button>`}
       <${Lack} text=${lack} />
     </div>`}
+    ${!peer && html`<p class="quiet">The answer is for a caller in this datacenter. A rule without a datacenter covers all of them.</p>`}
     ${outcome}`;
 }
 
@@ -62,13 +66,13 @@ function Answer({ source, destination, check, rules }) {
  * Set the rule for a pair, or remove it (`action` is null). The other rules of the called service are in the same
  * entry, so the write names the version that it replaces. Returns the reason if it was refused, else "".
  */
-async function write(source, destination, action) {
+async function write(source, peer, destination, action) {
   const target = path`config/${KIND}/${destination}`;
   const { data } = await ask(target, { accept: [404] });
   const entry = data.Kind ? data : { Kind: KIND, Name: destination, Sources: [], ModifyIndex: 0 };
-  const others = entry.Sources.filter((each) => each.Name !== source);
-  const own = entry.Sources.find((each) => each.Name === source);
-  const Sources = action ? [...others, { ...own, Name: source, Action: action }] : others;
+  const own = entry.Sources.find((each) => each.Name === source && (each.Peer ?? "").toLowerCase() === peer);
+  const others = entry.Sources.filter((each) => each !== own);
+  const Sources = action ? [...others, { ...own, Name: source, Peer: peer || undefined, Action: action }] : others;
   const cas = `cas=${entry.ModifyIndex}`;
   const done = Sources.length
     ? await ask(`config?${cas}`, { method: "PUT", body: JSON.stringify({ ...entry, Sources }) })
@@ -79,16 +83,18 @@ async function write(source, destination, action) {
 function Rules({ rows, total }) {
   return html`<table class="rules" aria-rowcount=${total + 1}>
     <thead><tr><th>Caller</th><th>Called service</th><th>Calls</th><th class="wide">Description</th></tr></thead>
-    <tbody>${rows.map((rule) => html`<tr key="${rule.SourceName}/${rule.DestinationName}">
-      <th scope="row">${name(rule.SourceName)}</th>
+    <tbody>${rows.map((rule) => html`<tr key="${rule.SourcePeer}/${rule.SourceName}/${rule.DestinationName}">
+      <th scope="row">${name(rule.SourceName)}${place(rule.SourcePeer)}</th>
       <td>${name(rule.DestinationName)}</td>
-      <td><a href=${path`#/intentions?source=${rule.SourceName}&destination=${rule.DestinationName}`}><${State} ...${effect(rule)} /></a></td>
+      <td><a href=${link(rule.SourceName, rule.DestinationName, rule.SourcePeer)}><${State} ...${effect(rule)} /></a></td>
       <td class="wide">${rule.Description}</td>
     </tr>`)}</tbody>
   </table>`;
 }
 
 const name = (service) => (service === "*" ? "every service" : service);
+const place = (peer) => (peer ? ` in ${peer === "local" ? "this datacenter" : peer}` : "");
+const link = (source, destination, peer) => path`#/intentions?source=${source}&destination=${destination}` + (peer ? path`&peer=${peer}` : "");
 
 function effect({ Action, Permissions }) {
   if (Permissions?.length) return { status: "warning", word: "depends on the request" };
