@@ -42,7 +42,7 @@ async def test_the_guide(cluster):
         await cluster.run(f"{side}-1", "sudo raftreg init")
         await cluster.run(f"{side}-2", f"sudo raftreg join {INVITATION}")
     await cluster["east-1"].until("raftreg lookup consul")
-    for heading in ("Join", "Look up", "Fail over", "Keys and other requests"):
+    for heading in ("Join", "Look up", "Fail over", "Callers", "Keys and other requests"):
         for step in section(GUIDE, heading):
             if step.keeps_running:
                 last = step.command, await start(cluster[step.host], step.command)
