@@ -27,6 +27,7 @@ from raftreg.core.config.entries.mesh_settings import (
     OtherService,
     TimeoutSettings,
 )
+from raftreg.core.datacenters.directory import LOCAL
 from raftreg.mesh.advice import NAMED_MAX, missing
 from raftreg.mesh.blame import blamed, deadline_class, may_break_off, of_sidecar
 from raftreg.mesh.deadline import BadDeadline, caller_limit_s, deadline_s
@@ -666,6 +667,7 @@ class CallMachine:
         """Mark the call as over, and report it once."""
         self._stage = _OVER
         self._generation.calls -= 1
+        datacenter = self._call.source_datacenter
         self._environment.sink(
             CallEnded(
                 self._name,
@@ -676,6 +678,7 @@ class CallMachine:
                 status,
                 self.attempts,
                 now_s - self._began_s,
+                "" if datacenter == LOCAL else datacenter,
             )
         )
 
