@@ -14,7 +14,7 @@ from raftreg.client.options import DEFAULT_READ, Read, Value, flag, value_bytes
 from raftreg.client.records import TxnOutcome
 from raftreg.client.requester import Requester
 from raftreg.client.stream import Stream
-from raftreg.schema.snapshots import RestoredJson
+from raftreg.schema.snapshots import RestoreReportJson
 
 
 class TxnAPI:
@@ -193,7 +193,7 @@ class SnapshotAPI:
         replace_tokens: bool = False,
         take_mesh_ca: bool = False,
         deadline_s: float = 600.0,
-    ) -> RestoredJson | None:
+    ) -> RestoreReportJson | None:
         """Replace the whole registry with the content of a snapshot. The client does not retry.
 
         Args:
@@ -220,4 +220,4 @@ class SnapshotAPI:
             idempotent=False,
             deadline_s=deadline_s,
         )
-        return response.json(RestoredJson) if response.body else None
+        return response.json(RestoreReportJson) if response.body else None

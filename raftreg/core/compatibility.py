@@ -10,7 +10,7 @@ import msgspec
 
 from raftreg.core.access.invitations import HostAdmit, Invitation
 from raftreg.core.access.records import AclToken
-from raftreg.core.commands import KVOp, RestoreChunk
+from raftreg.core.commands import IntentionDelete, IntentionSet, KVOp, RestoreChunk
 from raftreg.core.datacenters.records import Terms
 from raftreg.core.levels import (
     ABSENCES,
@@ -21,6 +21,7 @@ from raftreg.core.levels import (
     OWN_IDENTITY,
     READABLE_TREES,
     ROOT_DEADLINES,
+    SOURCE_PEERS,
 )
 from raftreg.core.mesh.connect_ca import AuthoritySet, Root
 
@@ -37,6 +38,8 @@ FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
         "new_domain": OWN_IDENTITY,
     },
     HostAdmit: {"keys_policy": GRANTS},
+    IntentionDelete: {"peer": SOURCE_PEERS},
+    IntentionSet: {"peer": SOURCE_PEERS},
     Invitation: {
         "keys": GRANTS,
         "user": GRANTS,

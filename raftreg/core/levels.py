@@ -35,7 +35,7 @@ FEATURES: Final = {
     3: "grants, access for people, login, undo, datacenters, lock delays for semaphores and "
     "restores",
     4: "deadlines of replaced mesh roots that outlast downtime, times of absent hosts, restores "
-    "that keep the mesh CA",
+    "that keep the mesh CA, intentions by datacenter, grants that hide services",
 }
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.
 SAME_ENTRY: Final = 1
@@ -96,3 +96,5 @@ INVITATION_ADDRESSES: Final = 4
 OWN_IDENTITY: Final = 4
 #: An invitation names the datacenter that its holder may replace, whose grants then stay.
 NAMED_REPLACEMENTS: Final = 4
+#: The source of an intention can name a datacenter.
+SOURCE_PEERS: Final = 4

@@ -27,7 +27,8 @@ from raftreg.core.config.entries.mesh_settings import (
     OtherService,
     TimeoutSettings,
 )
-from raftreg.mesh.advice import missing
+from raftreg.core.datacenters.directory import LOCAL
+from raftreg.mesh.advice import NAMED_MAX, missing
 from raftreg.mesh.blame import blamed, deadline_class, may_break_off, of_sidecar
 from raftreg.mesh.deadline import BadDeadline, caller_limit_s, deadline_s
 from raftreg.mesh.events import (
@@ -57,8 +58,6 @@ from raftreg.mesh.upstream import Generation, Leg, Upstream
 #: Greatest number of other services that one call can be sent to by fallbacks.
 HOPS_MAX: Final = 8
 _NO_HEADERS: Final[Mapping[str, str]] = {}
-#: Greatest number of targets that a refusal names.
-_NAMED_MAX: Final = 4
 #: Statuses of a service that is overloaded.
 _TOO_MUCH: Final = frozenset({429, 503})
 
@@ -351,7 +350,9 @@ class CallMachine:
         upstream, call = self._upstream, self._call
         if upstream.config.intentions is not None:
             http = is_http(upstream.config.routes.protocol) and call.method != ""
-            verdict = upstream.config.intentions.decide(call.source, call if http else None)
+            verdict = upstream.config.intentions.decide(
+                call.source, call if http else None, call.source_datacenter
+            )
             if not verdict.allowed:
                 return self._refuse(Reason.DENIED, now_s, detail=verdict.why)
         if upstream.rate_limit is not None:
@@ -581,9 +582,9 @@ class CallMachine:
         waits_s = [
             state.retry_after_s(now_s, self._short) for state in states if state.has_instances
         ]
-        targets = [state.target for state in states[:_NAMED_MAX]]
+        targets = [state.target for state in states]
         if waits_s:
-            names = ",".join(each.name for each in targets)
+            names = ",".join(each.name for each in targets[:NAMED_MAX])
             return self._fail(Reason.CIRCUIT_OPEN, now_s, retry_after_s=min(waits_s), detail=names)
         return self._fail(Reason.NO_INSTANCE, now_s, detail=missing(targets))
 
@@ -666,6 +667,7 @@ class CallMachine:
         """Mark the call as over, and report it once."""
         self._stage = _OVER
         self._generation.calls -= 1
+        datacenter = self._call.source_datacenter
         self._environment.sink(
             CallEnded(
                 self._name,
@@ -676,6 +678,7 @@ class CallMachine:
                 status,
                 self.attempts,
                 now_s - self._began_s,
+                "" if datacenter == LOCAL else datacenter,
             )
         )
 

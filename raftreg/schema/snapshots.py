@@ -37,7 +37,7 @@ class ClusterJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
         return f"cluster {self.id[:8] or 'without id'}" + (facts and f" ({facts})")
 
 
-class RestoredJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+class RestoreReportJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """The report of a restore.
 
     Attributes:

@@ -111,20 +111,19 @@ def _fields(options: dict[str, Any]) -> dict[str, Any]:
 
 
 @datacenter.command()
-@click.argument("replaces", metavar="[REPLACED]", required=False)
 @_terms
+@click.option(
+    "--replaces",
+    metavar="NAME",
+    help="As --replace, but only for this datacenter.  [default: the only one that is joined]",
+)
 @with_client
 async def invite(call: Call, /, **terms: Any) -> None:
     """Print an invitation, with which another cluster runs `raftreg datacenter join`.
 
     That datacenter can then look up all services here; --service and --policy grant more. The
     invitation is a secret for one use. `raftreg invite revoke ID` revokes it.
-
-    With --replace, REPLACED is the only datacenter that the holder may replace. You can leave it
-    out while just one is joined.
     """
-    if terms["replaces"] and not terms["replace"]:
-        raise click.UsageError("a name needs --replace. To name this datacenter, use --as NAME")
     body = DatacenterInviteBody(**_fields(terms))
     response = await call.client.request("PUT", INVITE_PATH, json=body)
     made: InvitationJson = response.json(InvitationJson)
@@ -137,6 +136,12 @@ async def invite(call: Call, /, **terms: Any) -> None:
             )
         if made.may_replace:
             click.echo(printable(_whom_it_replaces(made.replaces)), err=True)
+        if body.services:
+            click.echo(
+                "Every service of the other datacenter may call the granted services, unless an "
+                "intention denies it. See `raftreg intention --help`.",
+                err=True,
+            )
         step = (
             "raftreg datacenter join --insecure"
             if body.insecure
@@ -154,7 +159,7 @@ def _whom_it_replaces(name: str) -> str:
         return f"Its holder may replace {name}, which keeps the grants that were not given here."
     return (
         "Warning: its holder may replace any joined datacenter, which then loses its grants. "
-        "`invite --replace NAME` prevents both."
+        "`--replaces NAME` prevents both."
     )
 
 

@@ -75,7 +75,7 @@ def add_refusal(state: State, command: DatacenterAdd) -> Refused | None:
     if row.name in (own, fold(command.setting)):
         return _conflict(f"both datacenters are named {row.name}: run both commands with --as NAME")
     if row.name in state.datacenters and not row.terms.replaces:
-        how = "" if command.invitation is None else f", as in `invite --replace {row.name}`"
+        how = "" if command.invitation is None else f", or --replaces {row.name}"
         return _conflict(f"{own} is joined with {row.name} already: use --replace in {own}{how}")
     if len(state.datacenters.keys() | {own, row.name}) > DATACENTERS_MAX:
         return _conflict(f"{own} knows {DATACENTERS_MAX} datacenters, which is the limit")

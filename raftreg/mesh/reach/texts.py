@@ -9,7 +9,7 @@ from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.catalog.sidecars import is_sidecar
 from raftreg.core.changes import fold
 from raftreg.core.config import intentions
-from raftreg.core.config.entries import SERVICE_DEFAULTS, SERVICE_INTENTIONS
+from raftreg.core.config.entries import SERVICE_DEFAULTS, SERVICE_INTENTIONS, SERVICE_RESOLVER
 from raftreg.mesh.advice import STRICT_TEXT
 from raftreg.mesh.reach.cuts import DENIALS, OF_DATACENTERS, Cut, Gap, Reach
 from raftreg.mesh.reach.endpoints import STRICT
@@ -28,6 +28,7 @@ _FACTS: Final = {
     Cause.FILTER: "{target} is empty, as no instance matches its filter ({filter})",
     Cause.UNHEALTHY: "{target} has no healthy instance",
     Cause.NO_WEIGHT: "all instances of {target} have the weight 0",
+    Cause.NO_ADDRESS: "no instance of {target} has a sidecar with an IP address",
     Cause.NOT_JOINED: "no datacenter {other} is joined",
     Cause.NOT_GRANTED: "{other} does not grant {service} to {own}",
     Cause.INTENTION: "an intention denies calls to {service}",
@@ -41,6 +42,9 @@ _REMEDIES: Final = {
     Cause.FILTER: "Start an instance that matches, or correct the filter.",
     Cause.UNHEALTHY: "`{why}` tells more.",
     Cause.NO_WEIGHT: "Register them with a weight above 0.",
+    Cause.NO_ADDRESS: "Register the sidecars{there} by IP address, not by host name.",
+    Cause.NO_EFFECT: "The failover of a subset replaces that of all subsets, and applies only to "
+    "calls that go to the subset. Name {other} where the calls go: `{resolver}` shows the entry.",
     Cause.NOT_JOINED: "Join {other}, or correct the name: `raftreg datacenter list` shows the "
     "joined ones.",
     Cause.JWT: "Remove JWT from the entry that `{intentions}` shows.",
@@ -50,6 +54,10 @@ _REMEDIES: Final = {
 def fact(reach: Reach, cut: Cut, *, is_trial: bool = False) -> str:
     """Say whose calls fail, and why."""
     path, callers = cut.path, _callers(cut)
+    if cut.gaps[0].cause is Cause.NO_EFFECT:
+        names = ", ".join(gap.place.datacenter for gap in cut.gaps[:_NAMED_MAX])
+        service = cut.upstream.service
+        return f"The resolver of {service} names {names} without effect: no call is routed there."
     reasons = "; ".join(dict.fromkeys(_reason(reach, cut, gap) for gap in cut.gaps[:_NAMED_MAX]))
     if cut.is_latent and cut.gaps[0].place != path.places[0]:
         return f"The failover of {cut.upstream.service} can't work: {reasons}."
@@ -109,6 +117,7 @@ def _words(reach: Reach, gap: Gap) -> dict[str, str]:
         "why": command("health", service=[service], datacenter=[other])
         if other
         else command("why", service),
+        "resolver": command("config read", SERVICE_RESOLVER, service),
         "intentions": command("config read", SERVICE_INTENTIONS, service),
     }
 
@@ -124,7 +133,7 @@ def _reason(reach: Reach, cut: Cut, gap: Gap) -> str:
     if gap.cause is Cause.INTENTION:
         entries, service = reach.state.config, gap.place.service
         found = (intentions.deciding(entries, name, service) for name in _callers(cut))
-        pairs = dict.fromkeys(f"{each.source} => {each.destination}" for each in found if each)
+        pairs = dict.fromkeys(f"{each.caller} => {each.destination}" for each in found if each)
         return f"{text} ({', '.join(pairs)})" if pairs else text
     return f"{text}, and {STRICT_TEXT}" if gap.cause is Cause.NO_SIDECAR else text
 
@@ -152,10 +161,17 @@ def _failure(reach: Reach, check: Check) -> str:
     return f"the check {check.name or check.check_id!r} of {owner} is {check.status.value}"
 
 
+def _allowing_source(reach: Reach, caller: str, service: str) -> str:
+    """Return the source of an intention that replaces the deciding one, or comes before it."""
+    found = intentions.deciding(reach.state.config, caller, service)
+    return intentions.caller_text(caller, found.peer if found else "")
+
+
 def _step(reach: Reach, cut: Cut, gap: Gap) -> str:
     (service, _, other, _), check = gap.place, gap.check
     if gap.cause is Cause.INTENTION:
-        allow = (command("intention create --replace", c, service) for c in _callers(cut))
+        sources = (_allowing_source(reach, name, service) for name in _callers(cut))
+        allow = (command("intention create --replace", each, service) for each in sources)
         return f"To allow them: `{' && '.join(allow)}`." if cut.callers else ""
     if gap.cause is Cause.NOT_GRANTED:
         grants = (*_granted(reach, gap), service)

@@ -29,6 +29,7 @@ from raftreg.server.datacenters import protocol
 from raftreg.server.datacenters.feeds import Feeds
 from raftreg.server.datacenters.protocol import FEED_PATH, POLL_PATH, Polled
 from raftreg.server.datacenters.remotes import Remotes
+from raftreg.server.datacenters.serving import ServingFilters
 from raftreg.server.handlers import Context, Endpoints
 
 #: Open requests of one datacenter at this server: streams of the feed, and others.
@@ -45,6 +46,7 @@ class Guests(Endpoints):
         self._remotes = remotes
         self._open: Counter[tuple[str, int]] = Counter()
         self._feeds = Feeds(context)
+        self._serving = ServingFilters()
         # From the join on, so that a stream can resume at a server that it has not used yet.
         remotes.on_start = self._feeds.update
 
@@ -90,6 +92,7 @@ class Guests(Endpoints):
             profile=profile if is_new else None,
             services=terms.services,
             ignored=_is_other_cluster(request, self._row(request)),
+            serving=self._serving.of(context.machine.state.config, terms.services),
         )
         return Reply(msgspec.json.encode(polled))
 

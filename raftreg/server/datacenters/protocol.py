@@ -82,6 +82,7 @@ class Polled(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         profile: None if the sender has named its `digest`.
         services: The services that the sidecars of the sender may call; None from version 0.4.
         ignored: Another cluster than the sender's counts as its datacenter here.
+        serving: `CallTerms.serving` of these services, by their names in lower case.
     """
 
     epoch: Annotated[str, msgspec.Meta(max_length=64)] = ""
@@ -90,6 +91,7 @@ class Polled(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     profile: Profile | None = None
     services: Services | None = None
     ignored: bool = False
+    serving: dict[str, str] = {}
 
 
 def is_forwarded(method: str, route: str) -> bool:

@@ -55,7 +55,6 @@ class Remote:
         client: Client for its servers. Each request needs `params`.
         rtt_s: Smoothed time of a poll; None while polls fail.
         announced: Unverified addresses from its own polls, if they are new.
-        granted: Its services that the sidecars here may call; None while that is unknown.
         is_ignored: It has answered that it follows another cluster as this datacenter.
         waits: Blocking queries at its servers.
         in_flight: Number of forwarded requests.
@@ -72,7 +71,6 @@ class Remote:
         self.copy = CatalogCopy(self.name, self.client, self.params, settings, clock, rng)
         self.rtt_s: float | None = None
         self.announced: tuple[str, ...] = ()
-        self.granted: tuple[str, ...] | None = None
         self.is_ignored = False
         self.waits: dict[Wait, None] = {}
         self.in_flight = self.buffered_bytes = 0
@@ -195,7 +193,7 @@ class Remote:
         if self.is_ignored:
             self._failure = protocol.ignored_text(self.row.terms.name)
             return
-        self.granted = self._polled.services
+        self.copy.take_terms(self._polled.services, self._polled.serving)
         self.copy.polled(asked_s, self._polled.epoch, self._polled.newest)
         if address != self._answered_by:
             self._end_waits(Moved("another server is current"))

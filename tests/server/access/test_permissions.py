@@ -268,6 +268,7 @@ TRIES = {
     "PUT /v1/connect/ca/configuration": [
         Try("/v1/connect/ca/configuration", 'operator = "write"', json={})
     ],
+    "PUT /v1/connect/ca/trust-domain": [Try("/v1/connect/ca/trust-domain", 'operator = "write"')],
     "PUT /v1/internal/connect/sign": [Try("/v1/internal/connect/sign", service("write"))],
     "GET /v1/mesh/findings": [Try("/v1/mesh/findings", SEES_WEB, '"web"')],
     "PUT /v1/mesh/chaos": [

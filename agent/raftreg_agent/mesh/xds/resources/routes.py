@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
+from urllib.parse import quote
 
 import msgspec
 
@@ -19,7 +20,13 @@ from raftreg.mesh.resilience.retry_on import IDEMPOTENT, UNBEGUN_HEADER
 from raftreg.mesh.route import Routed
 from raftreg.mesh.settings import DEFAULTS, ServiceSettings, retries_of_route, timeouts_of_route
 from raftreg.mesh.upstream import MeshTable
-from raftreg_agent.mesh.xds.resources.access import PATH_HEADER, READ_HEADER, intentions_of
+from raftreg_agent.mesh.xds.resources.access import (
+    CLAIMS,
+    DATACENTER_HEADER,
+    PATH_HEADER,
+    READ_HEADER,
+    intentions_of,
+)
 from raftreg_agent.mesh.xds.resources.breaker import breaker_of
 from raftreg_agent.mesh.xds.resources.cluster_specs import ClusterSpec
 from raftreg_agent.mesh.xds.resources.faults import faults_of
@@ -93,7 +100,8 @@ def inbound_routes(config: ProxyConfig, table: MeshTable) -> Json:
     made = _route_table(INBOUND, [_for_upgrades(route), route], filters)
     return {
         **made,
-        "request_headers_to_remove": [SOURCE_HEADER, PATH_HEADER, READ_HEADER],
+        "request_headers_to_remove": [SOURCE_HEADER, PATH_HEADER, READ_HEADER, *CLAIMS],
+        "request_headers_to_add": [DATACENTER_HEADER],  # after the removal
         "response_headers_to_remove": [UNBEGUN_HEADER],  # only the proxy may send it
     }
 
@@ -229,6 +237,9 @@ class _Rule:
         """Return the header changes and the filters of one destination."""
         made = _header_changes("request", leg.request) | _header_changes("response", leg.response)
         spec = self._spec(leg)
+        if spec.refusal:  # Envoy's own response has only "no healthy upstream"
+            detail = _header("x-raftreg-detail", quote(spec.refusal, safe=" "), "ADD_IF_ABSENT")
+            made.setdefault("response_headers_to_add", []).append(detail)
         filters = version_of(leg) if self._logs_versions else {}
         if spec.settings.breaker is not None and not spec.has_fallback:
             filters |= breaker_of(
