@@ -197,6 +197,7 @@ class AgentApp:
         self.view.on_access(self._access_changed)
 
     def _add_problems(self) -> None:
+        self.local.problems.add_source(partial(self.servers.problems, self.settings.node))
         self.local.problems.add_source(partial(host_problems, self.local, self.view))
         self.local.problems.add_source(self._rights.problems)
         self.local.problems.add_source(HeldTokens(self.local, lambda: self.view.acl).problems)

@@ -47,10 +47,10 @@ class KnownServers:
         self.replaced: frozenset[str] = frozenset()
         self.pair: list[str] = []
 
-    def is_successor(self, identity: Identity, epoch: str) -> bool:
-        """Return whether a server is of a working recovery of the cluster with this identity."""
+    def is_recovery(self, identity: Identity, epoch: str) -> bool:
+        """Return whether a server is of a recovery of the cluster whose view has this epoch."""
         own = {epoch, *self.replaced, *(member.id for member in self.members)}
-        return identity.knows_leader and not identity.replaces.isdisjoint(own)
+        return not identity.replaces.isdisjoint(own)
 
     def follow(self, identity: Identity) -> None:
         """Note which servers the cluster in use has replaced, and stop using them."""
@@ -63,6 +63,11 @@ class KnownServers:
         """Replace the list of members."""
         self.members = tuple(members)
         self.confirmed &= set(self.members)
+
+    def forget(self) -> None:
+        """Drop everything that was learned of the cluster."""
+        self.learn(())
+        self.replaced, self.reached, self.pair = frozenset(), [], []
 
     @property
     def unconfirmed(self) -> list[Member]:

@@ -3,6 +3,9 @@
 A TLS handshake costs a server as much as some hundred renewals. So a link is dialled in the
 background and outlives the requests that wait for it, a late response closes only its stream, and
 the agents of a large fleet spread their dials over time (`DialPacer`).
+
+An address may lead to another cluster at any time. So a dial ends with the question who has
+answered, before any request or token is sent.
 """
 
 from __future__ import annotations
@@ -13,18 +16,22 @@ import math
 import socket
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
+from functools import partial
+from http import HTTPStatus
 from random import Random
 from typing import Final, cast
 from urllib.parse import urlsplit
 
 from raftreg import resolver
-from raftreg.client.http import keepalive_socket
+from raftreg.client.http import HttpTransport, keepalive_socket
 from raftreg.client.tls import ClientTls
 from raftreg.client.transport.hedge import Hedge, Late
+from raftreg.client.transport.request import Request
 from raftreg.clock import Clock
 from raftreg.core.expiry.hold import SMALL_FLEET
 from raftreg.errors import RaftregError
 from raftreg.http.link import ALIVE, ALIVE_EVERY_S, Factory, Link, upgrade_request
+from raftreg.schema.servers import IDENTITY_PATH, Identity
 from raftreg.tls.transport import TlsChannel, TlsTransport
 from raftreg.tracebacks import without_frames
 
@@ -47,6 +54,9 @@ UNUSED_S: Final = 45.0
 DIALS_PER_S: Final = 200
 SPREAD_MAX_S: Final = 60
 _HEAD_BYTES_MAX: Final = 16 * 1024
+_IDENTITY_BYTES_MAX: Final = 64 * 1024
+#: Statuses of a server of version 0.2, of an agent, and of a proxy that passes only some routes.
+_WITHOUT_IDENTITY: Final = (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN)
 
 #: Returns a socket that is connected to a host and port. Raises `OSError`.
 Connect = Callable[[str, int], Awaitable[socket.socket]]
@@ -142,6 +152,7 @@ class Links:
         is_current: Returns whether a linked server shows that it hears the leader. In a large fleet
             a request then dials no other server: a slow cluster must not get more handshakes.
         hears_leader: The same, but a late beat is accepted. A further link is only a reserve then.
+        admits: Returns whether the server that has answered a dial to a URL may be used.
         dials_total: Number of dials.
     """
 
@@ -152,6 +163,7 @@ class Links:
         self.on_change: Callable[[], None] = lambda: None
         self.is_current: Callable[[], bool] = lambda: False
         self.hears_leader: Callable[[], bool] = lambda: False
+        self.admits: Callable[[str, Identity], bool] = lambda _url, _identity: True
         self.dials_total = 0
         self._tls = tls
         self._clock = clock
@@ -192,6 +204,12 @@ class Links:
         """Close the link to a server, if there is one."""
         if url in self._open:
             self._open[url].link.transport.abort()
+
+    def drop_all(self) -> None:
+        """Close all links, so that each server has to be admitted again."""
+        self._without_link_until_s.clear()
+        for url in self._open:
+            self.drop(url)
 
     async def open(self, url: str, factory: Factory) -> asyncio.Protocol | None:
         """Open a stream to a server; see `Tunnel.open`."""
@@ -253,8 +271,7 @@ class Links:
         dials = list(self._dials.values())
         for dial in dials:
             dial.cancel()
-        for known in self._open.values():
-            known.link.transport.abort()
+        self.drop_all()
         await asyncio.gather(asyncio.sleep(0), *dials, return_exceptions=True)
 
     def _is_plain(self, url: str) -> bool:
@@ -288,7 +305,8 @@ class Links:
         """Open a link, or note that the server has none.
 
         Raises:
-            OSError: The server can't be reached.
+            OSError: The server can't be reached, or is not admitted.
+            RaftregError: It does not say who it is.
         """
         parts = urlsplit(url)
         assert parts.hostname is not None
@@ -306,14 +324,36 @@ class Links:
             if isinstance(first, TlsTransport):
                 await asyncio.shield(first.ready)
             transport = await upgrade.done
+            link = None if transport is None else Link(transport, partial(self._lost, url))
+            await self._admit(url, link)
             now_s = self._clock.monotonic()
-            if transport is None:
+            if link is None:
                 self._without_link_until_s[url] = now_s + WITHOUT_LINK_S
-            elif transport.is_closing():
+            elif link.transport.is_closing():
                 raise ConnectionResetError("the server has closed the connection")
             elif url not in self:
                 on_failure.pop_all()
-                self._use(url, Link(transport, lambda link: self._lost(url, link)), now_s)
+                self._use(url, link, now_s)
+
+    async def _admit(self, url: str, link: Link | None) -> None:
+        """Ask the server of a new link, or one without links, who it is. Raises as `_dial`."""
+        http = HttpTransport(
+            connect_timeout_s=DIAL_S,
+            connections_max=1,
+            tls=self._tls,
+            session=None,
+            tunnel=None if link is None else _OneLink(link),
+        )
+        request = Request(method="GET", path=IDENTITY_PATH, body_bytes_max=_IDENTITY_BYTES_MAX)
+        response = await http.send(url, request)  # not idempotent, so no connection stays open
+        if response.status in _WITHOUT_IDENTITY:
+            return
+        if response.status != HTTPStatus.OK:
+            raise ConnectionRefusedError(f"{IDENTITY_PATH} gives status {response.status}")
+        identity: Identity = response.json(Identity)
+        if not self.admits(url, identity):
+            whose = "another cluster" if identity.cluster else "no cluster yet"
+            raise ConnectionRefusedError(f"the server belongs to {whose}")
 
     def _use(self, url: str, link: Link, now_s: float) -> None:
         self.pacer.links_changed(now_s, is_first=not self._is_served(now_s))
@@ -327,6 +367,20 @@ class Links:
             del self._open[url]
             self.pacer.links_changed(self._clock.monotonic())
             self.on_change()
+
+
+@dataclass(frozen=True, slots=True)
+class _OneLink:
+    """A `Tunnel` of one link."""
+
+    link: Link
+
+    async def open(self, url: str, factory: Factory) -> asyncio.Protocol:
+        del url
+        return await self.link.open(factory)
+
+    def failed(self, url: str) -> None:
+        del url
 
 
 class _Upgrade(asyncio.Protocol):

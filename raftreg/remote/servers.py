@@ -1,8 +1,8 @@
 """The servers that an agent uses: it starts with `join`, and then follows the registry's list.
 
 The view stream lists the members of the cluster, and the list is kept on disk. An address of the
-list is used once the listed server has answered there. So an agent sends nothing to another cluster
-that has got the address, and behind NAT or a load balancer it stays with `join`.
+list is used once the listed server has answered there. So behind NAT or a load balancer the agent
+stays with `join`. At no address does it use a server of another cluster (`own_cluster.py`).
 
 The addresses of `join` are used until all listed servers have answered. While the agent has no
 contact with a leader, it asks all servers again, and then every address of the names in `join`.
@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -41,8 +41,10 @@ from raftreg.clock import Clock
 from raftreg.config import join_host_port
 from raftreg.durable import write_durably
 from raftreg.errors import ConfigurationError, RaftregError
+from raftreg.problems import Problem
 from raftreg.remote.known_servers import LINKS_KEPT, KnownServers, Member
 from raftreg.remote.links import Links, spread_s
+from raftreg.remote.own_cluster import OwnCluster
 from raftreg.remote.reserve import Reserve
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.schema.servers import IDENTITY_PATH, Identity, ListedServer
@@ -70,6 +72,7 @@ class _Saved(msgspec.Struct, frozen=True):
     members: tuple[Member, ...]
     spread_s: int = 0
     replaced: frozenset[str] = frozenset()
+    cluster: str = ""
 
 
 def saved_urls(data_dir: Path) -> list[str]:
@@ -117,7 +120,7 @@ class ServerFinder:
         self._links = links
         self._links_changed = False
         links.on_change, links.is_current = self._follow_links, self._is_current
-        links.hears_leader = lambda: view.is_current
+        links.hears_leader, links.admits = lambda: view.is_current, self._admits
         self._in_contact = in_contact
         self._tls = tls
         self._path = None if data_dir is None else data_dir / FILE_NAME
@@ -125,6 +128,7 @@ class ServerFinder:
         self._rng = rng
         self._join = frozenset(map(self._url, join))
         self._known = KnownServers(self._shuffled(self._join))
+        self._cluster = OwnCluster(self._known)
         self._saved: _Saved | None = None
         self._save_failed = False
         self._save_due = asyncio.Event()
@@ -153,8 +157,12 @@ class ServerFinder:
         """True if there is an address to begin with."""
         return bool(self._known.seeds or self._known.members)
 
+    def problems(self, node: str) -> Iterator[Problem]:
+        """Yield the problems that the host with this name has with its addresses of servers."""
+        return self._cluster.problems(node, in_contact=self._in_contact())
+
     def load(self) -> None:
-        """Read the list from disk. It is ignored if it is damaged, or if `join` has changed."""
+        """Read the list from disk, unless it is damaged. With another `join` only the id counts."""
         if self._path is None or not self._path.exists():
             return
         try:
@@ -162,7 +170,9 @@ class ServerFinder:
         except (OSError, ValueError) as error:
             log.warning("saved_servers_ignored", path=str(self._path), reason=str(error))
             return
+        self._cluster.id = saved.cluster
         if saved.join != self._join:
+            self._cluster.may_move = True
             log.info("saved_servers_ignored", path=str(self._path), reason="join has changed")
             return
         self._saved = saved
@@ -180,16 +190,20 @@ class ServerFinder:
         url = self._url(address)
         if url not in self._known.seeds:
             self._known.seeds = [url, *self._known.seeds][:ADDRESSES_MAX]
+        self._cluster.may_move |= not self._in_contact()
         self._reach(url)
 
     async def use_join(self, join: Sequence[str]) -> None:
         """Apply another value of `join`.
 
-        If one of its servers answers, the list is learned anew from there: it may be another
-        cluster. Otherwise the present servers stay, so that a wrong address cuts no host off.
+        If one of its servers answers, the list is learned anew from there; from another cluster
+        only if none of this one answers. Otherwise the present servers stay, so that a wrong
+        address cuts no host off.
         """
         urls = frozenset(map(self._url, join))
         self._known.seeds = self._shuffled(urls)
+        self._cluster.may_move = True
+        self._cluster.others.clear()
         if found := await self._search_seeds(lambda _: None):
             self._join = urls
             self._known.learn(())
@@ -226,7 +240,7 @@ class ServerFinder:
             self._rounds += 1
         elif in_contact and self._clock.monotonic() >= self._return_s:
             self._return_s = self._next_return_s()
-            await self._return_home()
+            await asyncio.gather(self._return_home(), *map(self._ask_own, self._cluster.others))
 
     async def _keep_reserve(self) -> None:
         """Keep links to two servers behind a load balancer."""
@@ -341,10 +355,10 @@ class ServerFinder:
         known, epoch = self._known, self._view.epoch
 
         async def confirm(member: Member) -> bool:
-            identity = await self._ask(member.url)
+            identity = await self._ask_own(member.url)
             if identity is None or member not in known.members:
                 return False
-            if identity.id != member.id or identity.is_among(known.replaced):
+            if identity.id != member.id:
                 known.confirmed.discard(member)
                 return self._use_successor(identity, member.url)
             known.follow(identity)
@@ -363,23 +377,28 @@ class ServerFinder:
     def _use_successor(self, identity: Identity, url: str) -> bool:
         """Use the server at a member's address if it is of a recovery; return whether it is."""
         known = self._known
-        if identity.is_among(known.replaced) or not known.is_successor(identity, self._view.epoch):
+        if not (identity.knows_leader and known.is_recovery(identity, self._view.epoch)):
             return False
         known.follow(identity)
         self._reach(url)
         return True
 
     async def _search_seeds(self, found: Callable[[str], None]) -> list[str]:
-        """Return the addresses behind the seeds whose server knows a leader and was not replaced.
+        """Return the addresses behind the seeds whose server is of the cluster and knows a leader.
+
+        If there are none, the agent may move to another cluster; see `own_cluster.py`.
 
         Args:
             found: Called with each of them as soon as it has answered.
         """
         urls: list[str] = []
+        asked: list[str] = []
 
         async def ask(url: str) -> None:
-            identity = await self._ask(url)
-            if identity and identity.knows_leader and not identity.is_among(self._known.replaced):
+            asked.append(url)
+            identity = await self._ask_own(url)
+            if identity and identity.knows_leader:
+                self._cluster.may_move = False
                 self._known.follow(identity)
                 urls.append(url)
                 found(url)
@@ -388,6 +407,12 @@ class ServerFinder:
             await asyncio.gather(*map(ask, await self._addresses(seed)))
 
         await asyncio.gather(*map(search, self._known.seeds))
+        if not urls and (url := next(filter(self._cluster.may_move_to, asked), None)):
+            former = self._cluster.id
+            self._cluster.move_to(url)
+            self._links.drop_all()
+            log.warning("cluster_changed", server=url, cluster=self._cluster.id, former=former)
+            return [url]
         return urls
 
     async def _addresses(self, seed: str) -> list[str]:
@@ -418,6 +443,31 @@ class ServerFinder:
             return None
         return identity
 
+    async def _ask_own(self, url: str) -> Identity | None:
+        """Return the server at a URL, as `_ask` does; None also if the agent must not use it."""
+        others = self._cluster.others
+        before, identity = others.get(url), await self._ask(url)
+        if identity is not None:
+            return identity if self._admits(url, identity) else None
+        if others.get(url) is before:  # the dial has not found the refused server again
+            others.pop(url, None)
+        return None
+
+    def _admits(self, url: str, identity: Identity) -> bool:
+        """Return whether the agent may use a server that has answered. Otherwise stop using it."""
+        known, cluster = self._known, self._cluster
+        before = set(cluster.others)
+        if cluster.observe(url, identity, self._view.epoch):
+            return True
+        if cluster.others.keys() - before:
+            log.warning(
+                "other_cluster_refused", server=url, cluster=identity.cluster, own=cluster.id
+            )
+            self.due_s = 0.0  # a search finds out whether the servers were rebuilt
+        known.confirmed = {member for member in known.confirmed if member.url != url}
+        self._links.drop(url)
+        return False
+
     async def _ask_member(self, url: str) -> str | None:
         """Return the id of the member with a leader at a URL; "" for another server; see `_ask`."""
         identity, known = await self._ask(url), self._known
@@ -447,8 +497,8 @@ class ServerFinder:
 
     async def _save(self) -> None:
         """Write the list to disk if it has changed. An error is logged once."""
-        known = self._known
-        saved = _Saved(self._join, known.members, self._links.pacer.spread_s, known.replaced)
+        known, pacer = self._known, self._links.pacer
+        saved = _Saved(self._join, known.members, pacer.spread_s, known.replaced, self._cluster.id)
         if self._path is None or not saved.members or saved == self._saved:
             return
         try:

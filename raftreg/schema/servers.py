@@ -40,6 +40,7 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
         cluster: Id of its cluster's lineage (`raftreg.core.snapshots.lineage`).
         replaces: Ids of the clusters and servers that a recovery of its cluster has replaced.
         age_s: Age of its state; None if unknown. Version 0.3 does not send it.
+        addresses: The listed addresses of its cluster's members. Version 0.4 does not send them.
     """
 
     id: str
@@ -47,6 +48,7 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
     cluster: str = ""
     replaces: frozenset[str] = frozenset()
     age_s: float | None = 0.0
+    addresses: frozenset[str] = frozenset()
 
     def is_among(self, replaced: frozenset[str]) -> bool:
         """Return whether another server's `replaces` means this server, as `Lineage.marks` does."""

@@ -22,7 +22,7 @@ from raftreg.http.overload.signs import Overloaded
 from raftreg.schema.coordinate_json import PingJson, coord_json
 from raftreg.schema.json import dumps
 from raftreg.schema.servers import IDENTITY_PATH, Identity
-from raftreg.server.cluster.server_list import knows_leader
+from raftreg.server.cluster.server_list import knows_leader, listed_servers
 from raftreg.server.handlers import Context
 
 PING_PATH: Final = "/v1/internal/ping"
@@ -72,7 +72,9 @@ def identity_body(context: Context) -> bytes:
     """Return this server's `Identity`."""
     status, lineage = context.replica.status(), lineage_of(context.machine.state)
     replaces, age_s = frozenset(lineage.replaces), status.leader_contact_age_s
-    identity = Identity(status.id, knows_leader(status), lineage.id, replaces, age_s)
+    listed = listed_servers(status, context.machine.state.catalog)
+    addresses = frozenset(address for each in listed for address in (each.http, each.https)) - {""}
+    identity = Identity(status.id, knows_leader(status), lineage.id, replaces, age_s, addresses)
     return msgspec.json.encode(identity, order="deterministic")
 
 
