@@ -301,10 +301,10 @@ async def _run(
         concurrency=order.concurrency,
     )
     endpoints = _Endpoints(environment)
-    if job.workload.mesh:
-        client_endpoints = layout.client_endpoints(
-            environment.addresses, [host.name for host in environment.agents]
-        )
+    if job.workload.mesh or job.workload.east:
+        agents = [host.name for host in environment.agents]
+        remote = [host.name for host in environment.east.agents] if environment.east else []
+        client_endpoints = layout.client_endpoints(environment.addresses, agents, remote)
         endpoints |= {name: Endpoint(*place) for name, place in client_endpoints.items()}
     async with HttpClient(endpoints) as client:
         await Runner(plan, environment, client, folder, progress, interrupt).run()

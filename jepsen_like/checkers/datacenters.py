@@ -5,13 +5,18 @@ For the operations see `jepsen_like.workloads.datacenters`. These rules always a
 * The registers in east are linearizable, so a write with a definite error had no effect.
 * empty-answer: no lookup says that east's service has no instance.
 * age-too-low: a lookup has each write from before its stated age. A confirmed one has the age 0.
-* no-convergence: in the end each host shows the last write, and forwards requests.
+* forbidden-call: east serves no mesh call of a caller that its intentions deny.
+* wrong-response: any other response to a mesh call is complete, and belongs to that call.
+* no-convergence: in the end each host shows the last write, and forwards requests. The last mesh
+  call of each caller gets a response.
 
 These apply unless west itself has a fault:
 
 * no-service: local work and lookups succeed promptly. Only a consistent lookup may fail.
 * waits-for-silence: a forwarded request fails promptly once east has been silent for `DOWN_S`.
 * no-contact: without a fault, or over a slow link, requests reach east and lookups are recent.
+* call-fails: mesh calls get a response unless east has a fault, also while the servers are cut off
+  from each other.
 """
 
 from __future__ import annotations
@@ -35,6 +40,7 @@ _CONFIRM_S: Final = {"default": 1.0, "consistent": 5.0}
 #: The clocks of hosts may run this much slower than that of the history.
 _DRIFT: Final = 1.04
 _FORWARDED: Final = ("read", "write", "cas")
+_RESPONSE: Final = ("call", "bytes", "intact")
 _NS: Final = 1e9
 
 
@@ -61,6 +67,7 @@ class _Rules:
         self._writes = [each for each in events if each.f == "publish" and each.type is Type.OK]
         self._indexes = {each.value: each.raft_index or 0 for each in self._writes}
         self._of_west = _faults_but(events, "wan-", "east-")
+        self._of_hosts = _faults_but(events, "wan-")
         self._faults = _faults_but(events, "wan-slow")
 
     def verdict(self) -> Verdict:
@@ -69,13 +76,15 @@ class _Rules:
             has_contact = self._faults.quiet(*period)
             if op.invoke.f == "lookup" and op.type is Type.OK:
                 self._check_content(op, has_contact=has_contact)
-            if self._of_west.quiet(*period):
+            if op.invoke.f == "call":
+                self._check_call(op, is_quiet=self._of_hosts.quiet(*period))
+            elif self._of_west.quiet(*period):
                 self._check_service(op, has_contact=has_contact)
-        last = {op.invoke.node: op for op in self._ops if op.invoke.f == "converge"}
+        last = {op.invoke.node: op for op in self._ops if op.invoke.f in {"converge", "call"}}
         for op in last.values():
             if op.type is not Type.OK:
                 self._add("no-convergence", op, "never succeeds")
-        if not last:
+        if not any(op.invoke.f == "converge" for op in last.values()):
             self.findings.unknown("the final operations are missing")
         return self.findings.verdict()
 
@@ -91,6 +100,17 @@ class _Rules:
                 self._add("age-too-low", op, f"states the age {age_s:g} s, but {text}")
             elif has_contact and lag_s > LAG_S_MAX:
                 self._add("no-contact", op, text)
+
+    def _check_call(self, op: Operation, *, is_quiet: bool) -> None:
+        call = op.invoke.value
+        if op.type is not Type.OK:
+            if is_quiet:
+                self._add("call-fails", op, "gets no response")
+        elif op.invoke.key == "denied":
+            if "denied" not in op.result:
+                self._add("forbidden-call", op, f"is served by {op.result['by']}")
+        elif [op.result.get(name) for name in _RESPONSE] != [call["call"], call["answer"], True]:
+            self._add("wrong-response", op, f"gets {op.result} for {call}")
 
     def _check_service(self, op: Operation, *, has_contact: bool) -> None:
         f, mode, fails = op.invoke.f, op.invoke.key or "", op.type is not Type.OK

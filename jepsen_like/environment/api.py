@@ -15,6 +15,8 @@ import msgspec
 CLONE: Final = "clone"
 #: The servers of a second datacenter.
 EAST: Final = ("e1", "e2", "e3")
+#: The only agent of east. Its host has the instance that west calls.
+EAST_AGENT: Final = "a0"
 
 
 class Need(enum.Enum):

@@ -29,7 +29,16 @@ import msgspec
 from jepsen_like.client import TOKEN_HEADER
 from jepsen_like.environment import disk, loopback, names, network, sandbox
 from jepsen_like.environment.access import AccessControl
-from jepsen_like.environment.api import CLONE, EAST, DiskControl, Environment, Host, Need, Network
+from jepsen_like.environment.api import (
+    CLONE,
+    EAST,
+    EAST_AGENT,
+    DiskControl,
+    Environment,
+    Host,
+    Need,
+    Network,
+)
 from jepsen_like.environment.clock import Clock
 from jepsen_like.environment.hosts import Busy, ProcessHost
 from jepsen_like.environment.setup import RAFTREG, ByHand, ByInvitation, Identity, NotReady, Site
@@ -61,7 +70,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         disk: Mount a simulated disk under the data of every server and spare.
         clock: Give every server and spare a clock of its own.
         mesh: Run the programs of `jepsen_like.mesh.layout` on the agents' hosts.
-        east: Add a second cluster of the servers `EAST`, with the same tokens.
+        east: Add a second cluster of the servers `EAST` and `EAST_AGENT`, with the same tokens.
+            The mesh's instance runs there, and its callers in the first cluster.
         client_rules: Rights of the clients; None: an open cluster, without TLS and backups.
         loopback: Use no namespaces, even inside a sandbox.
         seed: Random seed of the network.
@@ -139,7 +149,7 @@ class LocalEnvironment:
     @property
     def hosts(self) -> list[Host]:
         """All hosts and programs."""
-        east = self.east.servers if self.east else []
+        east = [*self.east.servers, *self.east.agents, *self.east.programs] if self.east else []
         return [*self.servers, *self.spares, *self.agents, *self.programs, *east]
 
     @property
@@ -402,12 +412,18 @@ async def _create(settings: Settings, stack: contextlib.AsyncExitStack) -> Local
     rules = settings.client_rules
     access = None if rules is None else AccessControl(rules)
     builder = _HostBuilder(settings, named, data, stack, access, switch)
-    hosts = {name: await builder.host(name) for name in named if name not in (CLONE, *EAST)}
+    hosts = {
+        name: await builder.host(name) for name in named if name not in (CLONE, *addresses.east)
+    }
     far = _HostBuilder(settings, named, data, stack, access, switch, is_east=True)
     hosts |= {name: await far.host(name) for name in addresses.east}
     beside = layout.programs(addresses.agents) if settings.mesh else []
+    remote = []
+    if settings.east:
+        beside = layout.calling_programs(addresses.agents)
+        remote = [far.program(each) for each in layout.called_programs([EAST_AGENT])]
     programs = [builder.program(each) for each in beside]
-    stack.push_async_callback(_end_all, [*hosts.values(), *programs])
+    stack.push_async_callback(_end_all, [*hosts.values(), *programs, *remote])
     session = aiohttp.ClientSession(
         timeout=aiohttp.ClientTimeout(total=_ASK_S),
         connector=aiohttp.TCPConnector(force_close=True),
@@ -428,7 +444,8 @@ async def _create(settings: Settings, stack: contextlib.AsyncExitStack) -> Local
         access,
     )
     if settings.east:
-        made.east = LocalEnvironment(named_hosts(EAST), [], [], [], far, session, access)
+        agents = [hosts[EAST_AGENT]]
+        made.east = LocalEnvironment(named_hosts(EAST), [], agents, remote, far, session, access)
     return made
 
 
@@ -447,7 +464,7 @@ class _Addresses:
         self.servers = [f"n{i}" for i in range(1, settings.servers + 1)]
         self.spares = [f"n{i}" for i in range(first_spare, first_spare + settings.spares)]
         self.agents = [f"a{i}" for i in range(1, settings.agents + 1)]
-        self.east = EAST if settings.east else ()
+        self.east = (*EAST, EAST_AGENT) if settings.east else ()
 
     def named(self, address_of: Callable[[int], str]) -> dict[str, str]:
         """Return the addresses by name; that of the machine for clones is the last."""

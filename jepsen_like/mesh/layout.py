@@ -74,9 +74,18 @@ def version_of(number: int) -> str:
 
 def programs(agents: Sequence[str]) -> list[Program]:
     """Return all programs of a mesh, in their start order."""
+    return [*called_programs(agents), *calling_programs(agents)]
+
+
+def called_programs(agents: Sequence[str]) -> list[Program]:
+    """Return the instances of `api` on some hosts, and then their sidecars."""
     instances = [Program(API, agent, version_of(i)) for i, agent in enumerate(agents)]
-    sidecars = [Program(SIDECAR, agent) for agent in agents]
-    return [*instances, *sidecars, Program(SHOP, agents[0]), Program(GUEST, agents[-1])]
+    return [*instances, *(Program(SIDECAR, agent) for agent in agents)]
+
+
+def calling_programs(agents: Sequence[str]) -> list[Program]:
+    """Return the programs of the two callers."""
+    return [Program(SHOP, agents[0]), Program(GUEST, agents[-1])]
 
 
 def callers(agents: Sequence[str]) -> tuple[str, str]:
@@ -92,7 +101,7 @@ def upstream_name(caller: str, service: str) -> str:
 
 
 def client_endpoints(
-    addresses: Mapping[str, str], agents: Sequence[str]
+    addresses: Mapping[str, str], agents: Sequence[str], remote: Sequence[str] = ()
 ) -> dict[str, tuple[str, int]]:
     """Return address and port of everything that the harness calls: instances, and services through
     callers.
@@ -100,9 +109,10 @@ def client_endpoints(
     Args:
         addresses: IP addresses by the name of the agent.
         agents: Names of the agents.
+        remote: Names of the agents of another datacenter, if that one has the instances.
     """
     shop, guest = callers(agents)
-    found = {at(API, agent): (addresses[agent], API_PORT) for agent in agents}
+    found = {at(API, agent): (addresses[agent], API_PORT) for agent in remote or agents}
     for service, port in UPSTREAM_PORTS.items():
         found[upstream_name(shop, service)] = addresses[agents[0]], port
         found[upstream_name(guest, service)] = addresses[agents[-1]], GUEST_PORT

@@ -102,7 +102,7 @@ class EastLost(OfEast):
         return {"survivor": self._lost[0].name}
 
     async def heal(self, environment: Environment) -> Evidence:
-        """Run `raftreg operator recover`, and let empty servers join."""
+        """Run `raftreg operator recover`, let empty servers join, and name one to the agent."""
         east, lost, self._lost = _east(environment), self._lost, []
         if not lost:
             return Evidence(acted=False)
@@ -113,7 +113,10 @@ class EastLost(OfEast):
             await host.wipe()
         for host in lost:
             await host.start([f"--join={lost[0].address}"])
-        return Evidence(await operators.whole(east, lost, 2 * operators.TIMEOUT_S), facts)
+        is_whole = await operators.whole(east, lost, 2 * operators.TIMEOUT_S)
+        for agent in east.agents:  # east has no names, so its `join` has only former addresses
+            await east.ask(agent, f"/v1/agent/join/{lost[0].address}", "PUT")
+        return Evidence(is_whole, facts)
 
 
 FAULTS: Final[tuple[type[Fault], ...]] = (WanSlow, WanCut, WanOneWay, EastKill, EastLost)

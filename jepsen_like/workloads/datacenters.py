@@ -1,10 +1,12 @@
-"""Two datacenters: the run's cluster is west, and joins east. Each worker has one of four jobs.
+"""Two datacenters: the run's cluster is west, and joins east. Each worker has one of five jobs.
 
 * f `read`, `write`, `cas`: the workload `register`, at hosts of west with `?dc=east`.
 * f `publish`: a server of east gives an instance a new number, as its address.
 * f `lookup`: west looks that instance up; the key says how. The result is [number, age]. The number
   is null without an instance; the age is in seconds, 0 if confirmed, and null for DNS.
 * f `local`: west writes and reads a key of its own, and renews a session.
+* f `call`: a mesh call to east, with value and result as in the workload `mesh`. The key is
+  "allowed" or "denied", as the intentions of east have it.
 * f `converge`, at the end: a host shows the same number as east in every way, and forwards a read.
 """
 
@@ -25,8 +27,10 @@ from jepsen_like.checkers.verdict import Checker
 from jepsen_like.client import Client, NoResponse, Response
 from jepsen_like.environment.api import EAST
 from jepsen_like.history import Type
-from jepsen_like.workloads import keys
+from jepsen_like.mesh import layout
+from jepsen_like.workloads import keys, mesh_calls, remote_calls
 from jepsen_like.workloads.base import Completion, Context, Invocation
+from jepsen_like.workloads.mesh import Mesh
 from jepsen_like.workloads.register import Register
 from jepsen_like.workloads.steps import Ended, decoded, read, shown, write
 
@@ -35,7 +39,9 @@ _MODES: Final = ("default", "consistent", "stale", "cached", "dns")
 #: Longer than the timeouts of a server, so that the history has its errors.
 _TIMEOUT_S: Final = 12.0
 _FIRST_ADDRESS: Final = IPv4Address("198.18.0.0")
-_GRANT: Final = {"Policies": ["global-management"]}
+#: West gets only the rights in east that the workload needs.
+_POLICY: Final = {"Name": "jepsen-west", "Rules": 'key_prefix "jepsen/" { policy = "write" }'}
+_GRANT: Final = {"Policies": [_POLICY["Name"]]}
 #: Terms of the join, for clusters with HTTPS and access control, with the latter, and with neither.
 _TERMS: Final[tuple[dict[str, Any], ...]] = (
     _GRANT,
@@ -58,22 +64,24 @@ class _ToEast:
 
 
 class Datacenters(Register):
-    """Registers and lookups in a second datacenter, beside local work.
+    """Registers, lookups and mesh calls in a second datacenter, beside local work.
 
     Args:
         prompt_s: Time limit for requests that must not wait for the other datacenter.
+        calls: Make mesh calls. They need the programs of `jepsen_like.mesh`.
     """
 
     name = "datacenters"
     agents = 1
     east = True
     timeout_s = 2 * _TIMEOUT_S
-    rules = 'acl = "write"\n'
+    rules = f'acl = "write"\n{Mesh.rules}'
 
-    def __init__(self, *, prompt_s: float = 3.0) -> None:
+    def __init__(self, *, prompt_s: float = 3.0, calls: bool = True) -> None:
         super().__init__()
         self._prompt_s = prompt_s
-        self._published = 0
+        self._has_calls = calls
+        self._published = self._called = 0
         self._session = ""
 
     async def setup(self, context: Context) -> None:
@@ -87,11 +95,13 @@ class Datacenters(Register):
         await _insist(partial(_put, client, west, "datacenters/join", Name="west", **terms))
         for node in (*context.servers, *context.agents):
             await _insist(partial(_converge, client, node))
+        for step in remote_calls.setup_steps(context) if self._has_calls else ():
+            await _insist(step)
 
     def next(self, context: Context) -> Invocation:
         """Return the next operation of a worker's job, so that a job that waits delays no other."""
         node = context.rng.choice((*context.servers, *context.agents))
-        match context.worker % 4:
+        match context.worker % (5 if self._has_calls else 4):
             case 0:
                 return Invocation("lookup", context.rng.choice(_MODES), node=node)
             case 1:
@@ -101,8 +111,14 @@ class Datacenters(Register):
             case 2:
                 self._published += 1
                 return Invocation("publish", value=self._published, node=context.rng.choice(EAST))
-            case _:
+            case 3:
                 return Invocation("local", node=node)
+            case _:
+                return self._call(context, context.rng.choice(layout.callers(context.agents)))
+
+    def _call(self, context: Context, caller: str) -> Invocation:
+        self._called += 1
+        return remote_calls.drawn(context, self._called, caller)
 
     async def steps(self, context: Context, node: str, invocation: Invocation) -> Completion:
         """Execute an operation. A request that fails ends it by `Ended`."""
@@ -116,6 +132,8 @@ class Datacenters(Register):
                 await keys.put(client, node, "jepsen/local", b"")
                 await keys.get(client, node, "jepsen/local")
                 await _put(client, node, f"session/renew/{self._session}")
+            case "call":
+                return await mesh_calls.make(client, node, mesh_calls.Call(**value))
             case "converge":
                 await _converge(client, node)
             case _:
@@ -124,9 +142,11 @@ class Datacenters(Register):
         return Completion(Type.OK, value, node, index)
 
     def final(self, context: Context) -> Iterator[Invocation]:
-        """Compare each host with east, and read the registers."""
+        """Compare each host with east, make a call of each caller, and read the registers."""
         for node in (*context.servers, *context.agents):
             yield Invocation("converge", node=node)
+        for caller in layout.callers(context.agents) if self._has_calls else ():
+            yield self._call(context, caller)
         yield from super().final(context)
 
     def checker(self) -> Checker:
@@ -135,7 +155,7 @@ class Datacenters(Register):
 
 
 async def _insist(step: Callable[[], Awaitable[object]]) -> object:
-    for _ in range(10):
+    for _ in range(40):
         with suppress(Ended):
             return await step()
         await asyncio.sleep(0.5)
@@ -147,11 +167,15 @@ async def _put(client: Client, node: str, path: str, **body: Any) -> Response:
 
 
 async def _invite(client: Client) -> dict[str, Any]:
-    """Return the safest terms that east accepts, with its invitation."""
+    """Return the terms of west for the safest join that east accepts. West grants nothing."""
+    with suppress(Ended):  # it has no access control
+        await _put(client, EAST[0], "acl/policy", **_POLICY)
     for terms in _TERMS:
         with suppress(Ended):
-            made = await _put(client, EAST[0], "datacenters/invite", Name="east", **terms)
-            return {**terms, "Invitation": decoded(made, dict)["Invitation"]}
+            body = {"Name": "east", "Services": [layout.API], **terms}
+            made = await _put(client, EAST[0], "datacenters/invite", **body)
+            invitation = decoded(made, dict)["Invitation"]
+            return {"Insecure": "Insecure" in terms, "Invitation": invitation}
     raise Ended(Type.FAIL, "east makes no invitation")
 
 
