@@ -1,13 +1,16 @@
-"""Run of a seed with two datacenters: the workload `datacenters` under one lasting fault."""
+"""Run of a seed with two datacenters: the workload `datacenters` under one lasting fault.
+
+Both enforce access control, and the clients have only the rights that they have in the harness.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import product
-from random import Random
 
 from jepsen_like.checkers.datacenters import SILENT_S
+from jepsen_like.environment.access import COMMON_RULES
 from jepsen_like.environment.api import EAST
 from jepsen_like.workloads.datacenters import Datacenters
 from raftreg_cli.processes.survivor import Survivor
@@ -27,6 +30,7 @@ FAULTS = (
     *("recovery", "old_servers_return", "old_servers_stay"),
 )
 _LASTS_S, _ROUND_TRIP_S = 17.0, 0.15
+_CLIENTS = "c11e0000-0000-4000-8000-000000000001"
 
 
 def fault_of(seed: int) -> str:
@@ -36,8 +40,7 @@ def fault_of(seed: int) -> str:
 
 def run_datacenters_seed(seed: int) -> LastingOutcome:
     """Run a seed. Raises `Violation`, whose text has the seed, the trace and all states."""
-    operator = Random(f"{seed}/plan").choice(("", OPERATOR))
-    run = _Run(world := WholeWorld(seed, agents=1, with_dns=True, operator=operator))
+    run = _Run(world := WholeWorld(seed, agents=1, with_dns=True, operator=OPERATOR))
     with running(world, run.report):
         run.all()
         digest = world.digest(run.load.recorder.events)
@@ -51,14 +54,16 @@ class _Run:
         self.world, self.rng, world.restart_mean_s = world, world.rng, None
         self.west = list(world.servers.values())
         self.east = self._cluster("e", expect=len(EAST))
-        self.workload = Datacenters(prompt_s=0.5)
-        self.load = SimLoad(world, self.workload, concurrency=7, rate=21)
+        self.workload = Datacenters(prompt_s=0.5, calls=False)
+        self.load = SimLoad(world, self.workload, concurrency=7, rate=21, token=_CLIENTS)
         self.anomalies: list[str] = []
 
     def all(self) -> None:
         world, load, fault = self.world, self.load, fault_of(self.world.seed)
         world.start()
         self._start(self.east)
+        for server in (self.west[0], self.east[0]):
+            self._create_token(server)
         load.set_up()
         if fault != "old_servers_stay":
             load.begin()
@@ -150,6 +155,13 @@ class _Run:
         self.load.begin()
 
     # --- their parts
+
+    def _create_token(self, server: ServerProcess) -> None:
+        scene, name = Scene(self.world), {"Name": "clients"}
+        scene.demand(
+            "PUT", "acl/policy", name | {"Rules": COMMON_RULES + Datacenters.rules}, server
+        )
+        scene.demand("PUT", "acl/token", {"SecretID": _CLIENTS, "Policies": [name]}, server)
 
     @contextmanager
     def _fault(self, name: str, *, is_silent: bool = False) -> Iterator[None]:

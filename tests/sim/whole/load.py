@@ -71,10 +71,17 @@ class SimLoad:
         world: The simulated hosts.
         workload: The workload.
         concurrency, rate: See `Load`.
+        token: Token of the clients; "": that of the operator.
     """
 
     def __init__(
-        self, world: WholeWorld, workload: Workload, *, concurrency: int, rate: float
+        self,
+        world: WholeWorld,
+        workload: Workload,
+        *,
+        concurrency: int,
+        rate: float,
+        token: str = "",
     ) -> None:
         self._world = world
         self.recorder = MemoryRecorder(world)
@@ -87,7 +94,7 @@ class SimLoad:
                 self.addresses,
                 lambda: world.timeline.now,
                 world.witness.leases.answered,
-                world.operator,
+                token or world.operator,
             ),
             servers=tuple(world.servers)[: world.size],
             agents=tuple(world.agents),
