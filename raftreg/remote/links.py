@@ -23,6 +23,7 @@ from typing import Final, cast
 from urllib.parse import urlsplit
 
 from raftreg import resolver
+from raftreg.client.failures import classify
 from raftreg.client.http import HttpTransport, keepalive_socket
 from raftreg.client.tls import ClientTls
 from raftreg.client.transport.hedge import Hedge, Late
@@ -305,8 +306,7 @@ class Links:
         """Open a link, or note that the server has none.
 
         Raises:
-            OSError: The server can't be reached, or is not admitted.
-            RaftregError: It does not say who it is.
+            OSError: The server can't be reached, does not say who it is, or is not admitted.
         """
         parts = urlsplit(url)
         assert parts.hostname is not None
@@ -345,12 +345,15 @@ class Links:
             tunnel=None if link is None else _OneLink(link),
         )
         request = Request(method="GET", path=IDENTITY_PATH, body_bytes_max=_IDENTITY_BYTES_MAX)
-        response = await http.send(url, request)  # not idempotent, so no connection stays open
-        if response.status in _WITHOUT_IDENTITY:
-            return
-        if response.status != HTTPStatus.OK:
-            raise ConnectionRefusedError(f"{IDENTITY_PATH} gives status {response.status}")
-        identity: Identity = response.json(Identity)
+        try:
+            response = await http.send(url, request)  # not idempotent, so no connection stays open
+            if response.status in _WITHOUT_IDENTITY:
+                return
+            if response.status != HTTPStatus.OK:
+                raise classify(response.status, response.body, response.headers)
+            identity: Identity = response.json(Identity)
+        except RaftregError as error:  # the requests that wait for this dial have had no effect
+            raise ConnectionRefusedError(error.message.removeprefix(f"{url}: ")) from None
         if not self.admits(url, identity):
             whose = "another cluster" if identity.cluster else "no cluster yet"
             raise ConnectionRefusedError(f"the server belongs to {whose}")

@@ -14,9 +14,11 @@ from raftreg.client.tls import client_tls
 from raftreg.clock import SystemClock
 from raftreg.config import HttpLimits
 from raftreg.errors import RaftregError, Unreachable
+from raftreg.http.link import PATH as LINK_PATH
 from raftreg.model import Status
 from raftreg.remote import links as module
 from raftreg.remote.links import DialPacer, Links, connect_tcp, spread_s
+from raftreg.schema.servers import IDENTITY_PATH
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running
 from tests.support.ports import free_port
@@ -136,6 +138,24 @@ async def test_a_late_response_closes_no_link():
         network.flows[0].set()
         await client.request("GET", LEADER)
         assert links.dials_total == 1
+
+
+@pytest.mark.parametrize("response", [b"", b"HTTP/1.1 502 \r\n\r\n", b"HTTP/1.1 200 \r\n\r\n{"])
+async def test_a_server_that_does_not_say_who_it_is_gets_no_request(response):
+    paths = set()
+
+    async def serve(reader, writer):
+        paths.add(path := (await reader.readuntil(b"\r\n\r\n")).split()[1].decode())
+        writer.write(response if path == IDENTITY_PATH else b"HTTP/1.1 404 \r\n\r\n")
+        writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        async with linked(address) as (client, _, _):
+            with pytest.raises(RaftregError) as caught:
+                await client.request("PUT", "/v1/kv/k", idempotent=False, repeat_s=0)
+    assert caught.value.definite
+    assert paths == {LINK_PATH, IDENTITY_PATH}
 
 
 async def test_a_stalled_link_is_replaced_and_no_write_is_left_in_doubt(monkeypatch):
