@@ -102,7 +102,7 @@ class EastLost(OfEast):
         return {"survivor": self._lost[0].name}
 
     async def heal(self, environment: Environment) -> Evidence:
-        """Run `raftreg operator recover`, let empty servers join, and name one to the agent."""
+        """Run `raftreg operator recover`, add servers, resume the join, and tell the agent."""
         east, lost, self._lost = _east(environment), self._lost, []
         if not lost:
             return Evidence(acted=False)
@@ -114,9 +114,10 @@ class EastLost(OfEast):
         for host in lost:
             await host.start([f"--join={lost[0].address}"])
         is_whole = await operators.whole(east, lost, 2 * operators.TIMEOUT_S)
+        resumed = await east.ask(lost[0], "/v1/datacenters/resume", "PUT")
         for agent in east.agents:  # east has no names, so its `join` has only former addresses
             await east.ask(agent, f"/v1/agent/join/{lost[0].address}", "PUT")
-        return Evidence(is_whole, facts)
+        return Evidence(is_whole and "Datacenters" in (resumed or {}), facts)
 
 
 FAULTS: Final[tuple[type[Fault], ...]] = (WanSlow, WanCut, WanOneWay, EastKill, EastLost)

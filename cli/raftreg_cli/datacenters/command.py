@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from collections.abc import Sequence
 from typing import Any, Final
@@ -33,6 +34,8 @@ from raftreg_cli.output import Output, confirm, printable, yes_option
 
 #: Time that a server may need for the handshake with the other datacenter.
 _JOIN_S: Final = 20.0
+#: The other side follows a new cluster when it has missed the former one for 10 s.
+_RESUME_S: Final = 15.0
 
 
 def _service(text: str) -> str:
@@ -212,8 +215,14 @@ async def resume(call: Call) -> None:
     After a recovery a cluster neither calls nor answers other datacenters. With this command they
     follow it, unless the former servers still answer them. It waits up to 15 s, and lists them.
     """
-    response = await call.client.request("PUT", RESUME_PATH, wait_s=_JOIN_S)
-    _show_list(call, response.json(DatacentersJson))
+    found: DatacentersJson = (await call.client.request("PUT", RESUME_PATH)).json(DatacentersJson)
+    until_s = call.client.clock.monotonic() + _RESUME_S
+    while any(each.state == "down" for each in found.datacenters):
+        if call.client.clock.monotonic() >= until_s:
+            break
+        await asyncio.sleep(0.5)
+        found = (await call.client.request("GET", DATACENTERS_PATH)).json(DatacentersJson)
+    _show_list(call, found)
 
 
 def _show_list(call: Call, found: DatacentersJson) -> None:

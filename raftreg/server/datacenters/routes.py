@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable
 
 import msgspec
@@ -12,7 +11,7 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.access.table import AclTable
 from raftreg.core.changes import fold
 from raftreg.core.commands import ConfigSet
-from raftreg.core.datacenters.directory import DOWN_S, directory_of
+from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.datacenters.records import DatacenterGrant, DatacenterRemove
 from raftreg.core.results import quoted
 from raftreg.core.snapshots.lineage import lineage_entry
@@ -37,8 +36,6 @@ from raftreg.server.datacenters.remotes import Remotes
 from raftreg.server.handlers import Context
 from raftreg.server.history.actors import actor_of
 
-#: The other side follows a new address after it has missed the old ones for `DOWN_S`.
-RESUME_S = DOWN_S + 5
 _UNKNOWN = {404: "no such datacenter"}
 _grants_decoder = JsonDecoder[DatacenterGrantsBody](DatacenterGrantsBody)
 
@@ -78,14 +75,12 @@ class DatacenterRoutes(AclEndpoints):
         answer=DatacentersJson,
     )
     async def resume(self, request: web.Request) -> Reply:
-        """Resume the joins that a recovery has paused, and wait a while for the contact."""
+        """Resume the joins that a recovery has paused."""
         await self._read(request)
         lineage = self._remotes.own.lineage()
         if lineage.paused:
             entry = lineage_entry(msgspec.structs.replace(lineage, paused=()))
             await self._context.writes.propose(ConfigSet(entry=entry), actor_of(request))
-        remotes = self._remotes.nearest_first()
-        await asyncio.gather(*(each.confirm(RESUME_S) for each in remotes))
         return self._list()
 
     def _list(self) -> Reply:

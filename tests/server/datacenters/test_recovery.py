@@ -12,9 +12,8 @@ RESUME = "/v1/datacenters/resume"
 
 
 @pytest.fixture
-async def recover(site, monkeypatch):
+async def recover(site):
     """Return a function that starts a cluster from the backup of a site, at a new address."""
-    monkeypatch.setattr("raftreg.server.datacenters.routes.RESUME_S", 0.0)
 
     async def start(lost):
         state = decoding.restore(encoding.snapshot(lost.machine.state))

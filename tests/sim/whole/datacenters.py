@@ -149,12 +149,21 @@ class _Run:
         self._link(old)
 
     def old_servers_stay(self) -> None:
-        """West always reaches the old quorum. Its writes are lost, so the load begins late."""
+        """West stays with the old quorum until it loses it. So the load begins late."""
+        old, before = self.east, self._followed()
         self._replace_east()
-        self.world.run(10)
+        self.world.run(_LASTS_S)
+        if self._followed() != before:
+            raise Violation("west has left a cluster that answers with a leader")
+        self._cut(self.west, old)
+        self.world.run(_LASTS_S)
+        self._link(old)
         self.load.begin()
 
     # --- their parts
+
+    def _followed(self) -> str:
+        return self.west[0].registry.state.datacenters["east"].profile.lineage
 
     def _create_token(self, server: ServerProcess) -> None:
         scene, name = Scene(self.world), {"Name": "clients"}
@@ -247,3 +256,4 @@ class _Run:
             if server is not first:
                 server.wipe()
         self._start(hosts)
+        Scene(self.world).demand("PUT", "datacenters/resume", at=first)
