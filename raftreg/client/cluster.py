@@ -11,10 +11,9 @@ import msgspec
 
 from raftreg.client import records
 from raftreg.client.options import DEFAULT_READ, Read, Value, flag, value_bytes
-from raftreg.client.records import TxnOutcome
+from raftreg.client.records import RestoreReport, TxnOutcome
 from raftreg.client.requester import Requester
 from raftreg.client.stream import Stream
-from raftreg.schema.snapshots import RestoreReportJson
 
 
 class TxnAPI:
@@ -193,7 +192,7 @@ class SnapshotAPI:
         replace_tokens: bool = False,
         take_mesh_ca: bool = False,
         deadline_s: float = 600.0,
-    ) -> RestoreReportJson | None:
+    ) -> RestoreReport | None:
         """Replace the whole registry with the content of a snapshot. The client does not retry.
 
         Args:
@@ -220,4 +219,4 @@ class SnapshotAPI:
             idempotent=False,
             deadline_s=deadline_s,
         )
-        return response.json(RestoreReportJson) if response.body else None
+        return response.json(RestoreReport) if response.body else None

@@ -496,3 +496,19 @@ def txn_outcome(response: Response) -> TxnOutcome:
         results=tuple(found.results or ()),
         errors=tuple((error.op_index, error.what) for error in found.errors or ()),
     )
+
+
+class RestoreReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """The report of a restore.
+
+    Attributes:
+        took_mesh_ca: The CA and the trust domain of the mesh are now those of the snapshot.
+        server: Name of the server that has `UndoFile`.
+        undo_file: Snapshot of the state before the restore; "" if none was saved.
+        undo_error: Why none was saved.
+    """
+
+    took_mesh_ca: bool = msgspec.field(name="TookMeshCA")
+    server: str
+    undo_file: str = ""
+    undo_error: str = ""

@@ -1,4 +1,4 @@
-"""Descriptions of clusters, and the report of a restore."""
+"""The description of a cluster, by which a restore tells whose snapshot it has."""
 
 from __future__ import annotations
 
@@ -35,19 +35,3 @@ class ClusterJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
         """Name the cluster for people."""
         facts = "; ".join(filter(None, (self.name, ", ".join(self.servers[:7]))))
         return f"cluster {self.id[:8] or 'without id'}" + (facts and f" ({facts})")
-
-
-class RestoreReportJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
-    """The report of a restore.
-
-    Attributes:
-        took_mesh_ca: The CA and the trust domain of the mesh are now those of the snapshot.
-        server: Name of the server that has `UndoFile`.
-        undo_file: Snapshot of the state before the restore; "" if none was saved.
-        undo_error: Why none was saved.
-    """
-
-    took_mesh_ca: bool = msgspec.field(name="TookMeshCA")
-    server: str
-    undo_file: str = ""
-    undo_error: str = ""

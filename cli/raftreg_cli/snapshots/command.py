@@ -11,9 +11,10 @@ import click
 import msgspec
 
 from raftreg.client.options import Read
+from raftreg.client.records import RestoreReport
 from raftreg.clock import SystemClock
 from raftreg.errors import Forbidden, NotFound
-from raftreg.schema.snapshots import CLUSTER_PATH, ClusterJson, RestoreReportJson
+from raftreg.schema.snapshots import CLUSTER_PATH, ClusterJson
 from raftreg.wording import counted
 from raftreg_cli.call import Call, reads, with_client, with_output
 from raftreg_cli.lazy import LazyGroup
@@ -131,7 +132,7 @@ async def _whose(call: Call, saved: ClusterJson | None) -> str:
     return f"It is of ANOTHER {saved.text()}. This is {own.text()}."
 
 
-def _consequences(report: RestoreReportJson) -> Iterator[str]:
+def _consequences(report: RestoreReport) -> Iterator[str]:
     """Yield what a restore has changed besides the data, and the way back."""
     if report.took_mesh_ca:
         yield "The CA and the trust domain of the mesh are now those of the snapshot."

@@ -14,6 +14,7 @@ import structlog
 from aiohttp import web
 from msgspec.structs import replace
 
+from raftreg.client.records import RestoreReport
 from raftreg.config.authority import read_authority
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import RestoreChunk
@@ -28,7 +29,7 @@ from raftreg.http.operation import DATACENTER, PLAIN, Flag, Param, Raw, operatio
 from raftreg.http.reads.discovery import read_head_bytes
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_options import options_of, query_of
-from raftreg.schema.snapshots import CLUSTER_PATH, RestoreReportJson
+from raftreg.schema.snapshots import CLUSTER_PATH
 from raftreg.server.handlers import Context, Endpoints
 from raftreg.server.history.actors import actor_of
 from raftreg.server.snapshots import identity
@@ -118,7 +119,7 @@ class Snapshots(Endpoints):
         needs=BY_HANDLER,
         query=_RESTORE_QUERY,
         body=Raw("application/x-gzip"),
-        answer=(RestoreReportJson, PLAIN),
+        answer=(RestoreReport, PLAIN),
         also={409: "the tokens of another cluster's snapshot would lock this cluster's hosts out"},
     )
     async def restore(self, request: web.Request) -> Reply:
@@ -173,11 +174,9 @@ class Snapshots(Endpoints):
             caller_until_ms=int(context.clock.wall() * 1000) + CALLER_MS,
         )
 
-    async def _save_present(self, last: RestoreChunk) -> RestoreReportJson:
+    async def _save_present(self, last: RestoreChunk) -> RestoreReport:
         """Save the state for an undo. A failure is only reported: the restore may be its remedy."""
-        report = RestoreReportJson(
-            took_mesh_ca=last.take_mesh_ca, server=self._context.settings.node
-        )
+        report = RestoreReport(took_mesh_ca=last.take_mesh_ca, server=self._context.settings.node)
         try:
             return replace(report, undo_file=str(await self._undo_files.save()))
         except RaftregError as error:
