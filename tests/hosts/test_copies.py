@@ -44,15 +44,21 @@ async def test_the_recipes(cluster):
         assert "of datacenter" not in await cluster[name].run("sudo raftreg history")
         await cluster[name].until("sudo raftreg status", "All is well")
 
-    await calls_outlast_a_new_trust_domain(cluster)
     await cluster.lose("east-1")
     await cluster.install(await cluster.add("east-3", "10.0.0.33"))
     shutil.copy(cluster["drill-1"].home / "east.snap", cluster["east-3"].home)
     recover, resume = section(PAGE, "Recover a lost datacenter")
     await cluster.follow([recover])
     await cluster["east-3"].until("sudo raftreg status; true", "datacenter resume")
+    agent = cluster["east-2"]
+    await agent.run("sudo sed -i s/10.0.0.31/10.0.0.33/ /etc/raftreg/agent.toml")
+    await agent.run("sudo systemctl reload raftreg-agent")
+    await agent.until("raftreg status; true", "east-3")
     await cluster.follow([resume])
+    await west.until("raftreg lookup api --datacenter east", "east-2")
+    await west.until("curl -s 127.0.0.1:9191", "east")
     await cluster["west-1"].until("sudo raftreg kv get shared/greeting --datacenter east", "hello")
+    await calls_outlast_a_new_trust_domain(cluster)
 
 
 async def production_and_its_peer(cluster):
@@ -94,5 +100,5 @@ async def refresh_staging(cluster):
 
 async def calls_outlast_a_new_trust_domain(cluster):
     await cluster["west-1"].run("sudo raftreg mesh rotate-root --new-trust-domain")
-    await cluster["east-1"].until("sudo raftreg history", "CAs of datacenter west")
+    await cluster["east-3"].until("sudo raftreg history", "CAs of datacenter west")
     await cluster["west-2"].until("curl -s 127.0.0.1:9191", "east")

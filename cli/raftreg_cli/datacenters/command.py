@@ -12,6 +12,7 @@ import msgspec
 
 from raftreg.client.options import segment
 from raftreg.errors import ConfigurationError
+from raftreg.model import SERF_HEALTH, Status
 from raftreg.schema.access.joining import InvitationJson, ServicePattern, parse_word
 from raftreg.schema.datacenters import (
     DATACENTER_PATH,
@@ -27,6 +28,7 @@ from raftreg.schema.datacenters import (
     DatacentersJson,
 )
 from raftreg.server.datacenters.outages import outage, remedy
+from raftreg.wording import listed
 from raftreg_cli.call import Call, F, with_client
 from raftreg_cli.datacenters import text
 from raftreg_cli.lazy import LazyGroup
@@ -208,13 +210,22 @@ async def list_(call: Call) -> None:
 
 
 @datacenter.command()
+@yes_option
 @with_client
-async def resume(call: Call) -> None:
+async def resume(call: Call, yes: bool) -> None:
     """Make this recovered cluster its datacenter again. Never run it in a drill.
 
     After a recovery a cluster neither calls nor answers other datacenters. With this command they
     follow it, unless the former servers still answer them. It waits up to 15 s, and lists them.
     """
+    critical = await call.client.health.state(Status.CRITICAL)
+    if away := sorted(each.node for each in critical if each.check_id == SERF_HEALTH):
+        click.echo(
+            f"Warning: {printable(listed(away))} did not return. Other datacenters will stop "
+            "calling the instances there. At a new address, agents need a new `join`.",
+            err=True,
+        )
+        confirm("Resume anyway?", yes=yes)
     found: DatacentersJson = (await call.client.request("PUT", RESUME_PATH)).json(DatacentersJson)
     until_s = call.client.clock.monotonic() + _RESUME_S
     while any(each.state == "down" for each in found.datacenters):

@@ -84,7 +84,10 @@ def paused_joins(state: State) -> list[str]:
             f"{', '.join(row.terms.services) or 'nothing'}, and has the policies: "
             f"{', '.join(each.name for each in policies) or 'none'}."
         )
-    step = "Remove those that are no longer joined, then run: sudo raftreg datacenter resume"
+    step = (
+        "Remove those that are no longer joined. When the hosts here have returned, run: sudo "
+        "raftreg datacenter resume"
+    )
     return [*map(printable, lines), step] if lines else []
 
 

@@ -101,9 +101,9 @@ async def restore(call: Call, /, file: Path, yes: bool, **choices: bool) -> None
     label, saved = await asyncio.to_thread(snapshot_file.describe, file)
     size = _size(file)
     description = label.text(call.client.clock.wall())
+    whose = printable(await _whose(call, saved))
     confirm(
-        f"{file}: {description}, {counted(size, 'byte')}.\n"
-        f"{printable(await _whose(call, saved))}\n"
+        f"{file}: {description}, {counted(size, 'byte')}.\n{whose}\n"
         "Replace all services, keys, sessions and settings of the registry with it?",
         yes=yes,
     )
@@ -112,7 +112,7 @@ async def restore(call: Call, /, file: Path, yes: bool, **choices: bool) -> None
             _sent(file, advance), **choices, deadline_s=_RESTORE_S_MAX
         )
     data = {"file": str(file), "bytes": size, "index": label.index, "restored": True}
-    lines = [f"Restored {file} ({description})."]
+    lines = [f"Restored {file} ({description}). {whose}"]
     if report is not None:
         data |= msgspec.structs.asdict(report)
         lines += map(printable, _consequences(report))
@@ -138,7 +138,7 @@ def _consequences(report: RestoreReport) -> Iterator[str]:
         yield "The CA and the trust domain of the mesh are now those of the snapshot."
     if report.undo_file:
         option = " --take-mesh-ca" if report.took_mesh_ca else ""
-        yield f"To go back, run as root on {report.server} within 7 days:"
+        yield f"To go back, run as root on {report.server} within 7 days and 10 restores:"
         yield f"  raftreg snapshot restore{option} {shlex.quote(report.undo_file)}"
     else:
         yield f"The former state was not saved: {report.undo_error}."

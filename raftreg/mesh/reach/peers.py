@@ -25,7 +25,7 @@ def unknown_peers(
     for kind, name in keys:
         is_shown = kind == SERVICE_INTENTIONS and shows(("intention", name))
         rows = intentions.of_destination(entries, name) if is_shown else ()
-        peer = next((each.peer for each in rows if each.peer not in known), "")
+        peer = ", ".join(sorted({each.peer for each in rows} - known))
         text = (
             f"In the intentions of {name}, the Peer {peer} matches no caller: no datacenter is "
             f"joined by that name. `{LOCAL}` means this datacenter."

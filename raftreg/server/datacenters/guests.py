@@ -27,6 +27,7 @@ from raftreg.http.params import parse_uint
 from raftreg.http.reply import Reply
 from raftreg.server.datacenters import protocol
 from raftreg.server.datacenters.feeds import Feeds
+from raftreg.server.datacenters.outages import UNKNOWN_JOIN
 from raftreg.server.datacenters.protocol import FEED_PATH, POLL_PATH, Polled
 from raftreg.server.datacenters.remotes import Remotes
 from raftreg.server.datacenters.serving import ServingFilters
@@ -144,7 +145,7 @@ class Guests(Endpoints):
         sent = hash_secret(request.headers.get(TOKEN_HEADER, ""))
         if row is None or not hmac.compare_digest(row.secret_hash, sent):
             raise PermissionDenied(
-                "Permission denied: the other side has removed this datacenter, or has not "
+                f"Permission denied: {UNKNOWN_JOIN}, has a newer join with it, or has not "
                 "finished `raftreg datacenter join`"
             )
         if row.id in self._remotes.own.lineage().paused:

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from raftreg.problems import Problem
 from raftreg.wording import duration_text
 
 if TYPE_CHECKING:
     from raftreg.schema.datacenters import DatacenterJson
+
+#: Reasons that have their own remedy. Servers of version 0.4 send the first one too.
+UNKNOWN_JOIN: Final = "the other side has removed this datacenter"
+NO_LEADER: Final = "it has no leader"
 
 
 def state(other: DatacenterJson) -> str:
@@ -34,6 +38,13 @@ def remedy(other: DatacenterJson) -> str:
             f"Stop the cluster that {other.name} follows. If this one is the real one and stays "
             "ignored, run `raftreg datacenter invite` and `join` again, with --replace."
         )
+    if UNKNOWN_JOIN in other.reason:
+        return (
+            "To renew the join, run `raftreg datacenter invite` and `join` with --replace. To end "
+            f"it, run `raftreg datacenter remove {other.name}`."
+        )
+    if other.reason == NO_LEADER:
+        return f"Run `raftreg status` in {other.name}."
     return (
         f"Check that the servers here reach {', '.join(other.addresses)}. If it is gone for good, "
         f"run `raftreg datacenter remove {other.name}`."

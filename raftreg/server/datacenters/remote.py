@@ -32,6 +32,7 @@ from raftreg.remote.view.saved_view import SavedView
 from raftreg.server.datacenters import protocol
 from raftreg.server.datacenters.anchors import constrained
 from raftreg.server.datacenters.catalog_copy import CONFIRMED, PAUSE_S_MAX, CatalogCopy
+from raftreg.server.datacenters.outages import NO_LEADER
 from raftreg.server.datacenters.own_profile import OwnProfile
 from raftreg.server.datacenters.protocol import Polled, reason_of, tls_for
 from raftreg.server.handlers import Context
@@ -186,7 +187,7 @@ class Remote:
         took_s = self._answered_s - asked_s
         self.rtt_s = min(took_s, 1.1 * (self.rtt_s or took_s))
         if not self._polled.epoch:
-            self._failure = "it has no leader"
+            self._failure = NO_LEADER
             self.client.distrust(address)
             return
         self._led_s, self.is_ignored = self._answered_s, self._polled.ignored

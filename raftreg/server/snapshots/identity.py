@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -19,7 +19,6 @@ from raftreg.model import SERF_HEALTH, SERVER_SERVICE, ConfigEntry, Status
 from raftreg.raft.api import ReplicaStatus
 from raftreg.schema.snapshots import ClusterJson
 from raftreg.server.snapshots.archive import members_in
-from raftreg.wording import counted
 
 
 def running_cluster(state: State, status: ReplicaStatus) -> ClusterJson:
@@ -70,7 +69,7 @@ def is_blank(state: State) -> bool:
 def refuse_lockout(
     state: State, source: Source, caller: str, own: ClusterJson, saved: ClusterJson
 ) -> None:
-    """Refuse the tokens of another cluster, if they lack those that are in use here.
+    """Refuse the tokens of another cluster, if this one has its own.
 
     Args:
         state: The present state.
@@ -80,26 +79,23 @@ def refuse_lockout(
         saved: The cluster of the snapshot.
 
     Raises:
-        Conflict: The snapshot lacks the token of the caller, or of a host that is alive.
+        Conflict: The snapshot lacks the token of the caller, or a joined host is alive here.
     """
     takes_tokens = state.acl.is_on and source.access.bootstrap_index
     if not takes_tokens or own.is_same(saved) or is_unused(state):
         return
-    lost = {
-        row.accessor for row in state.acl.tokens.values() if row.secret_hash not in source.secrets
-    }
-    if caller in lost or not lost.isdisjoint(_of_live_hosts(state)):
+    token = state.acl.tokens.get(caller)
+    if (token and token.secret_hash not in source.secrets) or _has_live_host(state):
         raise Conflict(
             f"the snapshot is of {saved.text()}, but this is {own.text()}; nothing was changed. "
-            f"The restore would end {counted(len(lost), 'token')}, and lock their hosts and users "
-            "out. To copy only the data, add --keep-tokens. To take the tokens of that cluster "
-            "too, add --replace-tokens"
+            "Its tokens would replace those here: its operators would get access, and hosts and "
+            "users here may be locked out. To copy only the data, add --keep-tokens. To take the "
+            "tokens too, add --replace-tokens"
         )
 
 
-def _of_live_hosts(state: State) -> Iterator[str]:
-    """Yield the accessors of the joined hosts whose lease is valid."""
-    for token in state.acl.tokens.values():
-        lease = state.catalog.check(host_of(token) or server_of(token), SERF_HEALTH)
-        if lease is not None and lease.status is not Status.CRITICAL:
-            yield token.accessor
+def _has_live_host(state: State) -> bool:
+    """Return whether a host from `raftreg init` or `join` has a valid lease."""
+    names = (host_of(token) or server_of(token) for token in state.acl.tokens.values())
+    leases = (state.catalog.check(name, SERF_HEALTH) for name in names)
+    return any(lease and lease.status is not Status.CRITICAL for lease in leases)

@@ -11,7 +11,8 @@ from raftreg.server.handlers import Context
 from raftreg.server.snapshots.archive import Meta, in_thread
 from raftreg.server.snapshots.backup_files import BackupFiles
 
-KEPT_MAX: Final = 3
+#: Someone who tries several backups in a hurry must not lose the state before the first one.
+KEPT_MAX: Final = 10
 #: The files have secrets and erased values, so they don't stay for ever.
 KEPT_S: Final = 7 * 86_400.0
 _CHECK_S: Final = 600.0

@@ -8,10 +8,14 @@ import pytest
 
 from raftreg.clock import SystemClock
 from raftreg.core import levels
-from raftreg.core.access.commands import AclBootstrap
+from raftreg.core.access.commands import AclBootstrap, AclTokenSet
+from raftreg.core.access.host_tokens import host_admit
+from raftreg.core.access.invitations import Invitation
 from raftreg.core.access.records import AclToken
 from raftreg.core.commands import NodeSync
+from raftreg.core.snapshots import decoding, encoding
 from raftreg.core.snapshots.lineage import lineage_of
+from raftreg.core.snapshots.recovery import make_drill
 from raftreg.model import Node, ServiceInstance
 from tests.server.access_rig import MANAGEMENT, by, token, turn_on
 from tests.server.conftest import Running, running
@@ -75,6 +79,19 @@ async def test_a_snapshot_that_would_lock_everybody_out_needs_an_option(cluster)
     assert status == 409
     assert all(each in text for each in (production.id[:8], staging.id[:8], "--keep-tokens"))
     assert await production.owner() == "production"
+
+
+async def test_a_drill_with_all_tokens_of_the_original_needs_an_option_too(cluster):
+    production = await cluster("production")
+    host = host_admit(Invitation(secret_hash=b""), "h", "secret", 0).token
+    await production.server.write(AclTokenSet(token=host))
+    await production.server.write(NodeSync(node=Node(name="h", address="10.0.0.9")))
+    state = decoding.restore(encoding.snapshot(production.machine.state))
+    make_drill(state, cluster_id="drill", now_ms=0)
+    drill = await cluster("drill")
+    drill.machine.restore(encoding.snapshot(state))
+    drill.caller = production.caller
+    assert (await production.restore(await drill.save()))[0] == 409
 
 
 @pytest.mark.parametrize("query", ["keep-tokens", "replace-tokens", "replace-tokens&take-mesh-ca"])
@@ -144,8 +161,8 @@ async def test_a_held_level_is_reported(cluster):
 async def test_only_the_newest_states_are_kept_and_a_failure_is_reported(cluster, tmp_path):
     production, broken = await cluster("production"), await cluster("broken")
     backup = await production.save()
-    files = [(await production.restore(backup))[1]["UndoFile"] for _ in range(5)]
-    assert sorted(map(str, (tmp_path / "production").iterdir())) == files[-3:]
+    files = [(await production.restore(backup))[1]["UndoFile"] for _ in range(12)]
+    assert sorted(map(str, (tmp_path / "production").iterdir())) == files[-10:]
 
     (tmp_path / "broken").write_text("no directory")
     _, report = await broken.restore(backup, "keep-tokens")
