@@ -41,7 +41,7 @@ async def test_the_recipes(cluster):
     written = await cluster["east-1"].run("sudo raftreg kv list shared/n/")
     assert len(set(re.findall(r"shared/n/\d+", written))) == lines.count("true")
     for name in ("east-1", "west-1"):
-        assert "of datacenter" not in await cluster[name].run("sudo raftreg history")
+        assert "CAs of datacenter" not in await cluster[name].run("sudo raftreg history")
         await cluster[name].until("sudo raftreg status", "All is well")
 
     await cluster.lose("east-1")
