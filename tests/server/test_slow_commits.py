@@ -14,6 +14,8 @@ import pytest
 
 from bench.issuer import RULE
 from raftreg.config import ExternalCheckSettings
+from raftreg.core.snapshots.lineage import lineage_of, put_lineage
+from raftreg.model import Lineage
 from raftreg.schema.access.joining import parse_word
 from raftreg.server.chaos.leader import ChaosLeader
 from raftreg.server.rollout.leader import RolloutLeader
@@ -123,6 +125,7 @@ async def mesh(write):
     await write("DELETE /v1/connect/intentions/exact", query=PAIR)
     await write.api.json("GET", "/v1/connect/ca/roots")  # creates the first root
     await write("PUT /v1/connect/ca/configuration", body={"Rotate": True})
+    await write("PUT /v1/connect/ca/trust-domain")
     await write("PUT /v1/mesh/rollouts/{service}", "web", body={"New": "v2", "Filter": V2})
     await write("PUT /v1/mesh/rollouts/{service}/pause", "web")
     await write("PUT /v1/mesh/rollouts/{service}/resume", "web")
@@ -203,6 +206,10 @@ async def test_datacenters(write, pair):
         "PUT /v1/datacenter/{name}", "east", body={"Policies": ["p"]}
     )
     assert (statuses, bodies[-1]["Policies"]) == (OK, ["p"])
+    state = west.machine.state
+    put_lineage(state, Lineage(id=lineage_of(state).id, paused=(state.datacenters["east"].id,)))
+    statuses, bodies = await write.send("PUT /v1/datacenters/resume")
+    assert (statuses, bodies[-1]["Datacenters"][0]["Paused"]) == (OK, False)
     await write("DELETE /v1/datacenter/{name}", "east")
 
 

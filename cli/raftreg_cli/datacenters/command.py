@@ -144,7 +144,7 @@ async def invite(call: Call, /, **terms: Any) -> None:
         if body.services:
             click.echo(
                 "Every service of the other datacenter may call the granted services, unless an "
-                "intention denies it. See `raftreg intention --help`.",
+                "intention denies it. See `raftreg intention create --help`.",
                 err=True,
             )
         step = (
