@@ -16,6 +16,7 @@ EXCEPTIONS = {
     "* /v1/agent/mesh/*": "raftreg's own",
     "* /v1/datacenter*": "raftreg's own",
     "* /v1/history*": "raftreg's own",
+    "PUT /v1/connect/ca/trust-domain": "raftreg's own",
     "* /v1/mesh/*": "raftreg's own",
     "PUT /v1/agent/check/hold/{id}": "raftreg's own",
     "GET /v1/agent/chaos/orders": "raftreg's own",

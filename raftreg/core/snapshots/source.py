@@ -19,12 +19,14 @@ class Source:
         servers: Names of the servers.
         access: Settings of access control.
         secrets: Hashes of the tokens.
+        has_mesh_ca: Its cluster had used the mesh.
     """
 
     entries: dict[tuple[str, str], ConfigEntry] = field(default_factory=dict)
     servers: set[str] = field(default_factory=set)
     access: AclSettings = field(default_factory=AclSettings)
     secrets: set[bytes] = field(default_factory=set)
+    has_mesh_ca: bool = False
 
     def note(self, table: Table, rows: Rows) -> None:
         """Keep the needed rows of a frame."""
@@ -36,3 +38,5 @@ class Source:
             self.access = rows[-1]
         elif table is Table.ACL_TOKENS:
             self.secrets.update(row.secret_hash for row in rows)
+        elif table is Table.CONNECT:
+            self.has_mesh_ca = True

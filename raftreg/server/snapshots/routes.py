@@ -161,6 +161,7 @@ class Snapshots(Endpoints):
             identity.refuse_lockout(state, source, caller, own, saved)
         # A blank cluster has no identity to keep: it continues the cluster of the snapshot.
         continues = not keep_acl and identity.is_blank(state)
+        takes_ca = "take-mesh-ca" in query or (continues and source.has_mesh_ca)
         return RestoreChunk(
             restore_id=context.new_id(),
             sequence=0,
@@ -168,7 +169,7 @@ class Snapshots(Endpoints):
             last=True,
             sha256=found.state_sha256,
             keep_acl=keep_acl,
-            take_mesh_ca=continues or "take-mesh-ca" in query or state.level < OWN_IDENTITY,
+            take_mesh_ca=takes_ca or state.level < OWN_IDENTITY,
             is_copy=not continues and not own.is_same(saved),
             caller=caller,
             caller_until_ms=int(context.clock.wall() * 1000) + CALLER_MS,
