@@ -61,7 +61,7 @@ def make_successor(
 def make_drill(state: State, *, cluster_id: str, now_ms: int) -> None:
     """Do as `make_successor`, but for an unrelated cluster that replaces nothing (ADR 58).
 
-    It is joined with no datacenter, gets its own mesh CA, and sends no caller to the saved hosts.
+    The drill has no joins, gets its own mesh CA, and sends no caller to the saved hosts.
     """
     state.datacenters.clear()
     publish(state, "", Changes())

@@ -129,8 +129,8 @@ def _keep_lineage(state: State, restored: State) -> None:
 def _keep_caller(state: State, token: AclToken, until_ms: int) -> None:
     """Add the token of the caller again if the snapshot lacks it.
 
-    Its policies, roles and origin may be gone. So it becomes a management token, as `acl = "write"`
-    could have made it. If it was none, it expires.
+    The token's policies, roles and origin may be gone. So the token gets management rights, which
+    `acl = "write"` implies. A token that gains rights in this way expires at `until_ms`.
     """
     if token.accessor == ANONYMOUS_ID or state.acl.token_with(token.secret_hash) is not None:
         return
