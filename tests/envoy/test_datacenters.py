@@ -342,7 +342,7 @@ async def is_served(stream: Stream) -> bool:
         return False
 
 
-async def admits(port: int, context: ssl.SSLContext) -> bool:
+async def admits(port: int, context: ssl.SSLContext | None) -> bool:
     """Send a request on a new connection."""
     try:
         stream = await asyncio.open_connection("127.0.0.1", port, ssl=context)
@@ -494,5 +494,22 @@ async def test_the_service_learns_the_datacenter(sites: tuple[Site, Site], kind:
         async with west.http.get(f"https://127.0.0.1:{port}", ssl=context, headers=claims) as seen:
             assert seen.headers["From"] == name
     async with west.http.get(f"http://127.0.0.1:{port}", headers=claims) as seen:
-        assert seen.headers.get("From", "") == ""
-        assert seen.status == 200 or kind == "envoy"  # its rules need a certificate
+        assert (seen.status, seen.headers.get("From", "")) == (200, "")
+
+
+async def test_permissive_sidecars_treat_plaintext_callers_as_unknown(
+    sites: tuple[Site, Site], kind: str
+) -> None:
+    """The default applies to them, unless an intention covers all services."""
+    west, _ = sites
+    for service, protocol in (("api", "http"), ("db", "tcp")):
+        permissive = {"Protocol": protocol, "MutualTLSMode": "permissive"}
+        await west.ask("PUT", "config", Kind="service-defaults", Name=service, **permissive)
+        await west.program(service, service, free_port())
+        await west.sidecar(kind, service, port := free_port())
+        for source, is_admitted in (("*", False), ("web", True)):
+            sources = [{"Name": source, "Action": "deny"}]
+            await west.ask(
+                "PUT", "config", Kind="service-intentions", Name=service, Sources=sources
+            )
+            await becomes(is_admitted, admits, port, None)

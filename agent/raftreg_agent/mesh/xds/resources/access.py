@@ -1,9 +1,10 @@
 """Authorization of callers: intentions as ordered rules of Envoy's RBAC filter.
 
 Decisions have the same order as in `raftreg.mesh.intention`. Callers are identified by the SPIFFE
-id in their certificate. No intention allows a caller without one. If there are permissions, two
-filters have the same rules: one checks the path as it was sent, the other the path as a lenient
-backend reads it. A call has to pass both.
+id in their certificate. No intention allows a caller without one. Plaintext connections have rules
+of their own, since Envoy denies a call if a rule asks for its missing certificate. If there are
+permissions, two filters have the same rules: one checks the path as it was sent, the other the path
+as a lenient backend reads it. A call has to pass both.
 https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/rbac_filter
 """
 
@@ -27,6 +28,7 @@ from raftreg_agent.mesh.xds.resources.messages import FILTERS, SPIFFE, Json, typ
 
 NAME: Final = "raftreg.intentions"
 _READ: Final = "raftreg.intentions.read"
+_PLAIN: Final = "raftreg.intentions.plain"
 _PATHS: Final = "raftreg.paths"
 #: Headers to which `paths.lua` writes both forms of the path.
 PATH_HEADER: Final = "x-raftreg-path"
@@ -67,6 +69,12 @@ def intentions_filters() -> list[Json]:
     ]
 
 
+def plaintext_filter() -> Json:
+    """Return the filter for HTTP calls without TLS. It denies all until the routes have rules."""
+    denies = typed(f"{_HTTP}.RBAC", matcher=_tree((), _action(allow=False, name="no rules yet")))
+    return {"name": _PLAIN, "typed_config": denies}
+
+
 def intentions_of(inbound: InboundBody, config: ProxyConfig) -> dict[str, Json]:
     """Return the rules of an HTTP service, by the names of the filters."""
 
@@ -78,20 +86,26 @@ def intentions_of(inbound: InboundBody, config: ProxyConfig) -> dict[str, Json]:
             rbac={"matcher": matcher, "shadow_matcher": _datacenters(config)},
         )
 
+    plain = typed(f"{_HTTP}.RBACPerRoute", rbac={"matcher": _tree((), _unknown(inbound))})
     if not any(each.permissions for each in inbound.intentions):
-        return {NAME: rules("")}
+        return {NAME: rules(""), _PLAIN: plain}
     on = typed(f"{_LUA}.LuaPerRoute", filter_context={})
-    return {_PATHS: on, NAME: rules(PATH_HEADER), _READ: rules(READ_HEADER)}
+    return {_PATHS: on, NAME: rules(PATH_HEADER), _READ: rules(READ_HEADER), _PLAIN: plain}
 
 
 def connection_filter(inbound: InboundBody, config: ProxyConfig) -> Json:
-    """Return the filter of a TCP listener, which decides about connections."""
+    """Return the filter of a TCP listener, which decides about connections with TLS."""
     rules = _rules(inbound, config, "")
-    message = typed(
-        f"{FILTERS}.network.rbac.v3.RBAC",
-        stat_prefix="intentions",
-        matcher=_only_granted(config, rules) if config.callers else rules,
-    )
+    return _network_filter(_only_granted(config, rules) if config.callers else rules)
+
+
+def plaintext_connection_filter(inbound: InboundBody) -> Json:
+    """Return the filter of a TCP listener for connections without TLS."""
+    return _network_filter(_tree((), _unknown(inbound)))
+
+
+def _network_filter(rules: Json) -> Json:
+    message = typed(f"{FILTERS}.network.rbac.v3.RBAC", stat_prefix="intentions", matcher=rules)
     return {"name": NAME, "typed_config": message}
 
 
@@ -129,8 +143,8 @@ def _rules(inbound: InboundBody, config: ProxyConfig, path: str) -> Json:
         path: Header with the path; "" if there is none to check.
     """
     if inbound.needs_token:
-        return {"on_no_match": _action(allow=False, name="tokens are not supported")}
-    default = _action(allow=inbound.default_allow, name="default policy")
+        return _tree((), _unknown(inbound))
+    default = _default(inbound)
     by_source: dict[str, list[Intention]] = {}
     for each in inbound.intentions:
         by_source.setdefault(fold(each.source), []).append(each)
@@ -141,9 +155,20 @@ def _rules(inbound: InboundBody, config: ProxyConfig, path: str) -> Json:
         for peer, group in _by_peer(domains, covering).items():
             ruling = _rulings([it for it in covering if it.peer in ("", peer)], default, path)
             rows.append({"predicate": _caller(source, group), "on_match": ruling})
-    # If an intention covers all services, only callers without an identity match no rule.
-    stranger = _action(allow=False, name="the source has no identity")
-    return _tree(rows, stranger if shared else default)
+    return _tree(rows, _unknown(inbound))
+
+
+def _unknown(inbound: InboundBody) -> Json:
+    """Return the decision about a caller that no intention names, or that has no identity."""
+    if inbound.needs_token:
+        return _action(allow=False, name="tokens are not supported")
+    if any(each.source == WILDCARD for each in inbound.intentions):  # it names all identities
+        return _action(allow=False, name="the source has no identity")
+    return _default(inbound)
+
+
+def _default(inbound: InboundBody) -> Json:
+    return _action(allow=inbound.default_allow, name="default policy")
 
 
 def _by_peer(domains: dict[str, str], intentions: Iterable[Intention]) -> dict[str, list[str]]:

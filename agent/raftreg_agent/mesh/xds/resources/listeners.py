@@ -14,7 +14,13 @@ from raftreg.mesh.proxy_config import InboundBody, ProxyConfig, UpstreamBody, ex
 from raftreg.mesh.resilience.retry_on import UNBEGUN_HEADER
 from raftreg.mesh.types import Failure, Reason
 from raftreg.mesh.upstream import MeshTable
-from raftreg_agent.mesh.xds.resources.access import CLAIMS, connection_filter, intentions_filters
+from raftreg_agent.mesh.xds.resources.access import (
+    CLAIMS,
+    connection_filter,
+    intentions_filters,
+    plaintext_connection_filter,
+    plaintext_filter,
+)
 from raftreg_agent.mesh.xds.resources.breaker import breaker_filter
 from raftreg_agent.mesh.xds.resources.cluster_specs import ClusterSpec
 from raftreg_agent.mesh.xds.resources.faults import fault_filters
@@ -111,14 +117,13 @@ def inbound_listener(
     remote = remote_logs(log_path, config)
     if inbound.protocol == "tcp":
         idle_s = partial(table.upstreams[inbound.service].tcp_idle_s, settings)
-        access = connection_filter(inbound, config)
-        filters = [access, _tcp(INBOUND, idle_s(is_peer=True), remote)]
-        strange = [access, _tcp(INBOUND, idle_s(is_peer=False))]
+        filters = [connection_filter(inbound, config), _tcp(INBOUND, idle_s(is_peer=True), remote)]
+        strange = [plaintext_connection_filter(inbound), _tcp(INBOUND, idle_s(is_peer=False))]
     else:
-        own = [*intentions_filters(), peer_filter(), rate_limit_filter()]
+        own = [peer_filter(), rate_limit_filter()]
         log = access_log("inbound", inbound.service) if config.access_log else []
-        filters = [_http(INBOUND, own, [*log, *remote], source)]
-        strange = [_http(INBOUND, own, log, source, counted=STRANGERS)]
+        filters = [_http(INBOUND, [*intentions_filters(), *own], [*log, *remote], source)]
+        strange = [_http(INBOUND, [plaintext_filter(), *own], log, source, counted=STRANGERS)]
     chains: list[Json] = [
         {"filters": filters, "transport_socket": from_services(source, config.callers)}
     ]
