@@ -35,7 +35,7 @@ def missing(targets: Sequence[Target]) -> str:
     """
     refusals = list(dict.fromkeys(each.refusal for each in targets if each.refusal))[:NAMED_MAX]
     targets = [each for each in targets if not each.refusal][:NAMED_MAX]
-    near = [each.name for each in targets if not each.remote]
+    near = dict.fromkeys(each.name for each in targets if not each.remote)
     far = [f"{each.name!r} of datacenter {each.datacenter!r}" for each in targets if each.remote]
     if refusals:
         names = " or ".join((*near, *far))

@@ -31,7 +31,7 @@ from raftreg.model import Check, Status
 KEPT_MAX: Final = 50_000
 DENIALS: Final = (Cause.INTENTION, Cause.JWT)
 #: Causes in the settings for other datacenters, rather than in their instances.
-OF_DATACENTERS: Final = (Cause.NOT_JOINED, Cause.NOT_GRANTED, Cause.NO_EFFECT)
+OF_DATACENTERS: Final = (Cause.NOT_JOINED, Cause.NOT_GRANTED, Cause.NO_EFFECT, Cause.OWN_NAME)
 
 
 class Other(NamedTuple):
@@ -158,7 +158,10 @@ class Reach:
         """
         service = upstream.service
         gaps = tuple(
-            Gap(Place(service, "", name, Instances(service)), Cause.NO_EFFECT)
+            Gap(
+                Place(service, "", name, Instances(service)),
+                Cause.OWN_NAME if name == fold(self.datacenter) else Cause.NO_EFFECT,
+            )
             for name in self.routing.named_datacenters(service)
             if (fold(service), name) not in reached
         )

@@ -77,7 +77,11 @@ class Routing:
         return tuple(dict.fromkeys(islice(self._paths(chain), PATHS_MAX)))
 
     def named_datacenters(self, service: str) -> list[str]:
-        """Return the other datacenters in the redirect and the failovers of a service."""
+        """Return the other datacenters in the redirect and the failovers of a service.
+
+        If there is none, a place with only the setting `datacenter` counts, as far as another
+        datacenter has the same setting: the writer has probably meant that one.
+        """
         resolver = self.entries.resolver(service)
         if resolver is None:
             return []
@@ -87,7 +91,13 @@ class Routing:
             *(to for each in failovers for to in failover_places(each)),
         )
         names = (fold(place.get("Datacenter") or "") for place in places)
-        return sorted({name for name in names if not self.directory.is_own(name, self._datacenter)})
+        others = {name for name in names if not self.directory.is_own(name, self._datacenter)}
+        own = fold(self._datacenter)
+        is_shared = any(fold(peer.setting) == own for peer in self.directory.peers.values())
+        if not others and is_shared and own != self.directory.name:
+            bare = (it for it in places if not (it.get("Service") or it.get("ServiceSubset")))
+            others = {own} & {fold(place.get("Datacenter") or "") for place in bare}
+        return sorted(others)
 
     def _paths(self, chain: Chain) -> Iterator[Path]:
         places = {id_: self._place(target) for id_, target in chain["Targets"].items()}

@@ -34,6 +34,7 @@ class Cause(enum.Enum):
     NO_WEIGHT = enum.auto()
     NO_ADDRESS = enum.auto()
     NO_EFFECT = enum.auto()
+    OWN_NAME = enum.auto()
     NOT_JOINED = enum.auto()
     NOT_GRANTED = enum.auto()
     INTENTION = enum.auto()

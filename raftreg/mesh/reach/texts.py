@@ -34,6 +34,10 @@ _FACTS: Final = {
     Cause.INTENTION: "an intention denies calls to {service}",
     Cause.JWT: "the intentions of {service} require a JWT, which sidecars can't check",
 }
+_WITHOUT_EFFECT: Final = {
+    Cause.NO_EFFECT: "no call is routed there",
+    Cause.OWN_NAME: "that is this datacenter",
+}
 _REMEDIES: Final = {
     Cause.UNREGISTERED: "Start {service}{there}, or correct the name: "
     "`{services}` shows the registered ones.",
@@ -45,6 +49,7 @@ _REMEDIES: Final = {
     Cause.NO_ADDRESS: "Register the sidecars{there} by IP address, not by host name.",
     Cause.NO_EFFECT: "The failover of a subset replaces that of all subsets, and applies only to "
     "calls that go to the subset. Name {other} where the calls go: `{resolver}` shows the entry.",
+    Cause.OWN_NAME: "Name the other datacenter as `raftreg datacenter list` does.",
     Cause.NOT_JOINED: "Join {other}, or correct the name: `raftreg datacenter list` shows the "
     "joined ones.",
     Cause.JWT: "Remove JWT from the entry that `{intentions}` shows.",
@@ -54,10 +59,9 @@ _REMEDIES: Final = {
 def fact(reach: Reach, cut: Cut, *, is_trial: bool = False) -> str:
     """Say whose calls fail, and why."""
     path, callers = cut.path, _callers(cut)
-    if cut.gaps[0].cause is Cause.NO_EFFECT:
+    if why := _WITHOUT_EFFECT.get(cut.gaps[0].cause):
         names = ", ".join(gap.place.datacenter for gap in cut.gaps[:_NAMED_MAX])
-        service = cut.upstream.service
-        return f"The resolver of {service} names {names} without effect: no call is routed there."
+        return f"The resolver of {cut.upstream.service} names {names} without effect: {why}."
     reasons = "; ".join(dict.fromkeys(_reason(reach, cut, gap) for gap in cut.gaps[:_NAMED_MAX]))
     if cut.is_latent and cut.gaps[0].place != path.places[0]:
         return f"The failover of {cut.upstream.service} can't work: {reasons}."
