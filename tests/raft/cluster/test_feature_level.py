@@ -102,6 +102,7 @@ async def test_an_older_server_is_kept_out(tmp_path: Path) -> None:
             await cluster.start("c", expect=3)
         cluster.machine = _Newer
         await cluster.start("c", expect=3)
+        await cluster.leader()
         await cluster.replicas["c"].propose(b"back")
         await cluster.all_have(b"back")
 
