@@ -12,7 +12,7 @@ import msgspec
 
 from raftreg.client.options import segment
 from raftreg.errors import ConfigurationError
-from raftreg.model import SERF_HEALTH, Status
+from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Status
 from raftreg.schema.access.joining import InvitationJson, ServicePattern, parse_word
 from raftreg.schema.datacenters import (
     DATACENTER_PATH,
@@ -219,7 +219,8 @@ async def resume(call: Call, yes: bool) -> None:
     follow it, unless the former servers still answer them. It waits up to 15 s, and lists them.
     """
     critical = await call.client.health.state(Status.CRITICAL)
-    if away := sorted(each.node for each in critical if each.check_id == SERF_HEALTH):
+    servers = {each.node.name for each in await call.client.catalog.service(SERVER_SERVICE)}
+    if away := sorted({each.node for each in critical if each.check_id == SERF_HEALTH} - servers):
         click.echo(
             f"Warning: {printable(listed(away))} did not return. Other datacenters will stop "
             "calling the instances there. At a new address, agents need a new `join`.",

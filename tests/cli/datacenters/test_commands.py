@@ -117,6 +117,18 @@ async def test_join_update_and_remove(apart: tuple[Side, Side], tmp_path: Path) 
     await east("datacenter remove west", 4)
 
 
+async def test_resume_warns_of_missing_hosts_but_not_of_former_servers(
+    joined: tuple[Side, Side],
+) -> None:
+    _, east = joined
+    async with RegistryClient([east.dev.http]) as client:
+        for node, service in (("lost-agent", "api"), ("lost-server", "consul")):
+            check = {"CheckID": "serfHealth", "Name": "Serf", "Status": "critical"}
+            body = {"Node": node, "Address": "10.0.0.9", "Service": {"Service": service}}
+            await client.request("PUT", "/v1/catalog/register", json={**body, "Check": check})
+    assert "Warning: lost-agent did not return" in await east("datacenter resume")
+
+
 async def test_commands_act_on_the_named_datacenter(
     joined: tuple[Side, Side], tmp_path: Path
 ) -> None:
