@@ -4,7 +4,8 @@ An agent keeps to the first cluster that it finds with a leader. A server belong
 it has the cluster's id, is a known member, or replaces either since a recovery. Members count
 because a restore below feature level 4 changes the id.
 
-The agent moves to another cluster only if its own one does not answer, and one of these holds:
+The agent never returns to a cluster that a recovery has replaced. It moves to any other cluster
+only if its own one does not answer, and one of these holds:
 
 - An operator has named other servers, and these do not lead to the agent's cluster.
 - The other cluster has most of the addresses of the agent's one: the servers were rebuilt.
@@ -31,7 +32,7 @@ class OwnCluster:
     Attributes:
         id: Id of the cluster's lineage; "" before a server has told it.
         may_move: An operator has named servers that have not led to this cluster yet.
-        others: The refused servers of other clusters, by URL.
+        others: The refused servers of other clusters, also of replaced ones, by URL.
     """
 
     def __init__(self, known: KnownServers) -> None:
@@ -50,9 +51,7 @@ class OwnCluster:
         """
         known, url = self._known, first_url(url)
         self.others.pop(url, None)
-        if identity.is_among(known.replaced):
-            return False
-        if not self._has(identity, epoch):
+        if identity.is_among(known.replaced) or not self._has(identity, epoch):
             if identity.cluster and len(self.others) < ADDRESSES_MAX:
                 self.others[url] = identity
             return False
@@ -74,7 +73,7 @@ class OwnCluster:
     def may_move_to(self, url: str) -> bool:
         """Return whether an agent without its cluster may move to the refused server at a URL."""
         found = self.others.get(url)
-        if found is None or not found.knows_leader:
+        if found is None or not found.knows_leader or found.is_among(self._known.replaced):
             return False
         if self.may_move or not self.id:
             return True
@@ -98,10 +97,20 @@ class OwnCluster:
 
     def problems(self, node: str, *, in_contact: bool) -> Iterator[Problem]:
         """Yield the problem of the refused servers; a warning while the own cluster serves."""
-        if self.others:
+        replaced = {url for url, it in self.others.items() if it.is_among(self._known.replaced)}
+        serving = sorted(url for url in replaced if self.others[url].knows_leader)
+        if serving and not in_contact:
             yield Problem(
                 "other_cluster",
-                f"{node} refuses servers of another cluster: {', '.join(sorted(self.others))}.",
+                f"{node} refuses servers that a recovery has replaced: {', '.join(serving)}.",
+                "Start the recovered cluster. If that recovery was a mistake, stop the former "
+                "servers, and run `sudo raftreg operator recover --force` on one of them.",
+                public=True,
+            )
+        if foreign := sorted(self.others.keys() - replaced):
+            yield Problem(
+                "other_cluster",
+                f"{node} refuses servers of another cluster: {', '.join(foreign)}.",
                 "Remove such addresses from `join`, its names and its load balancer. To move this "
                 "host to that cluster, stop its agent, delete servers.json in its data directory, "
                 "and start it with only that cluster in `join`.",

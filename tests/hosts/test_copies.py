@@ -44,21 +44,45 @@ async def test_the_recipes(cluster):
         assert "CAs of datacenter" not in await cluster[name].run("sudo raftreg history")
         await cluster[name].until("sudo raftreg status", "All is well")
 
-    await cluster.lose("east-1")
+    await cluster["east-1"].run("sudo raftreg kv put shared/late after-the-backup")
+    await cluster["east-1"].power_off()
     await cluster.install(await cluster.add("east-3", "10.0.0.33"))
     shutil.copy(cluster["drill-1"].home / "east.snap", cluster["east-3"].home)
     recover, resume = section(PAGE, "Recover a lost datacenter")
     await cluster.follow([recover])
     await cluster["east-3"].until("sudo raftreg status; true", "datacenter resume")
     agent = cluster["east-2"]
-    await agent.run("sudo sed -i s/10.0.0.31/10.0.0.33/ /etc/raftreg/agent.toml")
-    await agent.run("sudo systemctl reload raftreg-agent")
+    await point(agent, "10.0.0.31", "10.0.0.33")
     await agent.until("raftreg status; true", "east-3")
     await cluster.follow([resume])
     await west.until("raftreg lookup api --datacenter east", "east-2")
     await west.until("curl -s 127.0.0.1:9191", "east")
     await cluster["west-1"].until("sudo raftreg kv get shared/greeting --datacenter east", "hello")
     await calls_outlast_a_new_trust_domain(cluster)
+    await undo_the_recovery(cluster)
+
+
+async def point(agent, old, new):
+    await agent.run(f"sudo sed -i s/{old}/{new}/ /etc/raftreg/agent.toml")
+    await agent.run("sudo systemctl reload raftreg-agent")
+
+
+async def undo_the_recovery(cluster):
+    """The former server returns, and has never met the recovered one."""
+    leave, *recover = section(PAGE, "Undo a mistaken recovery")
+    former, agent, west = cluster["east-1"], cluster["east-2"], cluster["west-1"]
+    await cluster.follow([leave])
+    await former.boot()
+    await point(agent, "10.0.0.33", "10.0.0.31")
+    await agent.until("raftreg status; true", "a recovery has replaced")
+    await former.until("sudo raftreg status; true", "operator recover")
+    await cluster.follow(recover)
+    await agent.until("raftreg status; true", "datacenter resume")
+    await former.run("sudo raftreg datacenter resume")
+    await west.until("sudo raftreg kv get shared/late --datacenter east", "after-the-backup")
+    await cluster["west-2"].until("curl -s 127.0.0.1:9191", "east")
+    for host in (former, agent, west):
+        await host.until("sudo raftreg status", "All is well")
 
 
 async def production_and_its_peer(cluster):

@@ -82,3 +82,14 @@ def test_a_list_without_the_id_prefers_its_members():
     assert own.may_move_to(BALANCER)
     assert own.observe(MEMBERS[0].url, Identity("a", True, "own"), "")
     assert not own.may_move_to(BALANCER)
+
+
+def test_replaced_servers_that_still_serve_are_named_but_never_used():
+    own = own_cluster()
+    own._known.replaced, own.may_move = frozenset({"other"}), True
+    assert not own.observe(BALANCER, other("a", "b", "c"), "")
+    assert not own.may_move_to(BALANCER)
+    assert list(own.problems("n1", in_contact=True)) == []
+    (problem,) = own.problems("n1", in_contact=False)
+    assert problem.fact == f"n1 refuses servers that a recovery has replaced: {BALANCER}."
+    assert "operator recover" in problem.remedy

@@ -38,9 +38,14 @@ from raftreg_cli.processes.survivor import Survivor
     help="Settings file of the server.  [default: /etc/raftreg/server.toml]",
 )
 @click.option("--data-dir", metavar="DIR", help="Data directory, for a server without that file.")
+@click.option(
+    "--force", is_flag=True, help="Also if it is a cluster of one, to undo a mistaken recovery."
+)
 @yes_option
 @with_output
-def recover(config_file: Path | None, data_dir: str | None, yes: bool, output: Output) -> None:
+def recover(
+    config_file: Path | None, data_dir: str | None, force: bool, yes: bool, output: Output
+) -> None:
     """Make this stopped server a cluster of one, after the quorum is permanently lost.
 
     The server keeps everything in its log. Writes that only the lost servers had are lost, and all
@@ -58,8 +63,11 @@ def recover(config_file: Path | None, data_dir: str | None, yes: bool, output: O
             "last_index": survivor.last_index,
             "members": [member.name for member in survivor.members],
         }
-        if survivor.is_cluster_of_one:
-            text = f"{survivor.server.name} is a cluster of one already. Start it."
+        if survivor.is_cluster_of_one and not force:
+            text = (
+                f"{survivor.server.name} is a cluster of one already. Start it. If its agents have "
+                "followed a mistaken recovery, add --force."
+            )
             show(output, facts | {"recovered": False}, text)
             return
         state, own_id = survivor.become_successor(), survivor.id_if_usable

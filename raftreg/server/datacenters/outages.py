@@ -35,8 +35,9 @@ def remedy(other: DatacenterJson) -> str:
         return "If this cluster is no drill, run `sudo raftreg datacenter resume`."
     if other.ignored:
         return (
-            f"Stop the cluster that {other.name} follows. If this one is the real one and stays "
-            "ignored, run `raftreg datacenter invite` and `join` again, with --replace."
+            f"Stop the cluster that {other.name} follows. If that is a mistaken recovery of this "
+            "one, also stop the servers here, and run `sudo raftreg operator recover --force` on "
+            "one of them."
         )
     if UNKNOWN_JOIN in other.reason:
         return (

@@ -103,6 +103,18 @@ async def test_a_survivor_keeps_its_whole_log(servers: Servers) -> None:
     assert again.result is True
 
 
+async def test_force_replaces_a_cluster_of_one(servers: Servers) -> None:
+    await servers.kill("a", "b", "c")
+    lineages = []
+    for flags in ((), (), ("--force",)):
+        assert (await _recover(servers, "a", "--yes", *flags)).exit_code == 0
+        with locked(raft_directory(servers.settings["a"].data_dir)) as disk:
+            replay(disk, machine := RegistryMachine())
+        lineages.append(lineage_of(machine.state))
+    first, repeated, forced = lineages
+    assert (repeated, forced.replaces[0]) == (first, first.id)
+
+
 async def test_a_repeated_request_does_not_shorten_the_lock_delay(servers: Servers) -> None:
     """Its entry moves the time of the log, but not that of the state."""
     await servers.kill("a", "b", "c")
