@@ -72,6 +72,7 @@ def _datacenters() -> Iterator[Request]:
     yield Request("PUT /v1/datacenters/invite", terms)
     yield Request("PUT /v1/datacenters/join", {**terms, "Invitation": "rr1-x"}, expect=(400,))
     yield Request("GET /v1/datacenters")
+    yield Request("PUT /v1/datacenters/resume")
     yield Request("PUT /v1/datacenter/none", grants, expect=(404,))
     yield Request("DELETE /v1/datacenter/none", expect=(404,))
     yield Request("GET /v1/kv/x?dc=none", expect=(500,))

@@ -160,6 +160,7 @@ def _authority() -> Iterator[Request]:
     yield Request("PUT /v1/internal/connect/sign", _certificate_request, before=[roots])
     yield Request("GET /v1/connect/ca/configuration")
     yield Request("PUT /v1/connect/ca/configuration", {"Rotate": True})
+    yield Request("PUT /v1/connect/ca/trust-domain")
 
 
 def full_report(reporter: str, size_bytes: int) -> dict[str, Any]:

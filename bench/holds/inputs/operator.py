@@ -11,6 +11,7 @@ _READS = (
     *("status/leader", "status/peers", "operator/raft/configuration", "operator/usage"),
     *("status/ready", "operator/autopilot/configuration", "operator/autopilot/state"),
     *("agent/metrics", "agent/metrics?format=prometheus", "agent/mesh/sidecars"),
+    "internal/cluster",
 )
 #: Changes of the members, which would change the term. They name no server that exists.
 _OF_MEMBERS = (
