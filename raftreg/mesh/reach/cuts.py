@@ -156,11 +156,11 @@ class Reach:
 
         `reached` has the pairs of service and datacenter of all paths.
         """
-        service = upstream.service
+        service, is_own = upstream.service, self.routing.directory.is_own
         gaps = tuple(
             Gap(
                 Place(service, "", name, Instances(service)),
-                Cause.OWN_NAME if name == fold(self.datacenter) else Cause.NO_EFFECT,
+                Cause.OWN_NAME if is_own(name, self.datacenter) else Cause.NO_EFFECT,
             )
             for name in self.routing.named_datacenters(service)
             if (fold(service), name) not in reached

@@ -79,8 +79,8 @@ class Routing:
     def named_datacenters(self, service: str) -> list[str]:
         """Return the other datacenters in the redirect and the failovers of a service.
 
-        If there is none, a place with only the setting `datacenter` counts, as far as another
-        datacenter has the same setting: the writer has probably meant that one.
+        If there is none although datacenters are joined, a place that only names this one counts:
+        the writer has probably meant another.
         """
         resolver = self.entries.resolver(service)
         if resolver is None:
@@ -92,11 +92,9 @@ class Routing:
         )
         names = (fold(place.get("Datacenter") or "") for place in places)
         others = {name for name in names if not self.directory.is_own(name, self._datacenter)}
-        own = fold(self._datacenter)
-        is_shared = any(fold(peer.setting) == own for peer in self.directory.peers.values())
-        if not others and is_shared and own != self.directory.name:
+        if not others and self.directory.peers:
             bare = (it for it in places if not (it.get("Service") or it.get("ServiceSubset")))
-            others = {own} & {fold(place.get("Datacenter") or "") for place in bare}
+            others = {fold(place.get("Datacenter") or "") for place in bare} - {""}
         return sorted(others)
 
     def _paths(self, chain: Chain) -> Iterator[Path]:

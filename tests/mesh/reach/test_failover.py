@@ -65,9 +65,10 @@ def test_no_call_gets_to_the_failover(resolver):
     assert found.fact == "The resolver of api names east without effect: no call is routed there."
 
 
-def test_the_setting_that_both_datacenters_share_is_not_the_other_one():
-    (found,) = problems(Rig(), API, SIDECAR, Failover={"*": {"Datacenters": ["dc1"]}})
-    assert found.fact == "The resolver of api names dc1 without effect: that is this datacenter."
+@pytest.mark.parametrize("own", ["dc1", "west"])
+def test_a_failover_only_to_this_datacenter(own):
+    (found,) = problems(Rig(), API, SIDECAR, Failover={"*": {"Datacenters": [own]}})
+    assert found.fact == f"The resolver of api names {own} without effect: that is this datacenter."
     assert "raftreg datacenter list" in found.remedy
     assert problems(Rig(), API, SIDECAR, Failover={"*": {"Datacenters": ["dc1", "east"]}}) == []
     local = {"Targets": [{"Datacenter": "dc1", "ServiceSubset": "v1"}]}
