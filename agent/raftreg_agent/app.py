@@ -198,7 +198,9 @@ class AgentApp:
 
     def _add_problems(self) -> None:
         self.local.problems.add_source(partial(self.servers.problems, self.settings.node))
-        self.local.problems.add_source(partial(host_problems, self.local, self.view))
+        self.local.problems.add_source(
+            partial(host_problems, self.local, self.view, join=lambda: self.servers.seeds)
+        )
         self.local.problems.add_source(self._rights.problems)
         self.local.problems.add_source(HeldTokens(self.local, lambda: self.view.acl).problems)
         self.local.problems.add_source(partial(narrowed_tokens, self.access))

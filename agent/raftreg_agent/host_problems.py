@@ -16,6 +16,7 @@ from raftreg.errors import NoLeader
 from raftreg.model import SERVER_SERVICE
 from raftreg.problems import Problem, disk_problems
 from raftreg.remote.view.catalog_view import CatalogView
+from raftreg.wording import listed
 from raftreg_agent.access.host_rights import (
     agent_token_remedy,
     program_remedy,
@@ -33,7 +34,11 @@ _READ_THE_LOG: Final = "The logs of this process and of the servers tell more."
 
 
 def host_problems(
-    local: LocalAgent, view: CatalogView | None = None, *, why_no_leader: Callable[[], str] = str
+    local: LocalAgent,
+    view: CatalogView | None = None,
+    *,
+    why_no_leader: Callable[[], str] = str,
+    join: Callable[[], list[str]] = list,
 ) -> Iterator[Problem]:
     """Yield the problems of a host, causes before their effects.
 
@@ -41,12 +46,13 @@ def host_problems(
         local: Its agent.
         view: Its copy of the catalog; None in a server.
         why_no_leader: Returns why this server can have no leader; "" if it can, and in an agent.
+        join: Returns the present `join` of an agent.
     """
     cause = (
         _no_leader(why_no_leader())
         or _not_admitted(local)
         or _token_refused(local, view)
-        or _cut_off(local, view)
+        or _cut_off(local, view, join)
     )
     if cause is not None:
         yield cause
@@ -130,7 +136,9 @@ def _token_refused(local: LocalAgent, view: CatalogView | None) -> Problem | Non
     return Problem("token_refused", f"{fact}{effect}.", agent_token_remedy(local), public=True)
 
 
-def _cut_off(local: LocalAgent, view: CatalogView | None) -> Problem | None:
+def _cut_off(
+    local: LocalAgent, view: CatalogView | None, join: Callable[[], list[str]] = list
+) -> Problem | None:
     """Return why the lease is lost, or why changes do not reach the registry."""
     lease, syncs, node = local.lease, local.registrar.outage, local.node.name
     if lease.failing and not lease.held:
@@ -138,11 +146,12 @@ def _cut_off(local: LocalAgent, view: CatalogView | None) -> Problem | None:
         if reason.startswith(NoLeader.TEXT):
             return _no_leader(reason.partition(": ")[2] or "an election is in progress")
         if view is not None and not view.address:
+            named = f" ({listed(join())})" if join() else ""
             return Problem(
                 "no_server",
                 f"{node} reaches no server ({reason}): {_NOT_FOUND}, and changes are refused.",
                 "Check that the servers run and serve their API on the network (`client`). "
-                "Check `join`, TLS and the firewall of this host.",
+                f"Check `join`{named}, TLS and the firewall of this host.",
                 public=True,
             )
         fact = f"The lease of {node} is not renewed ({reason}): {_NOT_FOUND}."

@@ -208,7 +208,14 @@ class ServerFinder:
             self._join = urls
             self._known.learn(())
             self._known.reached = found
+        else:
+            log.warning("join_not_reached", join=sorted(urls), consequence="the servers stay")
         self._apply()
+
+    @property
+    def seeds(self) -> list[str]:
+        """URLs of the present `join`."""
+        return sorted(self._known.seeds)
 
     async def run(self) -> None:
         """Call `look` every `LOOK_EVERY_S`, keep a reserve, and save the list, until cancelled."""

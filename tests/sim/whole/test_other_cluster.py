@@ -99,6 +99,20 @@ def test_an_edited_join_moves_an_agent_unless_it_leads_to_the_same_cluster(world
     assert (cluster(world), refusals(world)) == ("production", [])
 
 
+def test_a_wrong_join_is_named(world):
+    join = [f"{world.staging.machine.address}:8300"]
+    with capture_logs() as logs:
+        world.spawn(lambda: world.agent.app.servers.use_join(join), world.agent)
+        world.run(8)
+    assert "join_not_reached" in [line["event"] for line in logs]
+    assert cluster(world) == "production"
+    for server in world.production:
+        server.kill()
+    world.run(15)
+    (problem,) = [it for it in world.agent.app.local.problems.all() if it.code == "no_server"]
+    assert join[0] in problem.remedy
+
+
 def test_a_deleted_list_moves_an_agent(world):
     restart(world, *world.production, world.staging)
     for host in (*world.production, world.agent):
