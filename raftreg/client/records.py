@@ -506,9 +506,11 @@ class RestoreReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
         server: Name of the server that has `UndoFile`.
         undo_file: Snapshot of the state before the restore; "" if none was saved.
         undo_error: Why none was saved.
+        took_tokens: The tokens of another cluster have replaced those of this one.
     """
 
     took_mesh_ca: bool = msgspec.field(name="TookMeshCA")
     server: str
     undo_file: str = ""
     undo_error: str = ""
+    took_tokens: bool = False

@@ -145,7 +145,7 @@ class Snapshots(Endpoints):
                 source = await in_thread(partial(source_of, state))
                 await self._context.reads.read_index()
                 last = self._last_part(request, source, found)
-                report = await self._save_present(last)
+                report = await self._save_present(last, source)
                 await self._replicate(state, last, actor_of(request))
         _log.info("snapshot_restored", **msgspec.structs.asdict(report))
         return Reply(msgspec.json.encode(report)) if "report" in query else Reply(b"", 200, TEXT)
@@ -175,9 +175,14 @@ class Snapshots(Endpoints):
             caller_until_ms=int(context.clock.wall() * 1000) + CALLER_MS,
         )
 
-    async def _save_present(self, last: RestoreChunk) -> RestoreReport:
+    async def _save_present(self, last: RestoreChunk, source: Source) -> RestoreReport:
         """Save the state for an undo. A failure is only reported: the restore may be its remedy."""
-        report = RestoreReport(took_mesh_ca=last.take_mesh_ca, server=self._context.settings.node)
+        has_tokens = self._context.machine.state.acl.is_on and bool(source.access.bootstrap_index)
+        report = RestoreReport(
+            took_mesh_ca=last.take_mesh_ca,
+            took_tokens=has_tokens and last.is_copy and not last.keep_acl,
+            server=self._context.settings.node,
+        )
         try:
             return replace(report, undo_file=str(await self._undo_files.save()))
         except RaftregError as error:

@@ -105,6 +105,7 @@ async def test_every_restore_can_be_undone_by_its_caller(cluster, query):
     status, report = await production.restore(await staging.save(), query)
     assert (status, await production.owner()) == (200, "staging")
     assert report["TookMeshCA"] is ("take-mesh-ca" in query)
+    assert report["TookTokens"] is ("keep-tokens" not in query)
     source = staging if report["TookMeshCA"] else production
     assert production.machine.state.connect == source.machine.state.connect
     assert (production.machine.state.connect == before[1]) is not report["TookMeshCA"]
