@@ -317,6 +317,7 @@ class Lineage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         replaces: Ids of the former clusters and of their members, the newest first.
         addresses: Raft addresses of these members, the newest first.
         paused: Ids of the joins with other datacenters that an operator has not resumed since.
+        is_forced: The recovery undoes another one, so the size of that cluster does not count.
     """
 
     id: str = ""
@@ -324,6 +325,7 @@ class Lineage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     replaces: tuple[str, ...] = ()
     addresses: tuple[str, ...] = ()
     paused: tuple[str, ...] = ()
+    is_forced: bool = False
 
     def marks(self, members: Iterable[str]) -> tuple[str, ...]:
         """Return the ids of which any one in a `replaces` means this cluster.

@@ -39,7 +39,9 @@ from raftreg_cli.processes.survivor import Survivor
 )
 @click.option("--data-dir", metavar="DIR", help="Data directory, for a server without that file.")
 @click.option(
-    "--force", is_flag=True, help="Also if it is a cluster of one, to undo a mistaken recovery."
+    "--force",
+    is_flag=True,
+    help="Undo a mistaken recovery: outrank that cluster, also as a former cluster of one.",
 )
 @yes_option
 @with_output
@@ -70,7 +72,7 @@ def recover(
             )
             show(output, facts | {"recovered": False}, text)
             return
-        state, own_id = survivor.become_successor(), survivor.id_if_usable
+        state, own_id = survivor.become_successor(is_forced=force), survivor.id_if_usable
         process.run(check_cluster_is_lost(settings, state, survivor=own_id))
         click.echo(_plan(survivor), err=True)
         if not yes and not sys.stdin.isatty():

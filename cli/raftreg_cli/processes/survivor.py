@@ -59,13 +59,15 @@ class Survivor:
         """Id of the server if it can take part in its cluster as it is; otherwise ""."""
         return "" if self._bans else self.server.id
 
-    def become_successor(self) -> State:
+    def become_successor(self, *, is_forced: bool = False) -> State:
         """Turn the state in memory into that of the recovered cluster, and return it."""
         former = {each.id: each.address for each in self.members if each.id != self.server.id}
         if self.successor is not None:
             former[self.successor.cluster] = self.successor.address
         now_ms = int(SystemClock().wall() * 1000)
-        make_successor(self._machine.state, former, recovery_id=new_id(), now_ms=now_ms)
+        make_successor(
+            self._machine.state, former, recovery_id=new_id(), now_ms=now_ms, is_forced=is_forced
+        )
         return self._machine.state
 
     def write(self) -> None:

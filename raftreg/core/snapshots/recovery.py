@@ -34,7 +34,12 @@ _ADDRESSES_MAX: Final = 32
 
 
 def make_successor(
-    state: State, members: Mapping[str, str], *, recovery_id: str, now_ms: int
+    state: State,
+    members: Mapping[str, str],
+    *,
+    recovery_id: str,
+    now_ms: int,
+    is_forced: bool = False,
 ) -> None:
     """Give a state a new identity, lineage and index, end all sessions, and delay all locks.
 
@@ -45,6 +50,7 @@ def make_successor(
         members: Raft addresses of the lost cluster's servers, by id.
         recovery_id: A new random id.
         now_ms: Wall time.
+        is_forced: See `Lineage`.
     """
     former = lineage_of(state)
     marks = filter(None, (former.id, *members, *former.replaces))
@@ -54,6 +60,7 @@ def make_successor(
         replaces=tuple(dict.fromkeys(marks))[:_MARKS_MAX],
         addresses=tuple(dict.fromkeys((*members.values(), *former.addresses)))[:_ADDRESSES_MAX],
         paused=tuple(row.id for row in state.datacenters.values()),
+        is_forced=is_forced,
     )
     _begin(state, lineage, now_ms)
 

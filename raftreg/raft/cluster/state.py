@@ -196,7 +196,7 @@ class Cluster:
             return fields
         return fields | {
             "led": node.leader_id is not None,
-            "alone": len(node.configuration.servers) == 1,
+            "alone": len(node.configuration.servers) == 1 and not lineage.is_forced,
         }
 
     def _is_member(self) -> bool:

@@ -34,7 +34,8 @@ class Superseded(ConfigurationError):
         super().__init__(
             f"this server's cluster was replaced by a recovered one, of {successor.name} at "
             f"{successor.address}, so {data_dir} is never served again. Move that directory away, "
-            "and let this server join the recovered cluster; see docs/operations/recovery.md"
+            "and let this server join the recovered cluster. If that recovery was a mistake, keep "
+            "the directory; see docs/operations/recovery.md"
         )
 
 

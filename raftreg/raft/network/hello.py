@@ -201,8 +201,9 @@ def lineage_in(hello: Mapping[str, Any]) -> Lineage:
 def succession(own: Mapping[str, Any], theirs: Mapping[str, Any]) -> Succession | None:
     """Compare the lineages in two hellos; None for one cluster, and for unrelated ones.
 
-    Of two recoveries of one cluster, one with several members outranks one with a single member,
-    and then the later one the earlier one. A cluster without a leader stops no rival.
+    Of two recoveries of one cluster, one with several members or a forced one outranks one with a
+    single member, and then the later one the earlier one. A cluster without a leader stops no
+    rival.
     """
     ours, other = lineage_in(own), lineage_in(theirs)
     if ours.id == other.id or not (ours.replaces or other.replaces):

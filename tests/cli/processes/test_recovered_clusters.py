@@ -249,6 +249,21 @@ async def test_of_two_recoveries_the_later_one_stays(servers: Servers) -> None:
     await servers.put("a", "new")
 
 
+async def test_a_forced_recovery_outranks_a_larger_mistaken_one(servers: Servers) -> None:
+    """The servers of the mistaken one start again, as after a reboot."""
+    backup = servers.back_up("a")
+    await servers.kill("a", "b", "c")
+    servers.wipe("b", "c")
+    await _restore(servers, "b", backup)
+    await servers.start("b", "c")
+    await servers.have_voters("b", "c")
+    await servers.kill("b", "c")
+    assert (await _recover(servers, "a", "--yes", "--force")).exit_code == 0
+    await servers.start("a", "b", "c")
+    await _are_stopped(servers, "b", "c")
+    await servers.put("a", "new")
+
+
 async def test_a_forgotten_restore_does_not_stop_the_cluster(servers: Servers) -> None:
     """A server loses its disk and restores the old backup, while the others are down."""
     backup = servers.back_up("a")
