@@ -135,7 +135,7 @@ async def _whose(call: Call, saved: ClusterJson | None) -> str:
 def _consequences(report: RestoreReport) -> Iterator[str]:
     """Yield what a restore has changed besides the data, and the way back."""
     if report.took_tokens:
-        yield "Its tokens have replaced those here. To copy only data, go back and use --keep-tokens."
+        yield "Its tokens have replaced those here. For only data, go back and use --keep-tokens."
     if report.took_mesh_ca:
         yield "The CA and the trust domain of the mesh are now those of the snapshot."
     if report.undo_file:
