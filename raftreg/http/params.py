@@ -113,12 +113,14 @@ def query_from(text: str) -> Query:
     Raises:
         InvalidRequest: It has too many fields.
     """
-    repeats = len(text) <= QUERY_KEPT_CHARS and "index=" not in text
+    repeats = len(text) <= QUERY_KEPT_CHARS and "index=" not in text and "cas=" not in text
     return _queries[text] if repeats else _query(text)
 
 
 def _query(text: str) -> Query:
     """Parse a query string; see `query_from` for the error."""
+    if len(text) < QUERY_FIELDS_MAX and "%" not in text and "+" not in text:
+        return Query([field.partition("=")[::2] for field in text.split("&") if field])
     try:
         pairs = parse_qsl(text, keep_blank_values=True, max_num_fields=QUERY_FIELDS_MAX)
     except ValueError as error:

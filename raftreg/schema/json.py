@@ -2,7 +2,9 @@
 
 Long values are encoded in `pieces`. In such a value an iterator stands for a list whose rows are
 made on demand, and `Members` for an object. Either may yield None instead of a row: that is left
-out, and lets the caller pause.
+out, and lets the caller pause. `Groups` is a list that is encoded many rows at a time.
+
+msgspec encodes structs, and writes their bytes as base64.
 """
 
 from __future__ import annotations
@@ -30,13 +32,27 @@ class Members(NamedTuple):
     pairs: Iterable[tuple[str, Any] | None]
 
 
+class Groups(NamedTuple):
+    """A list whose rows are made on demand, in groups. Each group is small, and not empty."""
+
+    groups: Iterable[list[msgspec.Struct]]
+
+
+def _struct(value: object) -> orjson.Fragment:
+    """Encode a value that orjson does not know. Raise TypeError if it is no struct."""
+    if not isinstance(value, msgspec.Struct):
+        raise TypeError
+    return orjson.Fragment(msgspec.json.encode(value))
+
+
 def dumps(value: object, *, pretty: bool = False) -> bytes:
     """Encode a value. `pretty` indents by four spaces and adds a line feed, as Consul does.
 
     Raises:
         TypeError: The value has no JSON form.
     """
-    return prettified(orjson.dumps(value)) if pretty else orjson.dumps(value)
+    data = orjson.dumps(value, _struct)
+    return prettified(data) if pretty else data
 
 
 def prettified(data: bytes) -> bytes:
@@ -53,13 +69,24 @@ def pieces(value: object, *, pretty: bool = False) -> Iterator[bytes]:
 
 def _pieces(value: Any, newline: bytes) -> Iterator[bytes]:
     """Encode a value. `newline` is a line feed with the value's indentation; b"" for one line."""
+    if isinstance(value, Groups):
+        return _groups(value.groups, newline)
     if isinstance(value, Members):
         return _items(value.pairs, b"{}", newline, skips=True)
     if isinstance(value, dict) and _is_long(value):
         return _items(value.items(), b"{}", newline, skips=False)
     if isinstance(value, list | tuple | Iterator) and not _is_flat(value):
         return _items(value, b"[]", newline, skips=isinstance(value, Iterator))
-    return iter((_indented(value, newline),))
+    return iter((_indented(orjson.dumps(value, _struct), newline),))
+
+
+def _groups(groups: Iterable[list[msgspec.Struct]], newline: bytes) -> Iterator[bytes]:
+    """Encode the rows of a list, a group at a time."""
+    before = b"["
+    for group in groups:
+        yield before + _indented(msgspec.json.encode(group), newline)[1 : -len(newline) - 1]
+        before = b","
+    yield newline + b"]" if before == b"," else b"[]"
 
 
 def _items(items: Iterable[Any], ends: bytes, newline: bytes, *, skips: bool) -> Iterator[bytes]:
@@ -76,7 +103,8 @@ def _items(items: Iterable[Any], ends: bytes, newline: bytes, *, skips: bool) ->
             yield start
             yield from _pieces(value, inner)
         else:
-            yield start + (_indented(value, inner) if newline else orjson.dumps(value))
+            data = orjson.dumps(value, _struct)
+            yield start + (_indented(data, inner) if newline else data)
         before = comma
     yield newline + ends[1:] if before is comma else ends
 
@@ -101,12 +129,11 @@ def _is_flat(value: Any) -> bool:
 def _has_many(value: Any) -> bool:
     if type(value) in (dict, list, tuple):
         return len(value) > _SHORT_MAX
-    return isinstance(value, Members | Iterator)
+    return isinstance(value, Members | Groups | Iterator)
 
 
-def _indented(value: object, newline: bytes) -> bytes:
-    """Encode a value at once; see `_pieces` for `newline`."""
-    data = orjson.dumps(value)
+def _indented(data: bytes, newline: bytes) -> bytes:
+    """Indent JSON; see `_pieces` for `newline`."""
     return prettified(data)[:-1].replace(b"\n", newline) if newline else data
 
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from urllib.parse import parse_qsl
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, RaftregError
-from raftreg.http.params import Consistency, Query, read_options
+from raftreg.http.params import Consistency, Query, query_from, read_options
 from raftreg.model import Status
 from raftreg.schema import json
 from raftreg.schema.catalog.checks import CheckKind, check_definition
@@ -230,3 +232,9 @@ def test_deep_nesting_is_refused() -> None:
     """A body can't exhaust a recursive reader."""
     with pytest.raises(InvalidRequest, match="Request decode failed"):
         json.loads(b"[" * 100 + b"]" * 100)
+
+
+@given(st.text("ab=&;%2+ é", max_size=12))
+def test_a_query_string_is_read_as_the_standard_library_reads_it(text: str) -> None:
+    found, wanted = query_from(text), Query(parse_qsl(text, keep_blank_values=True))
+    assert {name: found.all(name) for name in found} == {name: wanted.all(name) for name in wanted}

@@ -12,7 +12,7 @@ from raftreg.core.apply import apply
 from raftreg.core.commands import ConfigSet, Deregister, KVOp, KVVerb, Register
 from raftreg.http import reply
 from raftreg.model import Check, ConfigEntry, Node, ServiceInstance, Status
-from raftreg.server.kv import routes as kv_routes
+from raftreg.server.kv import json as kv_rows
 from tests.server.access_rig import MANAGEMENT, by, token, turn_on
 
 NARROW = """
@@ -77,6 +77,7 @@ def in_small_parts(monkeypatch):
     def begin():
         monkeypatch.setattr(slices, "SLICE_S", 0)
         monkeypatch.setattr(reply, "CHUNK_BYTES", 8)
+        monkeypatch.setattr(kv_rows, "GROUP_BYTES", 1)
 
     return begin
 
@@ -126,8 +127,8 @@ async def test_a_long_response_keeps_its_connection_usable(api, in_small_parts):
 async def test_an_export_is_rendered_as_fast_as_its_client_reads(api, monkeypatch):
     for number in range(200):
         apply(api.machine.state, KVOp(verb=KVVerb.SET, key=f"{number}", value=bytes(500_000)), 0)
-    rendered, render = [], kv_routes.kv_json
-    monkeypatch.setattr(kv_routes, "kv_json", lambda entry: rendered.append(entry) or render(entry))
+    rendered, render = [], kv_rows.kv_json
+    monkeypatch.setattr(kv_rows, "kv_json", lambda entry: rendered.append(entry) or render(entry))
     plain = {"Accept-Encoding": "identity"}
     async with api.http.get(f"{api.url}/v1/kv/?recurse", headers=plain):
         for _ in range(200):

@@ -1,4 +1,4 @@
-"""Fast routes that forward reads, writes and watches of keys. A server checks the permission."""
+"""Fast routes that forward requests for keys, and transactions. A server checks permissions."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ import msgspec
 import structlog
 
 from raftreg.errors import RaftregError
-from raftreg.http.fastpath.catalog import fast_options
+from raftreg.http.fastpath.catalog import fast_options, fast_query
 from raftreg.http.fastpath.gate import Spawn
 from raftreg.http.fastpath.head import request_id_in
 from raftreg.http.fastpath.reads import ReadContext
 from raftreg.http.fastpath.responses import INTERNAL_ERROR, PreparedResponse, prepared_error
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute
-from raftreg.http.params import Consistency, query_from
+from raftreg.http.params import Consistency, query_from, read_options
 from raftreg.remote.forwarding.first_attempts import FirstAttempt, Headers, ShortRequest
 from raftreg.remote.forwarding.forwarder import KV_PREFIX, Forwarder
 from raftreg.remote.forwarding.shared_reads import SharedRead
@@ -29,6 +29,8 @@ _OPTIONS: Final = {
     "PUT": frozenset({"dc", "cas", "flags", "acquire", "release", "ttl", "renew"}),
     "DELETE": frozenset({"dc", "cas"}),
 }
+_TXN_PATH: Final = "/v1/txn"
+_TXN_OPTIONS: Final = frozenset({"dc"})
 _WATCH_OPTIONS: Final = _OPTIONS["GET"] | {"index", "wait", "recurse", "keys", "separator"}
 
 _log = structlog.get_logger("raftreg_agent.key_routes")
@@ -61,17 +63,26 @@ class KeyRoutes:
 
     def endpoints(self) -> list[FastEndpoint]:
         """Return the endpoints for the router."""
-        return [
+        keys = [
             FastEndpoint(method.encode(), KV_PREFIX.encode(), partial(self._route, method))
             for method in _OPTIONS
         ]
+        return [*keys, FastEndpoint(b"PUT", _TXN_PATH.encode(), self._txn_route)]
 
     def _route(self, method: str, key: str, query: str) -> FastRoute | None:
-        options = fast_options(query, _OPTIONS[method], self._datacenter)
-        if options is None:
+        params = fast_query(query, _OPTIONS[method], self._datacenter)
+        if params is None:
             return self._watch_route(key, query) if method == "GET" else None
         target = f"{KV_PREFIX}{key}?{query}" if query else KV_PREFIX + key
-        return _KeyRoute(self, method, target, is_stale=options.consistency is Consistency.STALE)
+        is_stale = method == "GET" and read_options(params).consistency is Consistency.STALE
+        return _KeyRoute(self, method, target, is_stale=is_stale)
+
+    def _txn_route(self, rest: str, query: str) -> FastRoute | None:
+        if rest or fast_query(query, _TXN_OPTIONS, self._datacenter) is None:
+            return None
+        return _KeyRoute(
+            self, "PUT", f"{_TXN_PATH}?{query}" if query else _TXN_PATH, is_stale=False
+        )
 
     def _watch_route(self, key: str, query: str) -> FastRoute | None:
         query = query.replace("%2F", "/")  # the usual separator

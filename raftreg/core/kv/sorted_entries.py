@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
-from itertools import chain
-from operator import attrgetter
+from itertools import accumulate, chain
+from operator import add, attrgetter
 from typing import Final
 
 from raftreg.core.kv.key_ranges import KeyRange, prefix_range
@@ -87,6 +87,20 @@ class Selection:
                 block.newest = max(map(_INDEX, block.entries))
             index = max(index, block.newest)
         return index
+
+    def groups(self, text_bytes: int) -> Iterator[list[KVEntry]]:
+        """Yield the entries in groups of at most `BLOCK_MAX`; none is empty.
+
+        A group ends with the entry at which its keys and values reach the length `text_bytes`.
+        """
+        for block in self._blocks:
+            entries = block.entries
+            sizes = map(add, map(len, block.keys), map(len, map(_VALUE, entries)))
+            before, start = list(accumulate(sizes, initial=0)), 0
+            while start < len(entries):
+                stop = bisect_left(before, before[start] + text_bytes, start + 1)
+                yield entries[start:stop]
+                start = stop
 
     def names(self, prefix: str = "", separator: str = "") -> Iterator[str]:
         """Return the keys, or their distinct beginnings up to a separator.

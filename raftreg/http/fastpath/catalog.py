@@ -18,7 +18,7 @@ from raftreg.http.access.unreadable import unreadable_line
 from raftreg.http.fastpath.reads import Answer, ReadContext, ReadRoute
 from raftreg.http.fastpath.responses import PreparedResponse
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute
-from raftreg.http.params import ReadOptions, query_from, read_options
+from raftreg.http.params import Query, ReadOptions, query_from, read_options
 from raftreg.http.reads.catalog_queries import CatalogQuery, health_service_query, service_query
 from raftreg.http.reads.discovery import (
     CatalogSource,
@@ -58,13 +58,17 @@ def fast_options(text: str, allowed: frozenset[str], datacenter: str) -> ReadOpt
     Raises:
         RaftregError: An option is invalid.
     """
+    query = fast_query(text, allowed, datacenter)
+    return None if query is None else read_options(query)
+
+
+def fast_query(text: str, allowed: frozenset[str], datacenter: str) -> Query | None:
+    """Do the same for a write, which has none of the options of reads."""
     if not _QUERY.fullmatch(text):
         return None
     query = query_from(text)
-    if not allowed.issuperset(query):
-        return None
-    options = read_options(query)
-    return options if options.dc.lower() in ("", datacenter.lower()) else None
+    is_own = "dc" not in query or query["dc"].lower() in ("", datacenter.lower())
+    return query if is_own and allowed.issuperset(query) else None
 
 
 class CatalogRoute(ReadRoute):

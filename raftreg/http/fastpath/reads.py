@@ -300,10 +300,12 @@ def send_json(reads: ReadContext, label: str, method: str, caller: Caller, body:
     caller.reply(b"%b%bContent-Length: %d\r\n\r\n%b" % (_JSON_HEAD, date, len(body), body))
 
 
-def send_written(reads: ReadContext, label: str, caller: Caller, answer: PreparedResponse) -> None:
-    """Send the response to a PUT, and count it. See `send_response` for the arguments."""
+def send_written(
+    reads: ReadContext, label: str, caller: Caller, answer: PreparedResponse, method: str = "PUT"
+) -> None:
+    """Send the response to a write, and count it. See `send_response` for the arguments."""
     now_s = reads.now()
-    reads.meter.observe(label, "PUT", answer.status, now_s - caller.began_s)
+    reads.meter.observe(label, method, answer.status, now_s - caller.began_s)
     caller.reply(answer.at(reads.dates.at(now_s)), answer.tail)
 
 

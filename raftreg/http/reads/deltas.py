@@ -43,6 +43,7 @@ _SLACK_ROWS: Final = 32
 _EPOCH_CHARS: Final = 8
 
 Source = Any  # a stored row: compared to detect changes, and rendered to be sent
+Rendered = Mapping[str, Any] | msgspec.Struct  # its JSON object
 
 
 class DeltaQuery(msgspec.Struct, frozen=True):
@@ -62,7 +63,7 @@ class DeltaQuery(msgspec.Struct, frozen=True):
     key: Hashable
     topics: tuple[Topic, ...]
     find: Callable[[], tuple[int, Iterable[tuple[Hashable, Source] | None]]]
-    render: Callable[[Source], Mapping[str, Any]]
+    render: Callable[[Source], Rendered]
     holds: Callable[[Any], bool] | None = None
     view: str = ""
 
@@ -108,7 +109,7 @@ class _Snapshot:
     """
 
     def __init__(
-        self, at: Position, sources: list[Source], render: Callable[[Source], Mapping[str, Any]]
+        self, at: Position, sources: list[Source], render: Callable[[Source], Rendered]
     ) -> None:
         self.at = at
         self._size_bytes = 0
@@ -269,7 +270,7 @@ class DeltaFeed:
 def _difference(
     before: Mapping[Hashable, _Row],
     after: Mapping[Hashable, _Row],
-    render: Callable[[Source], Mapping[str, Any]],
+    render: Callable[[Source], Rendered],
     at: Position,
 ) -> Steps[_Delta | None]:
     """Render the changes between two results; None if a snapshot should be sent instead."""
@@ -288,7 +289,7 @@ def _difference(
 
 
 def _change(
-    old: Source | None, new: Source | None, render: Callable[[Source], Mapping[str, Any]]
+    old: Source | None, new: Source | None, render: Callable[[Source], Rendered]
 ) -> tuple[str, bytes]:
     """Return the list of a delta that a changed row belongs to, and its item there."""
     if old is None or new is None:
@@ -298,7 +299,7 @@ def _change(
     return "Changed", b'{"Old":%b,"New":%b}' % (_encoded(render(old)), _encoded(render(new)))
 
 
-def _encoded(row: Mapping[str, Any]) -> bytes:
+def _encoded(row: Rendered) -> bytes:
     """Encode a row.
 
     Raises:
@@ -316,7 +317,7 @@ def _selected(row: _Row | None) -> Source | None:
     return row.source if row is not None and row.is_selected else None
 
 
-def sse_event(kind: str, data: Mapping[str, Any], at: Position | None) -> bytes:
+def sse_event(kind: str, data: Rendered, at: Position | None) -> bytes:
     """Format a server-sent event (WHATWG HTML, "Server-sent events").
 
     Args:

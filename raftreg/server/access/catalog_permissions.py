@@ -23,7 +23,6 @@ from raftreg.core.commands import (
     CheckOp,
     Deregister,
     KVOp,
-    KVVerb,
     NodeOp,
     Register,
     ServiceOp,
@@ -32,6 +31,7 @@ from raftreg.core.results import TxnItem
 from raftreg.http.access.permissions import Authorization
 from raftreg.model import Check, Node, ServiceInstance
 from raftreg.schema.servers import HTTP_META, HTTPS_META
+from raftreg.server.access.key_permissions import require_key
 
 # Attributes of an enum are slow in Python 3.11.
 READ, WRITE = Level.READ, Level.WRITE
@@ -154,7 +154,7 @@ class CatalogPermissions:
         """Check an operation of a transaction. A `get` needs nothing: see `finds`."""
         match operation:
             case KVOp():
-                _require_key(self._access, operation)
+                require_key(self._access, operation.verb, operation.key)
             case _ if operation.verb is CatalogVerb.GET:
                 pass
             case _ if operation.verb in _DELETES:
@@ -282,15 +282,3 @@ def _is_same(known: Node, row: Node) -> bool:
         create_index=known.create_index,
         modify_index=known.modify_index,
     )
-
-
-def _require_key(access: Authorization, operation: KVOp) -> None:
-    match operation.verb:
-        case KVVerb.GET | KVVerb.GET_TREE:
-            pass
-        case KVVerb.CHECK_INDEX | KVVerb.CHECK_SESSION | KVVerb.CHECK_NOT_EXISTS:
-            access.require(Resource.KEY, operation.key, READ)
-        case KVVerb.DELETE_TREE:
-            access.require_below(Resource.KEY, operation.key, WRITE)
-        case _:
-            access.require(Resource.KEY, operation.key, WRITE)

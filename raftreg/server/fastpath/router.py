@@ -10,11 +10,10 @@ from typing import Final
 from raftreg.core import reads as core_reads
 from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.core.changes import ACL, ALL, Topic
-from raftreg.core.kv.reserved_keys import is_reserved
 from raftreg.errors import NotProposed
-from raftreg.http.access.permissions import Authorization
+from raftreg.http.access.permissions import UNCHECKED, Authorization
 from raftreg.http.fastpath.access import FastAuthorizer
-from raftreg.http.fastpath.catalog import catalog_endpoints, fast_options
+from raftreg.http.fastpath.catalog import catalog_endpoints, fast_options, fast_query
 from raftreg.http.fastpath.gate import ReadGate, Spawn
 from raftreg.http.fastpath.reads import ReadContext, ReadRoute
 from raftreg.http.fastpath.responses import PreparedResponse
@@ -32,15 +31,19 @@ from raftreg.server.expiry.renewals import BATCH_EVERY_S
 from raftreg.server.expiry.routes import PATH as RENEW_PATH
 from raftreg.server.expiry.routes import RenewRoute
 from raftreg.server.fastpath.pings import ping_endpoints
-from raftreg.server.fastpath.writes import RegisterInstance, WriteKey
+from raftreg.server.fastpath.writes import RegisterInstance, WriteContext, WriteKey, WriteKeys
 from raftreg.server.handlers import Context
 from raftreg.server.kv.json import kv_json
+from raftreg.server.kv.operations import check_put, delete_operation, put_operation
 from raftreg.server.kv.routes import NOSNIFF, PREFIX, ROUTE, expires_in_header
+from raftreg.server.txn.routes import PATH as TXN_PATH
 
 #: Responses with larger values are not cached.
 KEPT_VALUE_BYTES_MAX: Final = 512
 _READ_OPTIONS: Final = frozenset({"stale", "consistent", "raw", "index", "wait", "dc"})
 _WRITE_OPTIONS: Final = frozenset({"dc"})
+_PUT_OPTIONS: Final = _WRITE_OPTIONS | {"cas", "flags", "acquire", "release", "ttl", "renew"}
+_DELETE_OPTIONS: Final = _WRITE_OPTIONS | {"cas"}
 #: Keys that need no decoding, and are below the length limit.
 _KEY = re.compile(r"[A-Za-z0-9._~!$&'()*+,;=:@/-]{1,1024}")
 
@@ -82,7 +85,7 @@ def server_router(
     renew = RenewRoute(shared, context, ReadGate(confirm, spawn, BATCH_EVERY_S), early)
     router = FastRouter(
         (
-            *_data_endpoints(shared, context, spawn, admission),
+            *_data_endpoints(WriteContext(shared, context, spawn, admission)),
             FastEndpoint(b"PUT", RENEW_PATH.encode("ascii"), renew.make),
             *ping_endpoints(shared, context),
             *catalog_endpoints(shared, reads, lambda _: True),
@@ -96,38 +99,57 @@ def server_router(
     return router
 
 
-def _data_endpoints(
-    shared: ReadContext, context: Context, spawn: Spawn, admission: Admission
-) -> tuple[FastEndpoint, ...]:
-    """Return the endpoints that read and write a key, and that register an instance."""
-    datacenter = context.settings.datacenter
-
-    def is_fast(key: str) -> bool:
-        return bool(_KEY.fullmatch(key)) and context.store.is_local(context.machine.state)
-
-    def read(key: str, text: str) -> FastRoute | None:
-        options = fast_options(text, _READ_OPTIONS, datacenter)
-        if options is None or not is_fast(key):
-            return None
-        raw = any(pair.partition("=")[0] == "raw" for pair in text.split("&"))
-        return ReadKey(shared, context, key, options, raw=raw)
-
-    def write(key: str, text: str) -> FastRoute | None:
-        options = fast_options(text, _WRITE_OPTIONS, datacenter)
-        if options is None or not is_fast(key) or is_reserved(key):
-            return None
-        return WriteKey(shared, context, key, spawn, admission)
-
-    def register(rest: str, text: str) -> FastRoute | None:
-        if rest or fast_options(text, _WRITE_OPTIONS, datacenter) is None:
-            return None
-        return RegisterInstance(shared, context, spawn, admission)
-
-    return (
-        FastEndpoint(b"GET", PREFIX.encode("ascii"), read),
-        FastEndpoint(b"PUT", PREFIX.encode("ascii"), write),
-        FastEndpoint(b"PUT", REGISTER_PATH.encode("ascii"), register),
+def _data_endpoints(writing: WriteContext) -> tuple[FastEndpoint, ...]:
+    """Return the endpoints that read and write keys, and that register an instance."""
+    makers = (
+        (b"GET", PREFIX, partial(_read_route, writing.shared, writing.context)),
+        (b"PUT", PREFIX, partial(_put_route, writing)),
+        (b"DELETE", PREFIX, partial(_delete_route, writing)),
+        (b"PUT", TXN_PATH, partial(_txn_route, writing)),
+        (b"PUT", REGISTER_PATH, partial(_register_route, writing)),
     )
+    return tuple(FastEndpoint(method, path.encode("ascii"), make) for method, path, make in makers)
+
+
+def _is_fast(context: Context, key: str) -> bool:
+    return bool(_KEY.fullmatch(key)) and context.store.is_local(context.machine.state)
+
+
+def _read_route(shared: ReadContext, context: Context, key: str, text: str) -> FastRoute | None:
+    options = fast_options(text, _READ_OPTIONS, context.settings.datacenter)
+    if options is None or not _is_fast(context, key):
+        return None
+    raw = any(pair.partition("=")[0] == "raw" for pair in text.split("&"))
+    return ReadKey(shared, context, key, options, raw=raw)
+
+
+def _put_route(writing: WriteContext, key: str, text: str) -> FastRoute | None:
+    params = fast_query(text, _PUT_OPTIONS, writing.context.settings.datacenter)
+    if params is None or not _is_fast(writing.context, key):
+        return None
+    check_put(UNCHECKED, key, params)  # the route checks the permission of each request
+    return WriteKey(writing, "PUT", partial(put_operation, key, params))
+
+
+def _delete_route(writing: WriteContext, key: str, text: str) -> FastRoute | None:
+    params = fast_query(text, _DELETE_OPTIONS, writing.context.settings.datacenter)
+    if params is None or not _is_fast(writing.context, key):
+        return None
+    operation = delete_operation(UNCHECKED, key, params)  # likewise
+    return WriteKey(writing, "DELETE", lambda _body: operation)
+
+
+def _txn_route(writing: WriteContext, rest: str, text: str) -> FastRoute | None:
+    context = writing.context
+    if rest or fast_query(text, _WRITE_OPTIONS, context.settings.datacenter) is None:
+        return None
+    return WriteKeys(writing) if context.store.is_local(context.machine.state) else None
+
+
+def _register_route(writing: WriteContext, rest: str, text: str) -> FastRoute | None:
+    if rest or fast_query(text, _WRITE_OPTIONS, writing.context.settings.datacenter) is None:
+        return None
+    return RegisterInstance(writing)
 
 
 def _forget(

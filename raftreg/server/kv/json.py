@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
-from base64 import b64encode
-from typing import NotRequired, TypedDict
+from typing import Annotated, Any, Final
 
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from raftreg.core.kv.sorted_entries import Selection
 from raftreg.durations import format_duration
 from raftreg.model import KVEntry
+from raftreg.schema.json import Groups
+
+#: Keys and values that are encoded in one step.
+GROUP_BYTES: Final = 64 * 1024
+#: Bytes or None. The type `bytes` would change the released schema, and so generated clients.
+_Value = Annotated[
+    Any, msgspec.Meta(extra_json_schema={"anyOf": [{"type": "string"}, {"type": "null"}]})
+]
 
 
-class KVJson(TypedDict):
+class KVJson(msgspec.Struct, gc=False):
     """A key.
 
     `Value` is base64. `Session` is present while the key is locked, `TTL` if it has one.
@@ -18,25 +29,27 @@ class KVJson(TypedDict):
     LockIndex: int
     Key: str
     Flags: int
-    Value: str | None
+    Value: _Value
     CreateIndex: int
     ModifyIndex: int
-    Session: NotRequired[str]
-    TTL: NotRequired[str]
+    Session: str | UnsetType = UNSET
+    TTL: str | UnsetType = UNSET
 
 
 def kv_json(entry: KVEntry) -> KVJson:
     """Return a key for /v1/kv."""
-    out: KVJson = {
-        "LockIndex": entry.lock_index,
-        "Key": entry.key,
-        "Flags": entry.flags,
-        "Value": b64encode(entry.value).decode("ascii") if entry.value else None,
-        "CreateIndex": entry.create_index,
-        "ModifyIndex": entry.modify_index,
-    }
-    if entry.session is not None:
-        out["Session"] = entry.session
-    if entry.ttl_ms:
-        out["TTL"] = format_duration(entry.ttl_ms / 1000)
-    return out
+    return KVJson(
+        entry.lock_index,
+        entry.key,
+        entry.flags,
+        entry.value or None,
+        entry.create_index,
+        entry.modify_index,
+        UNSET if entry.session is None else entry.session,
+        format_duration(entry.ttl_ms / 1000) if entry.ttl_ms else UNSET,
+    )
+
+
+def kv_list_json(entries: Selection) -> Groups:
+    """Return a list of keys, whose rows are made on demand."""
+    return Groups(list(map(kv_json, group)) for group in entries.groups(GROUP_BYTES))

@@ -7,41 +7,44 @@ from collections.abc import Hashable, Iterator
 from urllib.parse import unquote_to_bytes
 
 from aiohttp import web
-from msgspec.structs import replace
 
 from raftreg.core import reads
-from raftreg.core.access.rights import Level, Resource
-from raftreg.core.commands import KVOp, KVVerb
-from raftreg.core.kv.reserved_keys import check_not_reserved
+from raftreg.core.access.rights import Resource
+from raftreg.core.commands import KVOp
 from raftreg.core.kv.sorted_entries import Selection
 from raftreg.core.reads import Found
-from raftreg.core.results import Outcome
-from raftreg.core.sessions import permits
-from raftreg.durations import format_duration, parse_duration
-from raftreg.errors import InvalidRequest, TooLarge
-from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, authorization_of
+from raftreg.durations import format_duration
+from raftreg.errors import InvalidRequest
+from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.operation import BYTES, DATACENTER, Flag, Param, Unsigned, operation
-from raftreg.http.params import NO_QUERY, Query, ReadOptions, parse_uint, query_from, read_options
+from raftreg.http.params import NO_QUERY, Query, ReadOptions, query_from, read_options
 from raftreg.http.reads.delta_streams import wants_events
 from raftreg.http.reads.deltas import DeltaQuery
 from raftreg.http.reads.discovery import read_head_fields
-from raftreg.http.reply import FALSE, TEXT, TRUE, Reply, header, json_reply, wants_gzip
-from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, KVEntry
-from raftreg.schema.fields import Duration, key_ttl_ms_of
+from raftreg.http.reply import TEXT, Reply, header, json_reply, wants_gzip
+from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
+from raftreg.schema.fields import Duration
 from raftreg.schema.json import dumps, pieces
 from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
-from raftreg.server.kv.json import KVJson, kv_json
-from raftreg.server.writes import write_head
+from raftreg.server.kv.json import KVJson, kv_json, kv_list_json
+from raftreg.server.kv.operations import (
+    check_key,
+    check_put,
+    delete_operation,
+    pause_s,
+    put_operation,
+    write_response,
+)
 from raftreg.slices import awaited, then
 
 PREFIX = "/v1/kv/"
 ROUTE = "/v1/kv/{key}"  #: name of the route in metrics
 #: Remaining TTL of a key, as a Go duration. Responses with several keys do not have it.
 EXPIRES_IN_HEADER = "X-Raftreg-Expires-In"
-#: Keys and values of a prefix up to which its watchers share one response.
+#: Keys and values of a prefix up to which its readers share one response.
 SHARED_BYTES_MAX = 4 * 1024 * 1024
-#: Pause before the refusal of a delayed permit: Consul's Go client retries without one.
-DELAYED_PERMIT_PAUSE_S = 1.0
+#: Length of a row in a response, besides its key and value.
+_ROW_BYTES = 100
 NOSNIFF = b"X-Content-Type-Options: nosniff\r\n"
 
 
@@ -93,7 +96,7 @@ class KV(Endpoints):
         self, request: web.Request, reading: ReadRequest, key: str, *, raw: bool
     ) -> Reply:
         """Return one key, or with `raw` its value only; 404 if it does not exist."""
-        _check_key(key)
+        check_key(key)
         reading.require(Resource.KEY, key)
         found = await reading.find(reads.topics_kv(key), lambda _: self._context.store.key(key))
         head = reading.head(found.index)
@@ -109,20 +112,22 @@ class KV(Endpoints):
     async def _tree(self, request: web.Request, reading: ReadRequest, prefix: str) -> Reply:
         """Return all keys with a prefix; 404 if there are none.
 
-        Blocking queries share the encoded body, unless it is very long.
+        Callers with equal rights share the encoded body until a key changes, unless it is long.
         """
         found = await self._find_tree(reading, prefix)
         entries, pretty = found.value, reading.options.pretty
         if not entries:
             return Reply(b"", 404, TEXT, reading.head(found.index))
-        is_shared = reading.options.index and entries.text_bytes <= SHARED_BYTES_MAX
-        if not is_shared or reading.access is not UNCHECKED:
-            return reading.reply(found.index, map(kv_json, entries))
+        rows = kv_list_json(entries)
+        # One change wakes all watchers, so they share a body with any number of rows.
+        rows_bytes = 0 if reading.options.index else _ROW_BYTES * len(entries)
+        if entries.text_bytes + rows_bytes > SHARED_BYTES_MAX:
+            return reading.reply(found.index, rows)
         head = reading.head(found.index)
         body = self._context.reads.rendered.body(
-            ("kv-tree", prefix, pretty),
+            ("kv-tree", prefix, pretty, reading.access.key),
             found.index,
-            lambda: pieces(map(kv_json, entries), pretty=pretty),
+            lambda: pieces(rows, pretty=pretty),
             gzip=wants_gzip(request),
         )
         return await awaited(then(body, lambda made: Reply(made.data, head=head + made.head)))
@@ -198,20 +203,9 @@ class KV(Endpoints):
     async def put(self, request: web.Request) -> Reply:
         """Write a key; false if a condition (`?cas`, `?acquire`, `?release`) does not hold."""
         key, params = split_target(request, PREFIX)
-        _check_key(key)
-        authorization_of(request).require(Resource.KEY, key, Level.WRITE)
-        check_not_reserved(key)
-        _check_conflicts(params, ("cas", "acquire", "release"))
-        value = await read_value(request)
-        if "renew" in params:
-            outcome = await self._context.store.write(request, _renew_op(key, params, value))
-            # No index header: a renewal does not change the key's ModifyIndex.
-            return Reply(TRUE if outcome.result is True else FALSE)
-        op = _put_op(key, params, value)
-        outcome = await self._context.store.write(request, op)
-        if outcome.result is False and permits.takes_delayed(self._context.machine.state, op):
-            await asyncio.sleep(DELAYED_PERMIT_PAUSE_S)
-        return _write_reply(outcome)
+        check_put(authorization_of(request), key, params)
+        value = await read_body(request, KV_VALUE_BYTES_MAX)
+        return await self._write(request, put_operation(key, params, value))
 
     @operation(
         "Deletes a key, or all keys with a prefix",
@@ -227,23 +221,14 @@ class KV(Endpoints):
     async def delete(self, request: web.Request) -> Reply:
         """Delete a key, or all keys with a prefix (`?recurse`); false if `?cas` does not hold."""
         key, params = split_target(request, PREFIX)
-        _check_conflicts(params, ("recurse", "cas"))
-        access = authorization_of(request)
-        if "recurse" in params:
-            access.require_below(Resource.KEY, key, Level.WRITE)
-        else:
-            access.require(Resource.KEY, key, Level.WRITE)
-        check_not_reserved(key)
-        if "recurse" in params:
-            _check_length(key)
-            op = KVOp(verb=KVVerb.DELETE_TREE, key=key)
-        elif "cas" in params:
-            _check_key(key)
-            op = KVOp(verb=KVVerb.DELETE_CAS, key=key, index=_number(params, "cas"))
-        else:
-            _check_key(key)
-            op = KVOp(verb=KVVerb.DELETE, key=key)
-        return _write_reply(await self._context.store.write(request, op))
+        return await self._write(request, delete_operation(authorization_of(request), key, params))
+
+    async def _write(self, request: web.Request, op: KVOp) -> Reply:
+        outcome = await self._context.store.write(request, op)
+        if wait_s := pause_s(self._context.machine.state, op, outcome):
+            await asyncio.sleep(wait_s)
+        body, head = write_response(op, outcome)
+        return Reply(body, head=head)
 
 
 def expires_in_header(context: Context, entry: KVEntry) -> bytes:
@@ -254,92 +239,6 @@ def expires_in_header(context: Context, entry: KVEntry) -> bytes:
     ends_ms = context.machine.state.kv.deadlines[entry.key]
     left_ms = max(ends_ms - context.replica.cluster_time_ms(), 0)
     return header(EXPIRES_IN_HEADER, format_duration(left_ms / 1000))
-
-
-def _write_reply(outcome: Outcome) -> Reply:
-    return Reply(TRUE if outcome.result is True else FALSE, head=write_head(outcome))
-
-
-def _put_op(key: str, params: Query, value: bytes) -> KVOp:
-    """Return the operation for a PUT."""
-    if not params:
-        return KVOp(verb=KVVerb.SET, key=key, value=value)
-    op = KVOp(
-        verb=KVVerb.SET,
-        key=key,
-        value=value,
-        flags=_number(params, "flags"),
-        ttl_ms=_ttl_ms(params),
-    )
-    if "cas" in params:
-        return replace(op, verb=KVVerb.CAS, index=_number(params, "cas"))
-    for name, verb in (("acquire", KVVerb.LOCK), ("release", KVVerb.UNLOCK)):
-        if name in params:
-            return replace(op, verb=verb, session=params[name])
-    return op
-
-
-def _renew_op(key: str, params: Query, value: bytes) -> KVOp:
-    """Return the operation for a PUT with `?renew`.
-
-    Raises:
-        InvalidRequest: The request has a body or options that a renewal can't have.
-    """
-    _check_conflicts(params, ("renew", "acquire", "release", "flags"))
-    if value:
-        raise InvalidRequest("?renew keeps the value of the key: send no body")
-    index = _number(params, "cas")
-    if "cas" in params and not index:
-        raise InvalidRequest("?renew with ?cas=0: a missing key can't be renewed")
-    return KVOp(verb=KVVerb.RENEW, key=key, index=index, ttl_ms=_ttl_ms(params))
-
-
-def _ttl_ms(params: Query) -> int:
-    """Parse `?ttl` into milliseconds; 0 without it."""
-    text = params.get("ttl")
-    return 0 if text is None else key_ttl_ms_of(parse_duration(text), text)
-
-
-async def read_value(request: web.Request) -> bytes:
-    """Read the body of a write.
-
-    Raises:
-        TooLarge: It is over 512 KiB.
-    """
-    return await read_body(request, KV_VALUE_BYTES_MAX)
-
-
-def _number(params: Query, name: str) -> int:
-    """Return an unsigned number in the query string; 0 without it."""
-    text = params.get(name)
-    if text is None:
-        return 0
-    return parse_uint(text, f"Invalid {name} value {text[:32]!r}: it must be an unsigned number")
-
-
-def _check_key(key: str) -> None:
-    """Refuse an empty key (InvalidRequest) or one that is too long (TooLarge)."""
-    if not key:
-        raise InvalidRequest("Missing key name")
-    _check_length(key)
-
-
-def _check_length(key: str) -> None:
-    """Raise TooLarge for a long key.
-
-    A UTF-8 character has at most 4 bytes, so few keys are encoded.
-    """
-    if len(key) * 4 > KV_KEY_BYTES_MAX and len(key.encode()) > KV_KEY_BYTES_MAX:
-        raise TooLarge(f"Key name too long, max size: {KV_KEY_BYTES_MAX} bytes.")
-
-
-def _check_conflicts(params: Query, names: tuple[str, ...]) -> None:
-    """Refuse a request that has more than one of these parameters."""
-    if not params:
-        return
-    given = [name for name in names if name in params]
-    if len(given) > 1:
-        raise InvalidRequest(f"Conflicting flags: {', '.join(given)}")
 
 
 def split_target(request: web.Request, prefix: str) -> tuple[str, Query]:

@@ -6,13 +6,18 @@ from base64 import b64decode
 from binascii import Error as Base64Error
 from typing import TypeVar
 
+import msgspec
+
 from raftreg.core.access.rights import EVERYTHING, Level, Resource, Rights
 from raftreg.core.catalog.registration import MISSING_NODE
 from raftreg.core.commands import CatalogVerb, CheckOp, KVOp, KVVerb, NodeOp, ServiceOp, Txn
 from raftreg.core.kv.reserved_keys import check_not_reserved
 from raftreg.core.results import TxnResult, quoted
 from raftreg.core.txn import Operation
-from raftreg.errors import InvalidRequest, TooLarge
+from raftreg.decoding import JsonDecoder
+from raftreg.durations import parse_duration
+from raftreg.errors import InvalidRequest, RaftregError, TooLarge
+from raftreg.http.operation import Unsigned
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, Node
 from raftreg.schema.fields import Fields, key_ttl_ms_of
 from raftreg.server.catalog.json import check_row, node_row, service_row
@@ -38,9 +43,61 @@ class _Unfit(Exception):
     """
 
 
+class _UsualKV(msgspec.Struct, rename="pascal", forbid_unknown_fields=True, gc=False):
+    """An operation on a key, as client libraries spell it."""
+
+    verb: KVVerb
+    key: str
+    value: bytes | None = None
+    flags: Unsigned = 0
+    index: Unsigned = 0
+    session: str = ""
+    ttl: str | None = msgspec.field(default=None, name="TTL")
+
+
+class _UsualOperation(msgspec.Struct, rename="pascal", forbid_unknown_fields=True, gc=False):
+    """The object around `_UsualKV`. Consul's Go client sends null for the other kinds."""
+
+    kv: _UsualKV = msgspec.field(name="KV")
+    node: None = None
+    service: None = None
+    check: None = None
+
+
+_usual_decoder = JsonDecoder[list[_UsualOperation]](list[_UsualOperation])
+
+
 def is_read_only(command: Txn) -> bool:
     """Return whether a transaction changes nothing."""
     return all(operation.verb in _READ_VERBS for operation in command.operations)
+
+
+def key_operations(data: bytes, count_max: int) -> tuple[KVOp, ...] | None:
+    """Parse a body with valid operations on keys in the usual spelling; None for any other body.
+
+    The result is that of `operations_of`, which is much slower, but accepts all spellings and
+    explains all errors.
+    """
+    try:
+        items = _usual_decoder.decode(data)
+        return tuple(map(_usual_operation, items)) if len(items) <= count_max else None
+    except (msgspec.DecodeError, RaftregError, _Unfit):
+        return None
+
+
+def _usual_operation(item: _UsualOperation) -> KVOp:
+    """Check and convert an operation. Nobody reads the errors, so they lack its number."""
+    sent = item.kv
+    _check_key(sent.verb, sent.key, 0)
+    return KVOp(
+        verb=sent.verb,
+        key=sent.key,
+        value=_checked_value(sent.value, sent.key) if sent.value else b"",
+        flags=sent.flags,
+        index=sent.index,
+        session=sent.session,
+        ttl_ms=0 if sent.ttl is None else key_ttl_ms_of(parse_duration(sent.ttl), sent.ttl),
+    )
 
 
 def operations_of(
@@ -97,15 +154,7 @@ def _kv_operation(fields: Fields, number: int) -> KVOp:
     """Parse an operation on a key."""
     verb = _verb(KVVerb, fields, "KV")
     key = fields.text("Key")
-    if not key and verb not in _KEYLESS_VERBS:
-        raise _Unfit("Must provide key")
-    if verb not in _READ_VERBS:
-        try:
-            check_not_reserved(key)
-        except InvalidRequest as error:
-            raise _Unfit(error.message) from None
-    if len(key.encode()) > KV_KEY_BYTES_MAX:
-        raise TooLarge(f"operation {number}: Key name too long, max size: {KV_KEY_BYTES_MAX} bytes")
+    _check_key(verb, key, number)
     return KVOp(
         verb=verb,
         key=key,
@@ -115,6 +164,19 @@ def _kv_operation(fields: Fields, number: int) -> KVOp:
         session=fields.text("Session"),
         ttl_ms=_ttl_ms(fields, number),
     )
+
+
+def _check_key(verb: KVVerb, key: str, number: int) -> None:
+    """Refuse a key that is missing, reserved or too long."""
+    if not key and verb not in _KEYLESS_VERBS:
+        raise _Unfit("Must provide key")
+    if verb not in _READ_VERBS:
+        try:
+            check_not_reserved(key)
+        except InvalidRequest as error:
+            raise _Unfit(error.message) from None
+    if len(key.encode()) > KV_KEY_BYTES_MAX:
+        raise TooLarge(f"operation {number}: Key name too long, max size: {KV_KEY_BYTES_MAX} bytes")
 
 
 def _ttl_ms(fields: Fields, number: int) -> int:
@@ -137,6 +199,11 @@ def _value(fields: Fields, key: str, number: int) -> bytes:
         value = b64decode(fields.text("Value"), validate=True)
     except (Base64Error, ValueError):
         raise InvalidRequest(f"operation {number}: Value must be base64") from None
+    return _checked_value(value, key)
+
+
+def _checked_value(value: bytes, key: str) -> bytes:
+    """Return the value of a key. Raise TooLarge if it is over the limit."""
     if len(value) > KV_VALUE_BYTES_MAX:
         raise TooLarge(
             f'Value for key "{key[:64]}" is too large ({len(value)} > {KV_VALUE_BYTES_MAX} bytes)'

@@ -6,7 +6,7 @@ from aiohttp import web
 
 from raftreg.core import txn
 from raftreg.core.commands import Txn
-from raftreg.core.results import TxnItem, TxnResult
+from raftreg.core.results import TxnResult
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.authorizer import WaitingCaller
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, authorization_of
@@ -15,17 +15,18 @@ from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.discovery import read_head_bytes
 from raftreg.http.reply import Reply, value_reply
 from raftreg.http.request_options import options_of
-from raftreg.schema.catalog.json import Json, check_json, node_json, node_service_json
+from raftreg.schema import json
 from raftreg.server.access.permissions import require_by_state
 from raftreg.server.catalog.own_node import until_registered
 from raftreg.server.catalog.spelling import as_stored, respelled
-from raftreg.server.handlers import Endpoints
-from raftreg.server.kv.json import kv_json
+from raftreg.server.handlers import Endpoints, read_body
 from raftreg.server.txn.json import TxnBody, TxnJson
-from raftreg.server.txn.operations import is_read_only, operations_of
+from raftreg.server.txn.operations import is_read_only, key_operations, operations_of
+from raftreg.server.txn.responses import result_of, txn_response
 from raftreg.server.txn.visible import OperationsDenied, VisibleTxn
 from raftreg.server.writes import write_head
 
+PATH = "/v1/txn"
 #: Consul's extra fields in the response to a read-only transaction.
 _READ_META = {"Index": 0, "LastContact": 0, "KnownLeader": True, "ConsistencyLevel": ""}
 
@@ -35,7 +36,7 @@ class Transactions(Endpoints):
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
-        return [web.put("/v1/txn", self.run)]
+        return [web.put(PATH, self.run)]
 
     @operation(
         "Runs operations atomically: all take effect, or none",
@@ -53,10 +54,12 @@ class Transactions(Endpoints):
     async def run(self, request: web.Request) -> Reply:
         """Run a transaction. Status 200 with results, or 409 with errors."""
         options = options_of(request)
-        body = await self._json_body(request)
+        data = await read_body(request, self._context.settings.http.body_bytes_max)
         count_max = txn.operations_max(self._context.machine.state)
         access = authorization_of(request)
-        operations = operations_of(body, self._datacenter, count_max, access.rights)
+        operations = key_operations(data, count_max) or operations_of(
+            json.loads(data), self._datacenter, count_max, access.rights
+        )
         if isinstance(operations, TxnResult):
             return _answer(request, operations, b"", pretty=options.pretty)
         command = Txn(operations=operations)
@@ -107,33 +110,14 @@ class Transactions(Endpoints):
         else:
             outcome = await self._context.store.write(request, command)
             head = write_head(outcome)
-        result = outcome.result
-        if not isinstance(result, TxnResult):
-            raise TypeError(f"the result of a transaction is {type(result).__name__}")
-        return result, head, reads
+        return result_of(outcome), head, reads
 
 
 def _answer(
     request: web.Request, result: TxnResult, head: bytes, *, pretty: bool, reads: bool = False
 ) -> Reply:
-    """Return the response: status 200 with results, or 409 with errors.
-
-    With `reads` it has the extra fields of a read-only transaction.
-    """
-    errors = [{"OpIndex": index, "What": what} for index, what in result.errors]
-    rows = map(_item_json, result.results)
-    body: Json = {"Results": rows if result.ok else None, "Errors": errors or None}
+    """Return the response. With `reads` it has the extra fields of a read-only transaction."""
+    status, body = txn_response(result, iter)
     if reads:
         body |= _READ_META
-    return value_reply(request, body, head, 200 if result.ok else 409, pretty=pretty)
-
-
-def _item_json(item: TxnItem) -> Json:
-    """Return the result of one operation. A service without its node's name, as in Consul."""
-    if item.kv is not None:
-        return {"KV": kv_json(item.kv)}
-    if item.node is not None:
-        return {"Node": node_json(item.node)}
-    if item.service is not None:
-        return {"Service": node_service_json(item.service)}
-    return {"Check": None if item.check is None else check_json(item.check)}
+    return value_reply(request, body, head, status, pretty=pretty)

@@ -81,12 +81,8 @@ class VisibleTxn:
     def result(self, access: Authorization, result: TxnResult) -> TxnResult:
         """Return the result of `command` as that of the whole transaction."""
         numbers = list(self._kept)
-        shown = (item for item in result.results if shows_item(access, item))
-        return replace(
-            result,
-            results=tuple(map(_for_guest, shown) if access.is_guest else shown),
-            errors=tuple(self._error(numbers[at], what) for at, what in result.errors),
-        )
+        errors = tuple(self._error(numbers[at], what) for at, what in result.errors)
+        return replace(shown_result(access, result), errors=errors)
 
     def _error(self, number: int, what: str) -> tuple[int, str]:
         """Return the error of an operation. A stand-in gets that of an empty registry."""
@@ -96,6 +92,12 @@ class VisibleTxn:
             assert isinstance(missing, TxnResult)
             what = missing.errors[0][1]
         return number, what
+
+
+def shown_result(access: Authorization, result: TxnResult) -> TxnResult:
+    """Return a result without the rows that the caller may not see."""
+    shown = (item for item in result.results if shows_item(access, item))
+    return replace(result, results=tuple(map(_for_guest, shown) if access.is_guest else shown))
 
 
 def _for_guest(item: TxnItem) -> TxnItem:

@@ -9,6 +9,7 @@ from yarl import URL
 from raftreg.config import AccessSettings, HttpLimits
 from raftreg.config.acl import AclTokens
 from raftreg.server.kv import routes as kv_routes
+from raftreg.server.txn import routes as txn_routes
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import Mood, running, servers, settings_for
 from tests.server.access_rig import MANAGEMENT, token, turn_on
@@ -44,6 +45,20 @@ REQUESTS = [
     ("DELETE", "k", b"", ADMIN),
     ("GET", "k", b"", ADMIN),
 ]
+SET = b'[{"KV":{"Verb":"set","Key":"k"}}]'
+#: Query strings, bodies and header fields.
+TRANSACTIONS = [
+    ("", SET, ADMIN),
+    ("?dc=dc1", SET, ADMIN | {"X-Raftreg-Request-Id": "p/2/1"}),
+    ("", SET.replace(b"set", b"cas"), ADMIN),
+    ("", SET.replace(b"set", b"get"), ADMIN),
+    ("", SET, {}),
+    ("", SET, {"X-Consul-Token": "unknown"}),
+    ("", b"[", ADMIN),
+    ("", SET + b" " * 60_000, ADMIN),
+    ("?stale", SET, ADMIN),
+    ("?dc=other", SET, ADMIN),
+]
 
 
 async def _results(session, *, has_default, fast_path):
@@ -55,8 +70,10 @@ async def _results(session, *, has_default, fast_path):
         async with running(agent_of(found, acl=acl, http=http)) as app:
             await app.view.ready.wait()
             results = []
-            for method, rest, body, headers in REQUESTS:
-                url = URL(f"http://{app.http_address}/v1/kv/{rest}", encoded=True)
+            sent = [(method, f"kv/{rest}", *more) for method, rest, *more in REQUESTS]
+            sent += [("PUT", f"txn{query}", *more) for query, *more in TRANSACTIONS]
+            for method, rest, body, headers in sent:
+                url = URL(f"http://{app.http_address}/v1/{rest}", encoded=True)
                 async with session.request(method, url, data=body, headers=headers) as answer:
                     varying = {"Date", "X-Consul-Index"}
                     fields = {k: k in varying or v for k, v in answer.headers.items()}
@@ -70,6 +87,7 @@ async def test_both_paths_answer_alike(session, has_default):
     assert fast == await _results(session, has_default=has_default, fast_path=False)
     assert fast[7][1] == (200 if has_default else 403)
     assert fast[16][3] == b"4"
+    assert [each[1] for each in fast[len(REQUESTS) :][:5]] == [200, 200, 409, 200, 409]
 
 
 async def test_frequent_requests_need_neither_the_client_nor_a_framework(session, monkeypatch):
@@ -80,8 +98,16 @@ async def test_frequent_requests_need_neither_the_client_nor_a_framework(session
             assert answer.status == 404
         monkeypatch.setattr(app._request_client, "request", Mock(side_effect=AssertionError))
         monkeypatch.setattr(kv_routes, "split_target", Mock(side_effect=AssertionError))
-        for method, path in (("PUT", "kv/k"), ("GET", "kv/k"), ("GET", "health/service/consul")):
-            async with session.request(method, f"{base}/{path}") as answer:
+        monkeypatch.setattr(txn_routes, "options_of", Mock(side_effect=AssertionError))
+        for method, path, body in (
+            ("PUT", "kv/k", b""),
+            ("PUT", "kv/k?cas=1", b""),
+            ("DELETE", "kv/k", b""),
+            ("PUT", "txn", SET),
+            ("GET", "kv/k", b""),
+            ("GET", "health/service/consul", b""),
+        ):
+            async with session.request(method, f"{base}/{path}", data=body) as answer:
                 assert answer.status == 200
                 assert int(answer.headers["X-Consul-Index"])
 
