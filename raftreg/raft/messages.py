@@ -7,110 +7,79 @@ first fields of a message before it reads the others.
 from __future__ import annotations
 
 import hashlib
-import math
-from collections.abc import Callable, Mapping
-from typing import Any
+import sys
+from collections.abc import Mapping
+from typing import Annotated, Any, Final
+
+import msgspec
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from raftreg.raft.errors import ProtocolViolation
 
-Check = Callable[[Any], bool]
-
-_U64_END = 1 << 64
-
-
-def _number(value: Any) -> bool:
-    return type(value) is int and 0 <= value < _U64_END
+#: msgpack has no integers above 64 bits.
+_Number = Annotated[int, Meta(ge=0)]
+_FLOAT_MAX: Final = sys.float_info.max
 
 
-def _maybe_number(value: Any) -> bool:
-    return value is None or _number(value)
+class _Times(Struct, array_like=True):
+    """The field that `contacts.py` describes. Later versions may add items."""
+
+    theirs: Annotated[float, Meta(ge=-_FLOAT_MAX, le=_FLOAT_MAX)]
+    ours: Annotated[float, Meta(le=_FLOAT_MAX)]
+    sync_s: Annotated[float, Meta(ge=0, le=_FLOAT_MAX)]
 
 
-def _flag(value: Any) -> bool:
-    return type(value) is bool
+class _Message(Struct, kw_only=True):
+    """Any message. Servers before version 0.4 do not send these fields."""
+
+    times: _Times | UnsetType = UNSET
+    time_ms: _Number | UnsetType = UNSET
 
 
-def _bytes(value: Any) -> bool:
-    return type(value) is bytes
+class _Typed(Struct):
+    type: str
 
 
-def _text(value: Any) -> bool:
-    return type(value) is str
+def _shape(fields: Mapping[str, Any]) -> type[Struct]:
+    """Return the type of a message with these required fields."""
+    names = {f"field_{at}": name for at, name in enumerate(fields)}  # "from" is a keyword
+    return msgspec.defstruct(
+        "Message", zip(names, fields.values(), strict=True), bases=(_Message,), rename=names
+    )
 
 
-def _message(value: Any) -> bool:
-    return type(value) is dict and _text(value.get("type"))
-
-
-def _entries(value: Any) -> bool:
-    return type(value) is list and all(map(_entry, value))
-
-
-def _entry(value: Any) -> bool:
-    if type(value) not in (list, tuple) or len(value) != 3:
-        return False
-    command, index, term = value
-    return type(command) is bytes and _number(index) and _number(term)
-
-
-def _snapshot_part(value: Any) -> bool:
-    """Return True for the next part of a snapshot, and for None: there is none to send now."""
-    if value is None:
-        return True
-    if type(value) is not list or len(value) != 4:
-        return False
-    part, first, last, name = value
-    return _bytes(part) and _flag(first) and _flag(last) and _text(name)
-
-
-def _times(value: Any) -> bool:
-    """Return True for the field that `contacts.py` describes."""
-    try:
-        theirs, ours, sync_s = value[:3]
-        return bool(math.isfinite(theirs) and ours < math.inf and 0 <= sync_s < math.inf)
-    except (TypeError, KeyError, ValueError):
-        return False
-
-
-_HEAD: Mapping[str, Check] = {"term": _number, "commit_index": _number}
-_APPEND: Mapping[str, Check] = {
-    **_HEAD,
-    "prevLogIdx": _maybe_number,
-    "prevLogTerm": _maybe_number,
-    "entries": _entries,
+_TERM: Final = {"term": _Number}
+_HEAD: Final = {**_TERM, "commit_index": _Number}
+_LOG_END: Final = {**_TERM, "last_log_index": _Number, "last_log_term": _Number}
+_APPEND: Final = _shape(
+    {
+        **_HEAD,
+        "prevLogIdx": _Number | None,
+        "prevLogTerm": _Number | None,
+        "entries": list[tuple[bytes, _Number, _Number]],
+    }
+)
+#: The next part of a snapshot: data, first, last, name. None: there is none to send now.
+_SNAPSHOT: Final = _shape({**_HEAD, "serialized": tuple[bytes, bool, bool, str] | None})
+_ANSWER: Final = _shape({"id": _Number, "payload": bytes})
+_REFUSAL: Final = _shape({"id": _Number, "code": str, "error": str})
+_SHAPES: Final = {
+    "next_node_idx": _shape({**_TERM, "next_node_idx": _Number, "reset": bool, "success": bool}),
+    "request_vote": _shape(_LOG_END),
+    "response_vote": _shape(_TERM),
+    "apply_command": _shape({"command": bytes}),
+    "timeout_now": _shape(_TERM),
+    "stale_term": _shape(_TERM),
+    "stalled": _shape(_TERM),
+    "pre_vote": _shape({**_LOG_END, "round": _Number}),
+    "pre_vote_reply": _shape({**_TERM, "round": _Number, "granted": bool}),
+    "read_ping": _shape({**_TERM, "sequence": _Number}),
+    "read_echo": _shape({**_TERM, "sequence": _Number}),
+    "read_request": _shape({"id": _Number}),
+    "read_reply": _shape({"id": _Number, "index": _Number | None}),
+    "relayed": _shape({"from": str, "to": str, "run": str, "to_run": str, "message": _Typed}),
+    "question": _shape({"id": _Number, "channel": str, "payload": bytes}),
 }
-_SNAPSHOT: Mapping[str, Check] = {**_HEAD, "serialized": _snapshot_part}
-_LOG_END: Mapping[str, Check] = {
-    "term": _number,
-    "last_log_index": _number,
-    "last_log_term": _number,
-}
-_FIELDS: Mapping[str, Mapping[str, Check]] = {
-    "next_node_idx": {
-        "term": _number,
-        "next_node_idx": _number,
-        "reset": _flag,
-        "success": _flag,
-    },
-    "request_vote": _LOG_END,
-    "response_vote": {"term": _number},
-    "apply_command": {"command": _bytes},
-    "timeout_now": {"term": _number},
-    "stale_term": {"term": _number},
-    "stalled": {"term": _number},
-    "pre_vote": {**_LOG_END, "round": _number},
-    "pre_vote_reply": {"term": _number, "round": _number, "granted": _flag},
-    "read_ping": {"term": _number, "sequence": _number},
-    "read_echo": {"term": _number, "sequence": _number},
-    "read_request": {"id": _number},
-    "read_reply": {"id": _number, "index": _maybe_number},
-    "relayed": {"from": _text, "to": _text, "run": _text, "to_run": _text, "message": _message},
-    "question": {"id": _number, "channel": _text, "payload": _bytes},
-}
-_ANSWER: Mapping[str, Check] = {"id": _number, "payload": _bytes}
-_REFUSAL: Mapping[str, Check] = {"id": _number, "code": _text, "error": _text}
-#: Fields that servers before version 0.4 do not send.
-_OPTIONAL: Mapping[str, Check] = {"times": _times, "time_ms": _number}
 
 
 def first_request_id(incarnation: str) -> int:
@@ -121,14 +90,13 @@ def first_request_id(incarnation: str) -> int:
     return int.from_bytes(hashlib.sha256(incarnation.encode()).digest()[:7])
 
 
-def _fields_of(message: Mapping[str, Any]) -> Mapping[str, Check]:
-    """Return the checks for a message by its type; empty for an unknown type."""
+def _shape_of(message: Mapping[str, Any]) -> type[Struct]:
     kind = message["type"]
     if kind == "append_entries":
         return _APPEND if "prevLogIdx" in message else _SNAPSHOT
     if kind == "answer":
         return _ANSWER if "payload" in message else _REFUSAL
-    return _FIELDS.get(kind, {})
+    return _SHAPES.get(kind, _Message)
 
 
 def check_fields(sender: str, message: Mapping[str, Any]) -> None:
@@ -137,11 +105,8 @@ def check_fields(sender: str, message: Mapping[str, Any]) -> None:
     Raises:
         ProtocolViolation: A field is missing or has a wrong type.
     """
-    for field, is_good in _fields_of(message).items():
-        if field not in message or not is_good(message[field]):
-            raise ProtocolViolation(
-                f"{message['type']} of {sender}: field {field!r} is missing or has a wrong type"
-            )
-    for field, is_good in _OPTIONAL.items():
-        if field in message and not is_good(message[field]):
-            raise ProtocolViolation(f"{message['type']} of {sender}: field {field!r} is invalid")
+    try:
+        # Without `builtin_types`, text in base64 would pass for bytes.
+        msgspec.convert(message, _shape_of(message), builtin_types=(bytes,))
+    except msgspec.ValidationError as error:
+        raise ProtocolViolation(f"{message['type']} of {sender}: {error}") from None

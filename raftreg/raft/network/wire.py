@@ -138,9 +138,9 @@ def decode_map(body: Octets) -> Message:
 
 
 def _require_str_keys(values: dict[Any, Any]) -> dict[Any, Any]:
-    for key in values:
-        if type(key) is not str:
-            raise WireError(f"map key is a {type(key).__name__}, not a str")
+    # `strict_map_key` has refused all other types.
+    if bytes in map(type, values):
+        raise WireError("map key is a bytes, not a str")
     return values
 
 
