@@ -1,9 +1,9 @@
-"""TCP or TLS connection between two servers: handshake, decoding and batched writes of frames.
+"""TCP or TLS connection between two servers: handshake, decoding and sending of frames.
 
 `Connection` is the `asyncio.Protocol` below `PeerTransport` (`transport.py`). It handles bytes,
 limits and the handshake, and passes payloads to its owner; the owner decides which connections to
 keep. It is a protocol instead of a pair of streams, because a frame is then handled in the call
-that delivers its last byte, and all frames of one event loop iteration leave in one `write`.
+that delivers its last byte.
 """
 
 from __future__ import annotations
@@ -120,8 +120,6 @@ class Connection(asyncio.Protocol):
         self._clock = clock
         self._transport: asyncio.Transport | None = None
         self._abort_timer: asyncio.TimerHandle | None = None
-        self._pending: list[bytes] = []
-        self._pending_bytes = 0
         self._written_bytes = 0
         self._drained_bytes = 0
         self._had_backlog = False
@@ -152,9 +150,7 @@ class Connection(asyncio.Protocol):
     @property
     def buffered_bytes(self) -> int:
         """Number of written bytes that the kernel has not taken yet."""
-        if self._transport is None:
-            return self._pending_bytes
-        return self._pending_bytes + self._transport.get_write_buffer_size()
+        return 0 if self._transport is None else self._transport.get_write_buffer_size()
 
     # --- asyncio.Protocol
 
@@ -194,7 +190,6 @@ class Connection(asyncio.Protocol):
             self._abort_timer.cancel()
         if self.error is None:
             self.error = _error_of_loss(exc)
-        self._discard_pending()
         self._settle(self.error)
         self.closed.set_result(None)
         self._owner.lost(self)
@@ -210,13 +205,13 @@ class Connection(asyncio.Protocol):
         self._settle(None)
 
     def write(self, kind: Kind, body: bytes = b"") -> None:
-        """Queue a frame; it is sent at the end of this event loop iteration.
+        """Send a frame, or queue it while the socket takes no more.
 
         The queue has no limit: the owner checks `buffered_bytes` first. Does nothing before the
         handshake has succeeded and after the connection was closed.
         """
         if self._channel is not None and self.error is None:
-            self._queue(self._channel.seal(kind, body))
+            self._send(self._channel.seal(kind, body))
 
     def note_progress(self) -> None:
         """Treat a shrinking send buffer as a sign of life of a slow peer.
@@ -242,7 +237,6 @@ class Connection(asyncio.Protocol):
         """Send queued frames and no further ones; give the peer a second to close its end."""
         if self.error is not None:
             return
-        self._flush()
         self.error = error
         self._settle(error)
         if self._transport is not None and not self.closed.done():
@@ -250,7 +244,6 @@ class Connection(asyncio.Protocol):
 
     def abort(self, error: RaftregError) -> None:
         """Close at once and drop queued frames."""
-        self._discard_pending()
         if self.error is None:
             self.error = error
             self._settle(error)
@@ -294,27 +287,14 @@ class Connection(asyncio.Protocol):
 
     def _send_handshake(self) -> None:
         for payload in self._handshake.outgoing:
-            self._queue(LENGTH.pack(len(payload)) + payload)
+            self._send(LENGTH.pack(len(payload)) + payload)
         self._handshake.outgoing.clear()
 
-    def _queue(self, frame: bytes) -> None:
-        """Queue a frame, and send the queue at the end of this event loop iteration."""
-        if not self._pending:
-            self._loop.call_soon(self._flush)
-        self._pending.append(frame)
-        self._pending_bytes += len(frame)
-        self._written_bytes += len(frame)
-
-    def _flush(self) -> None:
-        """Pass all queued frames to the socket in one write."""
-        if not self._pending or self._transport is None or self.error is not None:
-            return
-        frames, self._pending, self._pending_bytes = self._pending, [], 0
-        self._transport.write(frames[0] if len(frames) == 1 else b"".join(frames))
-
-    def _discard_pending(self) -> None:
-        self._pending.clear()
-        self._pending_bytes = 0
+    def _send(self, frame: bytes) -> None:
+        """Pass a frame to the socket, unless the connection is closing."""
+        if self._transport is not None and self.error is None and not self._transport.is_closing():
+            self._written_bytes += len(frame)
+            self._transport.write(frame)
 
     def _settle(self, error: RaftregError | None) -> None:
         """Resolve `established`, unless it is resolved."""
