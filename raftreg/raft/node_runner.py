@@ -12,6 +12,7 @@ import structlog
 from raftreg.clock import Clock
 from raftreg.raft.errors import DiskFailure
 from raftreg.raft.node import RaftNode
+from raftreg.raft.ticks import Tick
 
 log = structlog.get_logger(__name__)
 
@@ -21,7 +22,7 @@ class NodeRunner:
 
     Args:
         clock: Source of time.
-        after_tick: Called after each tick of the node.
+        after_tick: Called after each whole tick of the node.
 
     Attributes:
         node: The node; set by `start`.
@@ -42,8 +43,7 @@ class NodeRunner:
         self._waits: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = math.inf
-        self._tick_scheduled = False
-        self._needs_full_tick = False
+        self._part: Tick | None = None  #: of the tick that is scheduled
 
     def start(self, node: RaftNode) -> None:
         """Run a node from now on; `wake` starts the first tick."""
@@ -78,15 +78,12 @@ class NodeRunner:
         """Return monotonic seconds."""
         return self._clock.monotonic()
 
-    def wake(self) -> None:
-        """Tick the node in the next iteration of the event loop."""
-        self._needs_full_tick = True
-        self.wake_reads()
-
-    def wake_reads(self) -> None:
-        """Do the same, but `RaftNode.tick_reads` is enough."""
-        if not self._tick_scheduled and self.running:
-            self._tick_scheduled = True
+    def wake(self, part: Tick = Tick.ALL) -> None:
+        """Tick the node in the next iteration of the event loop, at least in this part."""
+        if self._part is not None:
+            self._part = max(self._part, part)
+        elif self.running:
+            self._part = part
             self._loop.call_soon(self._tick)
 
     def _tick(self) -> None:
@@ -94,16 +91,13 @@ class NodeRunner:
 
         Any exception stops the node.
         """
-        self._tick_scheduled = False
-        if not self.running:
+        part, self._part = self._part, None
+        if part is None or not self.running:
             return
         try:
-            if self._needs_full_tick:
-                self._needs_full_tick = False
+            if (due := self.node.tick_part(part)) is None:
                 due = self.node.tick()
                 self._after_tick()
-            else:
-                due = self.node.tick_reads()
         except Exception as error:  # noqa: BLE001 - after any error the state may be inconsistent
             self.fail(error)
             return

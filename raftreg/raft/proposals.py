@@ -6,6 +6,7 @@ Repeating a proposal is safe, because the replicated state detects it (`dedup.py
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -145,8 +146,10 @@ class ProposalQueue:
 
     def ready(self, now: float) -> bool:
         """True if a batch can be formed now."""
+        if not self._waiting:
+            return False
         most = _OVERLAPPING_MAX if now >= self._overlaps_at else self._in_flight_max
-        return bool(self._waiting) and len(self._in_flight) < most
+        return len(self._in_flight) < most
 
     def take_batch(
         self, now: float, leads_term: int | None, commit_s: float = 0.0
@@ -226,10 +229,10 @@ class ProposalQueue:
         pending = self._by_key.get(key)
         return pending is not None and not pending.proposed
 
-    def retry_due(self) -> float | None:
-        """Return the time to repeat the oldest batch; None if no batch is in flight."""
+    def retry_due(self) -> float:
+        """Return the time to repeat the oldest batch; infinite if no batch is in flight."""
         if not self._in_flight:
-            return None
+            return math.inf
         return min(batch.expected_at for batch in self._in_flight) + self._retry_s
 
     def requeue(self) -> None:

@@ -41,6 +41,7 @@ from raftreg.raft.storage.disk import measure
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.real_disk import RealDisk
 from raftreg.raft.storage.snapshots import SnapshotStore
+from raftreg.raft.ticks import Tick, tick_after
 
 log = structlog.get_logger(__name__)
 
@@ -341,7 +342,7 @@ class Replica:
         """Process the end of a sync."""
         if self.runner.running:
             self.node.log_durable()
-            self.runner.wake()
+            self.runner.wake(Tick.ENTRIES)
 
     def _on_message(self, sender: str, message: dict[str, Any]) -> None:
         """Process a message of a peer. An invalid one is counted, logged and dropped."""
@@ -351,9 +352,8 @@ class Replica:
             received = self._detours.receive(sender, message)
             if received and not self._peer_requests.receive(*received):
                 self.node.receive(*received)
-                if self.node.is_about_reads(received[1]):
-                    self.runner.wake_reads()
-                    return
+                self.runner.wake(tick_after(received[1]))
+                return
         except ProtocolViolation as violation:
             self.node.metrics.protocol_violations_total += 1
             log.warning("message_dropped", peer=sender, reason=violation.message)
@@ -420,7 +420,7 @@ class Replica:
                 future.set_result(result)
 
         key = self.node.propose(command, done, request_id=request_id, in_term=in_term, load=load)
-        self.runner.wake()
+        self.runner.wake(Tick.ENTRIES)
 
         timers = self._start_timeouts(key, done, timeout_s)
         try:
@@ -508,7 +508,7 @@ class Replica:
                 future.set_result(index)
 
         self.node.read(done)
-        self.runner.wake_reads()
+        self.runner.wake(Tick.READS)
         timer = loop.call_later(timeout_s, done, None)
         try:
             index = await future
@@ -573,8 +573,9 @@ class Replica:
 
     def record_time(self) -> None:
         """See `ReplicaAPI.record_time`."""
-        self.node.record_time()
-        self.runner.wake()
+        if self.runner.running:
+            self.node.record_time()
+            self.runner.wake()
 
     def state_age_s(self) -> float:
         """See `ReplicaAPI.state_age_s`."""

@@ -57,6 +57,8 @@ PINNED = {
 #: Replaced by a method of the same private name in `Engine`: what calls them matters, not they.
 REPLACED = {
     "applyLogEntries",
+    "generateRaftTimeout",
+    "getCurrentLogIndex",
     "parseChangeClusterRequest",
     "sendNextNodeIdx",
     "tryLogCompaction",

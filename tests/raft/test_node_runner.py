@@ -13,7 +13,7 @@ async def test_an_error_after_a_tick_stops_the_node() -> None:
     """Otherwise the node would not be ticked again, and nobody would notice."""
     error = OSError("no space left on device")
     node: Any = Mock()
-    node.tick.return_value = 0.0
+    node.tick_part.return_value, node.tick.return_value = None, 0.0
     runner = NodeRunner(SystemClock(), after_tick=Mock(side_effect=error))
     runner.start(node)
     runner.wake()

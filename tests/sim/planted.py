@@ -26,10 +26,9 @@ def commit_not_clamped(patch: pytest.MonkeyPatch) -> None:
 
     def on_append(self: Engine, sender: str, message: Message) -> None:
         if message["term"] < self.term:
-            self._reply(sender, {"type": "stale_term", "term": self.term})
+            self._send(sender, {"type": "stale_term", "term": self.term})
             return
         self._deliver(sender, message)
-        self.disable_election_timer()
 
     patch.setattr(Engine, "_on_append", on_append)
 

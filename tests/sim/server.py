@@ -16,6 +16,7 @@ from raftreg.raft.snapshots.compaction import CompactionLimits
 from raftreg.raft.storage.disk import Space
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.snapshots import SnapshotStore
+from raftreg.raft.ticks import Tick, tick_after
 from tests.sim.network import Port
 from tests.sim.sim_disk import SimDisk, SimulatedCrash
 from tests.sim.states import Rare
@@ -252,7 +253,7 @@ class SimServer:
     def _on_durable(self, incarnation: int) -> None:
         if self.node is not None and self.runs(incarnation):
             self.node.log_durable()
-            self.poke()
+            self.poke(Tick.ENTRIES)
 
     # --- time
 
@@ -304,20 +305,16 @@ class SimServer:
         def take() -> None:
             if self.node is not None and self.runs(incarnation):
                 self.node.receive(source, message)
-                self.poke(reads_only=self.node.is_about_reads(message))
+                self.poke(tick_after(message))
 
         self.when_running(lambda: self.guarded(take))
 
-    def poke(self, *, reads_only: bool = False) -> None:
-        """Tick the node soon, or as `NodeRunner.wake_reads` does."""
-        if reads_only:
-            self.later(0.0, lambda: self.guarded(self._tick_reads))
-        else:
+    def poke(self, part: Tick = Tick.ALL) -> None:
+        """Tick the node soon, as `NodeRunner.wake` does."""
+        if part is Tick.ALL:
             self._tick(self.world.scheduler.now)
-
-    def _tick_reads(self) -> None:
-        if self.node is not None:
-            self._tick(max(self._world_time(self.node.tick_reads()), self.world.scheduler.now))
+        else:
+            self.later(0.0, lambda: self.guarded(lambda: self._run_tick(part)))
 
     def _tick(self, at: float) -> None:
         if self._tick_at <= at:
@@ -332,15 +329,19 @@ class SimServer:
 
         self.later(at - self.world.scheduler.now, run)
 
-    def _run_tick(self) -> None:
-        assert self.node is not None
-        self._tick_at = float("inf")
+    def _run_tick(self, part: Tick = Tick.ALL) -> None:
+        if self.node is None or (
+            part is not Tick.ALL and self._tick_at <= self.world.scheduler.now
+        ):
+            return  # the whole tick follows
         try:
-            due = self._world_time(self.node.tick())
+            if (due := self.node.tick_part(part)) is None:
+                self._tick_at = float("inf")
+                due = self.node.tick()
         except (OSError, DiskFailure, SimulatedCrash):
             self.world.invariants.observe(self)  # it may have committed before
             raise
-        self._tick(max(due, self.world.scheduler.now + 0.00005))
+        self._tick(max(self._world_time(due), self.world.scheduler.now + 0.00005))
 
     def guarded(self, step: Callable[[], None]) -> None:
         """Run a step of the node; end the process if the disk has failed."""

@@ -17,6 +17,7 @@ from raftreg.raft.cluster.membership import Configuration
 from raftreg.raft.errors import ProtocolViolation
 from raftreg.raft.node import Timing
 from raftreg.raft.snapshots.compaction import CompactionLimits
+from raftreg.raft.ticks import Tick
 from tests.sim.invariants import Invariants
 from tests.sim.network import SimNetwork
 from tests.sim.scheduler import Scheduler, Violation
@@ -107,7 +108,7 @@ class World:
         if in_term is not None:
             self.invariants.only_in_term[command] = in_term
         key = node.propose(command, done, request_id=request_id, in_term=in_term)
-        server.poke()
+        server.poke(Tick.ENTRIES)
 
         def give_up() -> None:
             waits = server.node is node and not answered
@@ -136,7 +137,7 @@ class World:
                 self.invariants.read_answered(name, must_see, answer[0])
 
         node.read(done)
-        server.poke(reads_only=True)
+        server.poke(Tick.READS)
         return answer
 
     # --- the world's hand

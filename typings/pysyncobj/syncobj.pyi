@@ -31,7 +31,6 @@ class SyncObj:
     def transferLeadership(
         self, node: Node | None = ..., callback: Callable[[Any, int], None] | None = ...
     ) -> None: ...
-    def _applyCommand(self, command: bytes, callback: Any, commandType: int | None = ...) -> None: ...
     # Private names that raftreg/raft/engine.py uses.
     _SyncObj__otherNodes: set[Node]
     _SyncObj__readonlyNodes: set[Node]
@@ -47,7 +46,6 @@ class SyncObj:
     _SyncObj__newAppendEntriesTime: float
     _SyncObj__noopIDx: int | None
     _SyncObj__votedForNodeId: str | None
-    _SyncObj__transferInProgress: bool
     _SyncObj__serializer: Any
     _SyncObj__transport: Any
     def _SyncObj__sendAppendEntries(self) -> None: ...

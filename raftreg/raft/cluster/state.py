@@ -332,7 +332,7 @@ class Cluster:
     # --- membership and leader
 
     def observe(self) -> bool:
-        """Follow a change of the configuration or leader; called after each tick of the node.
+        """Follow a change of the configuration or leader; called after each whole tick of the node.
 
         Returns:
             True if the configuration has changed or was committed: this server's hello differs,

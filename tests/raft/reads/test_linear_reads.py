@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Any, cast
 
@@ -76,7 +77,7 @@ def test_one_echo_of_three_is_asked_for_and_enough() -> None:
     assert rig.begin(10.0) == ["b"]
     rig.echo("b", 1)
     assert rig.read == [7]
-    assert rig.reads.due() is None
+    assert rig.reads.due() == math.inf
 
 
 def test_a_silent_peer_costs_a_moment_once() -> None:

@@ -14,6 +14,7 @@ from raftreg.raft.cluster.membership import Configuration
 from raftreg.raft.node import Network, RaftNode
 from raftreg.raft.replica import Replica
 from raftreg.raft.storage.journal import DurableJournal
+from raftreg.raft.ticks import Tick
 from raftreg.server.machine import RegistryMachine
 from tests.sim.invariants import Invariants
 from tests.sim.log_model import Entry
@@ -157,6 +158,14 @@ class WatchedReplica(Replica):
         super()._open_parts()
         self.witness.invariants.reads.watch(self.node)
         self.member.node = self.node
+        tick_part = self.node.tick_part
+
+        def observed(part: Tick) -> float | None:
+            due = tick_part(part)
+            self._observe()
+            return due
+
+        self.node.tick_part = observed  # type: ignore[method-assign]
 
     def _make_transport(self, server_id: str) -> Any:
         """Watch the journal from here on: it is open, and the node has not used it yet."""
