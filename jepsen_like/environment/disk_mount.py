@@ -354,7 +354,8 @@ class Control:
         if not files:
             raise LookupError(f"no durable byte in any file named {pattern[:80]!r}")
         path, number, size = rng.choice(files)
-        offset = rng.randrange(size)
+        # Zeros at the end are space for later records, and would get most of the flips.
+        offset = rng.randrange(len(self._model.read(number, 0, size).rstrip(b"\0")) or size)
         old, new = self._model.flip(number, offset, rng.randrange(8))
         self._injector.counts["flips"] += 1
         return {"file": path.lstrip("/"), "offset": offset, "old": old, "new": new, "size": size}

@@ -206,14 +206,16 @@ def _flip(folder: Path, kind: str, rng: Random) -> Flip:
     """
     path = rng.choice(_files(folder, kind))
     data = bytearray(path.read_bytes())
-    edge = min(EDGE_BYTES, len(data))
+    # The zeros after the records of a log would get most of the flips, and prove the same.
+    size = min(len(data), len(data.rstrip(b"\0")) + EDGE_BYTES // 2)
+    edge = min(EDGE_BYTES, size)
     where = rng.random()
     if where < EDGE_SHARE:
         offset = rng.randrange(edge)
     elif where < 2 * EDGE_SHARE:
-        offset = len(data) - 1 - rng.randrange(edge)
+        offset = size - 1 - rng.randrange(edge)
     else:
-        offset = rng.randrange(len(data))
+        offset = rng.randrange(size)
     old = data[offset]
     data[offset] = old ^ rng.randrange(1, 256)
     path.write_bytes(data)

@@ -26,7 +26,10 @@ def run_partial_ticks(lab: EnvelopeLab) -> list[str]:
                 message = decode_message(queue.pop(0))
                 assert tick_after(message) is Tick.ENTRIES
                 lab.nodes[target].receive(source, message)
-        asked += [name for name, node in lab.nodes.items() if node.tick_part(Tick.ENTRIES) is None]
+        for name, node in lab.nodes.items():
+            if node.tick_part(Tick.ENTRIES) is None:
+                asked.append(name)
+                node.tick()
         lab.scheduler.run_until(lab.scheduler.now)
     return asked
 

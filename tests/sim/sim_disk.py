@@ -17,6 +17,8 @@ from raftreg.raft.storage.disk import Disk, Done, Handle, check_name, temporary_
 CallLater: TypeAlias = Callable[[float, Callable[[], None]], object]
 
 SECTOR_BYTES = 512
+#: Few, so that short runs often reach their end.
+ZEROS_BYTES_MAX = 700
 
 
 class SimulatedCrash(BaseException):
@@ -44,6 +46,11 @@ class _File:
         self.synced_bytes = 0
         # Ranges that a failed sync left readable but clean: no later sync writes them.
         self.dropped: list[range] = []
+        # Size with the zeros that follow the data, now and at the last sync.
+        self.zeros_end = self.synced_zeros_end = 0
+
+    def content(self) -> bytearray:
+        return self.data.ljust(self.zeros_end, b"\0")
 
     def survivor(self, rng: random.Random, tears: Sequence[Tear]) -> _File:
         kept = _File()
@@ -54,6 +61,8 @@ class _File:
         tail = bytes(self.data[self.synced_bytes :])
         if tail:
             kept.data += _tear(tail, self.synced_bytes, rng, rng.choice(tears))
+        if self.zeros_end or self.synced_zeros_end:
+            kept.data = kept.data.ljust(rng.choice((self.zeros_end, self.synced_zeros_end)), b"\0")
         kept.synced_bytes = len(kept.data)
         return kept
 
@@ -84,8 +93,9 @@ def _tear_sectors(tail: bytes, offset: int, rng: random.Random) -> bytes:
 
 
 class _SimHandle:
-    def __init__(self, name: str, file: _File, epoch: int) -> None:
+    def __init__(self, name: str, file: _File, epoch: int, zeros_bytes: int) -> None:
         self.name = name
+        self.zeros_bytes = zeros_bytes
         self.file = file
         self.epoch = epoch
         self.open = True
@@ -96,6 +106,7 @@ class _SimHandle:
 
     def close(self) -> None:
         self.open = False
+        self.file.zeros_end = 0
 
 
 class SimDisk:
@@ -195,7 +206,9 @@ class SimDisk:
 
     def flip(self, name: str, offset: int, mask: int = 0x40) -> None:
         """Change bits of a byte, synced or not."""
-        self._files[name].data[offset] ^= mask
+        file = self._files[name]
+        file.data = file.data.ljust(offset + 1, b"\0")
+        file.data[offset] ^= mask
 
     def set_content(self, name: str, data: bytes) -> None:
         """Set the content of a file as if it had been synced."""
@@ -217,7 +230,7 @@ class SimDisk:
 
     def size(self, name: str) -> int:
         """See `Disk.size`."""
-        return len(self._file(name).data)
+        return len(self._file(name).content())
 
     def free_bytes(self) -> int:
         """See `Disk.free_bytes`. Bytes take space once they are synced."""
@@ -225,17 +238,19 @@ class SimDisk:
 
     def read(self, name: str, offset: int = 0, size_max: int = -1) -> bytes:
         """See `Disk.read`."""
-        data = self._file(name).data
+        data = self._file(name).content()
         return bytes(data[offset:] if size_max < 0 else data[offset : offset + size_max])
 
-    def open_append(self, name: str) -> Handle:
+    def open_append(self, name: str, zeros_bytes: int = 0) -> Handle:
         """See `Disk.open_append`."""
         check_name(name)
         if name not in self._files:
             self._step()
             self._files[name] = _File()
             self._directory_changed()
-        return _SimHandle(name, self._files[name], self._epoch)
+        file = self._files[name]
+        file.data, file.zeros_end = file.content(), 0
+        return _SimHandle(name, file, self._epoch, min(zeros_bytes, ZEROS_BYTES_MAX))
 
     def sync(self, handle: Handle, done: Done, after: bytes = b"") -> None:
         """See `Disk.sync`."""
@@ -243,10 +258,18 @@ class SimDisk:
         upto = len(own.file.data)
 
         def job() -> None:
+            if own.zeros_bytes and upto + len(after) > own.file.zeros_end:
+                own.file.zeros_end = upto + own.zeros_bytes
             self._sync_file(own.file, upto)
             own.file.data += after
 
         self._later(job, done)
+
+    def seal(self, handle: Handle, done: Done) -> None:
+        """See `Disk.seal`."""
+        own = self._own(handle)
+        own.zeros_bytes = own.file.zeros_end = 0
+        self.sync(handle, done)
 
     def sync_now(self, handle: Handle) -> None:
         """See `Disk.sync_now`."""
@@ -290,7 +313,7 @@ class SimDisk:
         """See `Disk.truncate`."""
         file = self._file(name)
         self._step()
-        del file.data[size:]
+        file.data, file.zeros_end = file.content()[:size], 0
         file.synced_bytes = min(file.synced_bytes, size)
         self._sync_file(file, len(file.data))
 
@@ -354,6 +377,7 @@ class SimDisk:
             file.dropped.append(range(file.synced_bytes, len(file.data)))
             raise
         file.synced_bytes = max(file.synced_bytes, min(upto, len(file.data)))
+        file.synced_zeros_end = file.zeros_end
         self.syncs += 1
 
     def _raise_fault(self) -> None:

@@ -85,8 +85,15 @@ class Disk(Protocol):
         """Read up to `size_max` bytes from `offset`; fewer only at the end of the file."""
         ...
 
-    def open_append(self, name: str) -> Handle:
-        """Open a file at its end. If it does not exist, create it, but not durably."""
+    def open_append(self, name: str, zeros_bytes: int = 0) -> Handle:
+        """Open a file at its end. If it does not exist, create it, but not durably.
+
+        Args:
+            name: Name of the file.
+            zeros_bytes: Up to this many zeros may follow the data until `seal` or `close`, and
+                after a crash. Data that overwrites them is synced without a commit of the file
+                system's journal, since size and blocks of the file stay the same.
+        """
         ...
 
     def sync(self, handle: Handle, done: Done, after: bytes = b"") -> None:
@@ -98,6 +105,10 @@ class Disk(Protocol):
             after: Bytes that are appended after the sync has succeeded and are not synced
                 themselves. Their presence proves that everything before them had reached the disk.
         """
+        ...
+
+    def seal(self, handle: Handle, done: Done) -> None:
+        """Like `sync`, and remove the zeros after the data durably."""
         ...
 
     def sync_now(self, handle: Handle) -> None:

@@ -463,15 +463,21 @@ def has_entries(disk: Disk) -> bool:
     Unlike `DurableJournal.open`, this writes nothing.
     """
     names = (name for name in disk.list() if segment.first_lsn_of(name) is not None)
-    records = (record for name in names for record in segment.SegmentReader(disk, name).records())
+    try:
+        return any(_has_entries(segment.SegmentReader(disk, name)) for name in names)
+    except segment.Damage:
+        return True
+
+
+def _has_entries(reader: segment.SegmentReader) -> bool:
     try:
         return any(
             record.kind == RecordKind.RESET
             or (record.kind == RecordKind.ENTRY and _ENTRY.unpack_from(record.payload)[0] > 1)
-            for record in records
+            for record in reader.records()
         )
-    except segment.Damage:
-        return True
+    except segment.Damage as damage:
+        return reader.bytes_before_zeros(damage.offset) > 0
 
 
 def _encode_hard_state(term: int, voted_for: str | None) -> bytes:

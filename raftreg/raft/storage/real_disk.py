@@ -10,6 +10,7 @@ import secrets
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self, TypeAlias, TypeVar
 
@@ -22,6 +23,7 @@ _T = TypeVar("_T")
 #: Enough for a new segment, a snapshot with its temporary file, a directory, and other threads.
 DESCRIPTORS_KEPT: Final = 8
 _NONE_LEFT: Final = frozenset({errno.EMFILE, errno.ENFILE})
+_NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 
 class DescriptorReserve:
@@ -81,13 +83,16 @@ class DescriptorReserve:
 
 
 class _RealHandle:
-    """O_APPEND descriptor with the bytes that wait for the next sync."""
+    """Descriptor at the end of a file's data, with the bytes that wait for the next sync."""
 
-    def __init__(self, name: str, fd: int, closed: Callable[[], None]) -> None:
+    def __init__(self, name: str, fd: int, closed: Callable[[], None], zeros_bytes: int) -> None:
         self.name = name
         self._fd = fd
         self._closed = closed
         self._buffer: list[bytes] = []
+        self._zeros_bytes = zeros_bytes
+        #: Ends of the data, and of the zeros that may follow it.
+        self._end = self._zeros_end = os.lseek(fd, 0, os.SEEK_END)
 
     def write(self, data: bytes) -> None:
         self._buffer.append(data)
@@ -99,20 +104,48 @@ class _RealHandle:
 
     def commit(self, parts: list[bytes], after: bytes = b"") -> None:
         """Write and sync `parts`, then write `after` without a sync. May run in another thread."""
+        start = self._end
         for part in parts:
             self._write_all(part)
+        # Zeros would be worth nothing to a few large batches, and double their writes.
+        if self._end + len(after) > self._zeros_end and 8 * (self._end - start) < self._zeros_bytes:
+            self._write_zeros()
         sync_data(self._fd)
         if after:
             self._write_all(after)
 
+    def seal(self, parts: list[bytes]) -> None:
+        """Remove the zeros for good, then `commit`."""
+        self._zeros_bytes = 0
+        self._remove_zeros()
+        self.commit(parts)
+
     def _write_all(self, data: bytes) -> None:
         view = memoryview(data)
         while view:
-            view = view[os.write(self._fd, view) :]
+            written = os.write(self._fd, view)
+            self._end += written
+            view = view[written:]
+
+    def _write_zeros(self) -> None:
+        """Write zeros after the data, as far as there is space for them."""
+        self._zeros_end = self._end + self._zeros_bytes
+        try:
+            os.pwrite(self._fd, bytes(self._zeros_bytes), self._end)
+        except OSError as error:
+            if error.errno not in _NO_SPACE:
+                raise
+
+    def _remove_zeros(self) -> None:
+        if self._zeros_end > self._end:
+            os.ftruncate(self._fd, self._end)
+            self._zeros_end = self._end
 
     def close(self) -> None:
-        fd, self._fd = self._fd, -1
-        if fd >= 0:
+        if self._fd >= 0:
+            with suppress(OSError):  # a crash leaves the zeros, too
+                self._remove_zeros()
+            fd, self._fd = self._fd, -1
             os.close(fd)
             self._closed()
 
@@ -253,15 +286,21 @@ class RealDisk:
             file.seek(offset)
             return file.read(size_max)
 
-    def open_append(self, name: str) -> Handle:
+    def open_append(self, name: str, zeros_bytes: int = 0) -> Handle:
         """See `Disk.open_append`."""
-        return self._open(name, os.O_APPEND)
+        return self._open(name, 0, zeros_bytes)
 
     def sync(self, handle: Handle, done: Done, after: bytes = b"") -> None:
         """See `Disk.sync`."""
         real = _own(handle)
         parts = real.take()
         self._log_worker.submit(lambda: real.commit(parts, after), done)
+
+    def seal(self, handle: Handle, done: Done) -> None:
+        """See `Disk.seal`."""
+        real = _own(handle)
+        parts = real.take()
+        self._log_worker.submit(lambda: real.seal(parts), done)
 
     def sync_now(self, handle: Handle) -> None:
         """See `Disk.sync_now`."""
@@ -339,9 +378,9 @@ class RealDisk:
     def _path(self, name: str) -> Path:
         return self._directory / check_name(name)
 
-    def _open(self, name: str, flag: int) -> _RealHandle:
+    def _open(self, name: str, flag: int, zeros_bytes: int = 0) -> _RealHandle:
         fd = self._open_fd(name, os.O_WRONLY | os.O_CREAT | flag)
-        return _RealHandle(name, fd, self._reserve.refill)
+        return _RealHandle(name, fd, self._reserve.refill, zeros_bytes)
 
     def _open_fd(self, name: str, flags: int) -> int:
         path = self._path(name)

@@ -14,6 +14,10 @@ bytes before it had reached the disk when it was written. The mark itself become
 next sync, or when the kernel writes it back. A segment is created as a whole (temporary file,
 fsync, rename, fsync of the directory), and its first content ends with a mark.
 
+**Zeros.** While a segment is written, zeros follow its records, and the next records overwrite
+them. They are removed durably before the next segment is created. After a crash they are a torn
+tail that held nothing.
+
 **Torn or corrupt?** A crash may leave the batch that was being written in any state; that batch was
 never acknowledged. Damage counts as a torn tail, which may be cut off, only in the last segment and
 only if both are true:
@@ -183,6 +187,10 @@ class SegmentReader:
             record = self._record(offset)
             yield record
             offset = record.end
+
+    def bytes_before_zeros(self, offset: int) -> int:
+        """Return the number of bytes from `offset` on, without the zeros at the end of the file."""
+        return len(self._disk.read(self.name, offset).rstrip(b"\0"))
 
     def damage_is_torn_tail(self, offset: int) -> str | None:
         """Decide whether the file may be cut at the damage at `offset`. The module states the rule.

@@ -32,6 +32,8 @@ SEGMENT_BYTES_MAX = 64 << 20
 BATCH_BYTES_MAX = 8 << 20
 #: Records that wait for the disk. Above this the disk is considered dead.
 UNSYNCED_BYTES_MAX = 256 << 20
+#: Zeros that are written ahead of the records at once; see `Disk.open_append`.
+ZEROS_BYTES = 128 << 10
 
 Replay: TypeAlias = Callable[[int, int, bytes], None]
 Preamble: TypeAlias = Callable[[], Iterable[tuple[int, bytes]]]
@@ -44,7 +46,8 @@ class Recovery(msgspec.Struct, frozen=True):
         created: There was no log; this one is new and empty.
         segments: Number of segment files read.
         records: Number of records replayed.
-        cut_bytes: Size of the torn tail that was cut off the last segment.
+        cut_bytes: Size of the torn tail that was cut off the last segment, without the zeros at
+            its end.
         cut_file: Name of that segment; "" if nothing was cut.
         cut_offset: Offset of the tail in bytes.
         cut_reason: Damage of the first record in the tail.
@@ -297,7 +300,7 @@ class Wal:
         if self._pending[0].place is _Place.FIRST_OF_SEGMENT:
             # The last mark of the old segment must be on disk before a new segment exists: only
             # then is any damage in an earlier segment known to be corruption.
-            self._disk.sync(self._active, self._on_sealed)
+            self._disk.seal(self._active, self._on_sealed)
         else:
             self._write_batch()
 
@@ -377,7 +380,7 @@ class Wal:
             return
         self._active.close()
         try:
-            self._active = self._disk.open_append(self._segments[-1].name)
+            self._active = self._disk.open_append(self._segments[-1].name, ZEROS_BYTES)
         except OSError as failure:
             self._fail(failure)
             return
@@ -451,7 +454,7 @@ class Wal:
         name = segment.segment_name(1)
         self._disk.write_durably(name, self._begin_segment(1, self._take_preamble()))
         self._segments = [_Segment(name, 1)]
-        self._active = self._disk.open_append(name)
+        self._active = self._disk.open_append(name, ZEROS_BYTES)
         self._durable_lsn = self._written_lsn
         self.recovery = Recovery(created=True)
 
@@ -527,16 +530,17 @@ class Wal:
         why_not = reader.damage_is_torn_tail(damage.offset)
         if why_not is not None:
             raise CorruptLog(reader.name, damage.offset, f"{damage.reason}; {why_not}")
-        self.recovery = Recovery(
-            cut_bytes=reader.size - damage.offset,
-            cut_file=reader.name,
-            cut_offset=damage.offset,
-            cut_reason=damage.reason,
-        )
+        if cut_bytes := reader.bytes_before_zeros(damage.offset):
+            self.recovery = Recovery(
+                cut_bytes=cut_bytes,
+                cut_file=reader.name,
+                cut_offset=damage.offset,
+                cut_reason=damage.reason,
+            )
 
     def _resume(self, name: str) -> None:
         """Continue the last segment, after making sure that all replayed data is on disk."""
-        if self.recovery.cut_bytes:
+        if self._disk.size(name) > self._offset:
             self._disk.truncate(name, self._offset)
         # After kill -9 the data may exist only in the page cache, and after a failed sync no later
         # sync would write its pages. Everything up to the last mark is on disk.
@@ -544,7 +548,7 @@ class Wal:
         self._disk.rewrite(name, self._last_mark, unproved)
         # The same applies to the names of segments and snapshots.
         self._disk.sync_directory()
-        self._active = self._disk.open_append(name)
+        self._active = self._disk.open_append(name, ZEROS_BYTES)
         self._planned_bytes = self._offset
         self._written_lsn = self._durable_lsn = self._lsn
         self._active.write(self._encode_mark())

@@ -61,6 +61,45 @@ def test_written_bytes_are_read_back_after_a_sync(disk: Disk) -> None:
     assert disk.size("a.seg") == 18
 
 
+@pytest.mark.parametrize("ending", ["seal", "close"])
+def test_small_writes_overwrite_zeros_that_go_at_the_end(disk: Disk, ending: str) -> None:
+    outcomes, sizes = Outcomes(), set()
+    handle = disk.open_append("a.seg", zeros_bytes=600)
+    for _ in range(100):
+        handle.write(b"record")
+        disk.sync(handle, outcomes.done, after=b"mark")
+        disk.wait_idle()
+        sizes.add(disk.size("a.seg"))
+    assert len(sizes) == 2
+    assert disk.read("a.seg") == (b"recordmark" * 100).ljust(max(sizes), b"\0")
+    if ending == "seal":
+        disk.seal(handle, outcomes.done)
+        disk.wait_idle()
+        assert disk.size("a.seg") == 1000
+    handle.close()
+    assert disk.read("a.seg") == b"recordmark" * 100
+    assert not any(outcomes.errors)
+
+
+def test_records_are_written_where_zeros_do_not_fit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_at = os.pwrite
+
+    def full(fd: int, data: bytes, offset: int) -> int:
+        write_at(fd, data[:50], offset)
+        raise OSError(errno.ENOSPC, "full")
+
+    monkeypatch.setattr(os, "pwrite", full)
+    disk = RealDisk.open(tmp_path, lambda _call: None)
+    handle = disk.open_append("a.seg", zeros_bytes=600)
+    handle.write(b"record")
+    disk.sync_now(handle)
+    handle.close()
+    assert disk.read("a.seg") == b"record"
+    disk.close()
+
+
 def test_operations_end_in_the_order_in_which_they_were_started(disk: Disk) -> None:
     """A file that is written later does not exist before an earlier sync has ended."""
     order: list[str] = []

@@ -14,7 +14,7 @@ from crc32c import crc32c
 
 from raftreg.raft.errors import CorruptLog
 from raftreg.raft.storage import segment
-from raftreg.raft.storage.journal import DurableJournal
+from raftreg.raft.storage.journal import DurableJournal, has_entries
 from raftreg.raft.storage.segment import SegmentReader
 from tests.raft.storage.storage_rig import Rig, filled
 from tests.raft.storage.storage_rig import fill as add
@@ -40,7 +40,13 @@ def written(batches: int = 10, segment_bytes: int = 1 << 20) -> Rig:
 
 def offsets(rig: Rig, name: str = FIRST) -> list[segment.Record]:
     """The records of a segment, marks included."""
-    return list(SegmentReader(rig.disk, name).records())
+    reader, found = SegmentReader(rig.disk, name), []
+    try:
+        found.extend(reader.records())
+    except segment.Damage as damage:
+        if reader.bytes_before_zeros(damage.offset):
+            raise
+    return found
 
 
 def entry_offset(rig: Rig, index: int) -> int:
@@ -171,7 +177,7 @@ def test_damage_in_an_earlier_segment_is_refused() -> None:
     assert caught.value.file == name
 
 
-@pytest.mark.parametrize("keep", [0, 2, 8, 9, 10, 40, 124])
+@pytest.mark.parametrize("keep", [0, 1, 9, 10, 40, 124])
 def test_record_that_the_end_of_the_file_cuts_is_torn(keep: int) -> None:
     """An incomplete record at the end of the last file is cut off and reported."""
     rig = written()
@@ -192,7 +198,7 @@ def test_tail_that_never_was_a_record_is_cut(tail: bytes) -> None:
     edit(rig, lambda data: data + tail)
     journal = rig.open()
     assert intact(journal)
-    assert journal.recovery.cut_bytes == len(tail)
+    assert journal.recovery.cut_bytes == (len(tail) if any(tail) else 0)
 
 
 def unproven_batch(count: int = 40) -> tuple[Rig, int]:
@@ -201,8 +207,8 @@ def unproven_batch(count: int = 40) -> tuple[Rig, int]:
     rig.open(1 << 20)
     first = ENTRIES + 1
     add(rig.journal, first, first + count - 1, term=1, size_bytes=100)
-    rig.settle()
-    edit(rig, lambda data: data[: -segment.MARK_BYTES])
+    rig.journal.close()
+    edit(rig, lambda data: data[: -segment.MARK_BYTES] + bytes(3000))
     return rig, first
 
 
@@ -224,6 +230,40 @@ def test_sector_that_was_never_written_is_a_torn_batch() -> None:
     assert journal[:ENTRIES] == filled(1, ENTRIES, term=1, size_bytes=100)
     assert ENTRIES + 5 <= journal.last_index < ENTRIES + 40
     assert journal.recovery.cut_bytes > 0
+
+
+@pytest.mark.parametrize("has_mark", [True, False])
+def test_zeros_after_the_records_change_the_verdict_on_no_flip_and_no_tear(has_mark: bool) -> None:
+    rig = Rig()
+    for first in (1, 3):
+        add(rig.journal, first, first + 1, term=1)
+        rig.settle()
+    rig.journal.close()
+    whole = rig.disk.read(FIRST)[: None if has_mark else -segment.MARK_BYTES]
+
+    def verdict(data: bytes) -> tuple[str, int]:
+        rig.disk.set_content(FIRST, data)
+        try:
+            return "opened", rig.open().last_index
+        except CorruptLog as error:
+            return "refused", error.offset
+
+    places = range(segment.HEADER_BYTES, len(whole))
+    damaged = [flip(at)(whole) for at in places] + [whole[:at] for at in places]
+    verdicts = [verdict(data) for data in damaged]
+    assert [verdict(data + bytes(2000)) for data in damaged] == verdicts
+    assert {kind for kind, _ in verdicts} == {"opened", "refused"}
+
+
+def test_the_zeros_of_a_killed_server_are_no_damage_and_no_entries() -> None:
+    rig = Rig()
+    add(rig.journal, 1, 1, term=1)
+    rig.settle()
+    rig.disk.kill()
+    assert rig.disk.read(FIRST).endswith(bytes(100))
+    assert not has_entries(rig.disk)
+    journal = rig.open()
+    assert (journal.last_index, journal.recovery.cut_bytes) == (1, 0)
 
 
 def test_image_of_a_record_inside_a_value_proves_nothing() -> None:
