@@ -11,6 +11,7 @@ is too old for the new level therefore cannot join at the same moment.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import cached_property
 
 import msgspec
 
@@ -21,7 +22,7 @@ from raftreg.raft.api import Server
 SERVERS_MAX = 32
 
 
-class Configuration(msgspec.Struct, frozen=True, omit_defaults=True):
+class Configuration(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
     """Servers of a cluster, in order of their ids, and its feature level."""
 
     servers: tuple[Server, ...] = ()
@@ -38,6 +39,10 @@ class Configuration(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def voters(self) -> frozenset[str]:
         """Return the ids of the servers that count for a majority."""
+        return self._voters
+
+    @cached_property
+    def _voters(self) -> frozenset[str]:
         return frozenset(server.id for server in self.servers if server.voter)
 
     def non_voters(self) -> frozenset[str]:
