@@ -201,6 +201,11 @@ class CallMachine:
         return self._timeouts
 
     @property
+    def is_alone(self) -> bool:
+        """Whether no other call to its upstream is open under its configuration."""
+        return self._generation.calls <= 1
+
+    @property
     def served_by(self) -> tuple[str, Instance]:
         """Name of the upstream and the instance whose response is being passed on."""
         assert self._assignment is not None

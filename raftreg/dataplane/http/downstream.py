@@ -40,6 +40,7 @@ REQUESTS_IN_A_ROW_MAX: Final = 64
 #: Bytes that are read and dropped after the last response; see `_end`.
 LINGER_BYTES_MAX: Final = 1024 * 1024 * 1024
 _LINGER_S_MAX: Final = 30.0  #: as `lingering_time` of nginx
+_LAST_HEAD_END: Final = b"connection: close\r\n\r\n"
 _METHOD_BEGINNINGS: Final = frozenset(bytes((char,)) for char in b"ABCDEFGHIJKLMNOPQRSTUVWXYZ\r")
 _EMPTY_LINES: Final = re.compile(rb"(?:\r\n)*+")
 
@@ -158,6 +159,7 @@ class DownstreamConnection(asyncio.Protocol):
         now: Returns monotonic seconds.
         policy: Policy of the listener.
         pools: Connections to instances.
+        soon: Calls a function after the reads of this turn of the event loop.
         source: Calling service; "" for a client without a verified identity.
         stall_s: Longest pause while a request body arrives.
         timer: Calls `active.deadline_reached`; between requests, ends an idle connection.
@@ -191,6 +193,7 @@ class DownstreamConnection(asyncio.Protocol):
         "now",
         "policy",
         "pools",
+        "soon",
         "source",
         "stall_s",
         "timer",
@@ -237,7 +240,9 @@ class DownstreamConnection(asyncio.Protocol):
         self.address = str(peer[0]) if isinstance(peer, tuple) and peer else ""
         self.source = self.policy.source(transport)
         self.datacenter = self.policy.datacenter(transport)
-        self.timer = DeadlineTimer(asyncio.get_running_loop(), self.now, self._deadline_reached)
+        loop = asyncio.get_running_loop()
+        self.soon = loop.call_soon
+        self.timer = DeadlineTimer(loop, self.now, self._deadline_reached)
         self.timer.set(self.now() + self._proxy.limits.head_s)
         if not self._proxy.opened(self):
             self._reject(TooManyConnections("this proxy has reached its limit of connections"))
@@ -304,6 +309,19 @@ class DownstreamConnection(asyncio.Protocol):
         """
         self.timer.set(self.now() + self._proxy.limits.upstream_wait_s)
         return self._proxy.await_upstream(name, self)
+
+    def respond(self, head: bytes, body: bytes, now_s: float) -> None:
+        """Write a whole response and end the active request, unless the client has disconnected.
+
+        Args:
+            head: The head, without `Connection` and without the empty line.
+            body: The body.
+            now_s: Monotonic seconds.
+        """
+        if self.active is not None:
+            close = self.closing
+            self.transport.write(head + (_LAST_HEAD_END if close else b"\r\n") + body)
+            self.request_finished(now_s, close=close)
 
     def request_finished(self, now_s: float, *, close: bool) -> None:
         """End the active request, whose response was written completely; start the next one.
@@ -385,7 +403,7 @@ class DownstreamConnection(asyncio.Protocol):
     # -- private -------------------------------------------------------------------------------
 
     def _wake(self) -> None:
-        asyncio.get_running_loop().call_soon(self._resume)
+        self.soon(self._resume)
 
     def _resume(self) -> None:
         if self.active is not None:
@@ -435,7 +453,7 @@ class DownstreamConnection(asyncio.Protocol):
                 left -= 1
                 if not left and self._buffer:
                     self._yielding = True
-                    asyncio.get_running_loop().call_soon(self._continue_after_yield)
+                    self.soon(self._continue_after_yield)
         finally:
             self._processing = False
 
@@ -560,7 +578,7 @@ class DownstreamConnection(asyncio.Protocol):
     def _reject(self, error: ProtocolError) -> None:
         """Send an error response, and close: the start of the next request is unknown."""
         head, body = bad_request(error, self.date())
-        self.transport.write(b"%bconnection: close\r\n\r\n%b" % (head, body))
+        self.transport.write(head + _LAST_HEAD_END + body)
         self._end()
 
     def _end(self) -> None:

@@ -1,14 +1,14 @@
 """Strict parser of header fields (RFC 9112, section 5). Pure.
 
 Lines end with CRLF only. A name is a token directly before its colon. A value has no control
-characters except tab. Folded lines are refused. Clients repeat most of their lines, so parsed lines
-are cached.
+characters except tab. Folded lines are refused. Clients repeat most of their lines, so frequent
+lines are cached.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Final, TypeVar
 
 import msgspec
@@ -16,6 +16,7 @@ import msgspec
 from raftreg.caches import KIB, MIB, Cache, Memo
 from raftreg.dataplane.http.errors import HeadTooLarge, ProtocolError
 from raftreg.dataplane.http.names import is_control
+from raftreg.dataplane.http.sampled_memo import SampledMemo
 
 #: Codec of names and values. It restores every byte, valid UTF-8 or not.
 CODEC: Final = ("utf-8", "surrogateescape")
@@ -45,23 +46,36 @@ class Field(msgspec.Struct, frozen=True, gc=False):
     control: bool
 
 
-def read_fields(block: bytes, fields_max: int) -> list[Field]:
+def read_fields(block: bytes, fields_max: int) -> tuple[bytes, list[Field]]:
     """Parse the fields of a head.
 
     Args:
         block: Bytes from the CRLF that ends the first line to the empty line, both included.
         fields_max: Limit on the number of fields.
 
+    Returns:
+        The lines of the control fields in normal form, and all other fields.
+
     Raises:
         ProtocolError: A line is not a valid header field.
         HeadTooLarge: There are more than `fields_max` fields.
     """
-    if len(block) <= 4:
-        return []
-    lines = block[2:-4].split(b"\r\n")
+    lines = block[2:-4].split(b"\r\n") if len(block) > 4 else ()
     if len(lines) > fields_max:
         raise HeadTooLarge(f"more than {fields_max} header fields")
-    return [_fields[line] for line in lines]
+    control_lines, others = b"", []
+    for line in lines:
+        field = _fields[line]
+        if field.control:
+            control_lines += field.line
+        else:
+            others.append(field)
+    return control_lines, others
+
+
+def read_lines(lines: bytes) -> list[Field]:
+    """Parse header lines that this proxy has encoded, each with its CRLF."""
+    return [_fields[line] for line in lines.split(b"\r\n")[:-1]]
 
 
 def read_field(line: bytes) -> Field:
@@ -84,9 +98,9 @@ def _read_name(name: bytes) -> tuple[str, bool]:
     return lower, is_control(lower)
 
 
-def head_memo(parse: Callable[[bytes], _T]) -> Memo[bytes, _T]:
-    """Cache the results of a parser of several header lines."""
-    return Memo(
+def head_memo(parse: Callable[[bytes], _T], *, sampled: bool = False) -> Memo[bytes, _T]:
+    """Cache the results of a parser of several header lines; for `sampled` see `SampledMemo`."""
+    return (SampledMemo if sampled else Memo)(
         Cache("headers", 2 * MIB),
         parse,
         lambda data, _: 400 + 4 * len(data) + 150 * data.count(b"\n"),
@@ -96,7 +110,7 @@ def head_memo(parse: Callable[[bytes], _T]) -> Memo[bytes, _T]:
 _names: Final[Memo[bytes, tuple[str, bool]]] = Memo(
     Cache("headers", 256 * KIB), _read_name, lambda name, _: 150 + 2 * len(name)
 )
-_fields: Final[Memo[bytes, Field]] = Memo(
+_fields: Final[Memo[bytes, Field]] = SampledMemo(
     Cache("headers", 2 * MIB), read_field, lambda line, _: 200 + 3 * len(line)
 )
 
@@ -115,9 +129,17 @@ def joined(fields: Iterable[Field], others: Mapping[str, str] = _NONE) -> dict[s
     return found
 
 
+def without(fields: Iterable[Field], names: Container[str]) -> list[Field]:
+    """Return the fields that have none of these names."""
+    return [field for field in fields if field.name not in names]
+
+
 def encoded(fields: Iterable[Field]) -> bytes:
     """Return the lines of fields, joined."""
-    return b"".join([field.line for field in fields])
+    lines = b""
+    for field in fields:  # faster than `join` for the few fields of a head
+        lines += field.line
+    return lines
 
 
 def tokens(value: str) -> list[str]:

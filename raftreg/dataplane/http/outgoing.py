@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 from raftreg.caches import KIB, memo
 from raftreg.core.config.entries.mesh_settings import TimeoutSettings
-from raftreg.dataplane.http.fields import Field, read_fields
+from raftreg.dataplane.http.fields import Field, read_lines
 from raftreg.dataplane.http.local_responses import header_line
 from raftreg.dataplane.http.names import DEADLINES, HOP_BY_HOP, HOPS_HEADER
 from raftreg.dataplane.http.request import RequestLine
@@ -53,7 +53,7 @@ def request_head(
         path, mark, query = line.target.partition("?")
         target = f"{_quoted(routed.rewrite.applied(path))}{mark}{query}"
         first = f"{line.method} {target} HTTP/1.1\r\n".encode("ascii")
-    all_fields = [*fields.fields, *read_fields(b"\r\n%b\r\n" % identity, len(identity))]
+    all_fields = [*fields.fields, *read_lines(identity)]
     changed = _changed(all_fields, routed.request)
     return b"".join((first, changed, fields.control.hop_lines, deadline, b"\r\n"))
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import heapq
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary
 
@@ -28,6 +27,7 @@ from raftreg.dataplane.http.request import RequestLine, read_line
 from raftreg.dataplane.http.request_fields import RequestFields, read_request_fields
 from raftreg.dataplane.http.request_relay import RequestRelay
 from raftreg.dataplane.http.response_head import read_response_head
+from raftreg.dataplane.http.sampled_memo import SampledMemo
 from raftreg.dataplane.http.upload import Upload
 from raftreg.dataplane.observe import Observer
 from raftreg.http.date_line import DateLine
@@ -68,11 +68,13 @@ class HttpProxy:
         self.unix_s = engine.unix_s
         self._rejected_s: WeakKeyDictionary[ListenerPolicy, float] = WeakKeyDictionary()
         fields_max = self.limits.fields_max
-        self.request_lines: Memo[bytes, RequestLine] = Memo(
+        self.request_lines: Memo[bytes, RequestLine] = SampledMemo(
             Cache("routes", 2 * MIB), read_line, lambda line, _: 300 + 4 * len(line)
         )
-        self.request_fields = head_memo(partial(read_request_fields, fields_max=fields_max))
-        response_heads = head_memo(partial(read_response_head, fields_max=fields_max))
+        self.request_fields = head_memo(
+            lambda block: read_request_fields(block, fields_max), sampled=True
+        )
+        response_heads = head_memo(lambda head: read_response_head(head, fields_max), sampled=True)
         self.long_connections = engine.long_connections
         self.tunnels = 0
         self.dates = DateLine()

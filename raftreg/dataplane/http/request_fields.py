@@ -25,9 +25,11 @@ from raftreg.dataplane.http.fields import (
     joined,
     read_field,
     read_fields,
+    read_lines,
     tokens,
     upgrade_lines,
     whole_number,
+    without,
 )
 from raftreg.dataplane.http.names import (
     DEADLINES,
@@ -109,11 +111,10 @@ def read_request_fields(block: bytes, fields_max: int) -> RequestFields:
         ProtocolError: A field is invalid, or fields contradict each other.
         HeadTooLarge: There are more than `fields_max` fields.
     """
-    fields = read_fields(block, fields_max)
-    control = _controls[b"".join([field.line for field in fields if field.control])]
-    copied = [field for field in fields if not field.control]
+    control_lines, copied = read_fields(block, fields_max)
+    control = _controls[control_lines]
     if control.connection_options:
-        copied = [field for field in copied if field.name not in control.connection_options]
+        copied = without(copied, control.connection_options)
     return _combined(control, copied)
 
 
@@ -123,12 +124,12 @@ def _combined(control: RequestControl, copied: list[Field]) -> RequestFields:
     traceparent = headers.get(TRACEPARENT, "")
     if TRACESTATE in headers and parse(traceparent) is None:
         # Without a valid traceparent the state belongs to no trace, and must not join a new one.
-        return _combined(control, [field for field in copied if field.name != TRACESTATE])
+        return _combined(control, without(copied, {TRACESTATE}))
     forwarded_for = headers.get(FORWARDED_FOR, "")
     if forwarded_for:
-        copied = [field for field in copied if field.name != FORWARDED_FOR]
-    fields = (*control.fields, *copied)
-    lines = b"".join([field.line for field in fields]) + control.hop_lines
+        copied = without(copied, {FORWARDED_FOR})
+    fields = control.fields + tuple(copied)
+    lines = encoded(fields) + control.hop_lines
     return RequestFields(control, headers, fields, lines, forwarded_for, traceparent)
 
 
@@ -138,7 +139,7 @@ def _read_control(lines: bytes) -> RequestControl:
     Raises:
         ProtocolError: They contradict each other or are ambiguous.
     """
-    fields = [read_field(line) for line in lines.split(b"\r\n")[:-1]]
+    fields = read_lines(lines)
     headers = joined(fields)
     for name in ("host", "content-length", "transfer-encoding"):
         if name in headers and sum(field.name == name for field in fields) > 1:

@@ -2,12 +2,18 @@
 
 A response that arrives in one piece, as most do, is written here. A longer one is handed over to
 `ResponseRelay`.
+
+While other calls are open, whole requests and responses are written after all reads of a turn of
+the event loop. Writes in a row take less CPU time than writes between the decisions: each runs the
+kernel's TCP code and wakes a peer.
 """
 
 from __future__ import annotations
 
 import enum
 import math
+import operator
+from collections.abc import Callable
 from typing import Final
 
 from raftreg.config import join_host_port
@@ -42,7 +48,7 @@ class Phase(enum.Enum):
 
     WAITING = "waiting"  #: for a delay, a place in a bulkhead, or an upstream
     CONNECTING = "connecting"  #: to an instance
-    SENT = "sent"  #: the request, or its first part, was sent
+    SENT = "sent"  #: the request, or its first part, was sent, or `_dispatch` is scheduled
     OVER = "over"
 
 
@@ -83,6 +89,7 @@ class RequestRelay:
         "_rejected",
         "_send",
         "_sent_s",
+        "_soon",
         "_upload",
         "_upload_paused",
         "_upload_s",
@@ -153,6 +160,8 @@ class RequestRelay:
             if discovered or not downstream.await_upstream(name):
                 self._refuse(unknown_upstream(name, inbound=policy.direction == "inbound"))
             return
+        at_once = machine.is_alone or self._upload is not None
+        self._soon: Callable[..., object] = operator.call if at_once else downstream.soon
         step = machine.step
         if isinstance(step, Send):  # the most common step first
             self._attempt(step, now_s)
@@ -249,20 +258,27 @@ class RequestRelay:
     # -- attempts ------------------------------------------------------------------------------
 
     def _attempt(self, send: Send, now_s: float) -> None:
-        """Send the request on a pooled or a new connection.
-
-        CONNECT needs a new one. Before a request that can't be repeated, the pool checks that the
-        instance has not closed the connection.
-        """
+        """Start the time limit of an attempt, and send the request."""
         downstream = self._downstream
         self._send = send
         self._sent_s = now_s
         self._rejected = ""
         downstream.timer.set(now_s + send.timeout_s)
-        self._pool = pool = downstream.pools.of(send.instance, send.target)
+        self._pool = downstream.pools.of(send.instance, send.target)
+        self._phase = _SENT
+        self._soon(self._dispatch, send)
+
+    def _dispatch(self, send: Send) -> None:
+        """Send the request on a pooled or a new connection, unless the attempt has ended.
+
+        CONNECT needs a new one. Before a request that can't be repeated, the pool checks that the
+        instance has not closed the connection.
+        """
+        if self._phase is not _SENT or self._send is not send:
+            return
         method = self.method
-        send_once = method not in IDEMPOTENT or self._upload is not None
-        upstream = None if method == "CONNECT" else pool.take(now_s, send_once=send_once)
+        once = method not in IDEMPOTENT or self._upload is not None
+        upstream = None if method == "CONNECT" else self._pool.take(self._sent_s, send_once=once)
         if upstream is None:
             self._connect(send)
         else:
@@ -402,7 +418,7 @@ class RequestRelay:
             self._upload_paused = False
             self._downstream.timer.set(self._downstream.now() + self._downstream.stall_s)
         if not self._line.http10:
-            self._downstream.transport.write(head.encoded_with_end)
+            self._downstream.transport.write(head.encoded + b"\r\n")
 
     def response_received(
         self, head: ResponseHead, content: bytes, trailers: bytes | None
@@ -460,19 +476,13 @@ class RequestRelay:
             and step.routed.unchanged
             and step.bandwidth is None
             and self._machine.last_good is None
-            and not downstream.closing
         ):
             # Fast path for most responses: the same result as below.
-            if head.has_date:
-                downstream.transport.write(head.encoded_with_end + content)
-            else:
-                downstream.transport.write(
-                    b"%b%b\r\n%b" % (head.encoded, downstream.date(), content)
-                )
             self._release_upstream(now_s, complete=True)
             self._machine.close(now_s)
             self._end(head.status, "", "", len(content))
-            downstream.request_finished(now_s, close=False)
+            lines = head.encoded if head.has_date else head.encoded + downstream.date()
+            self._soon(downstream.respond, lines, content, now_s)  # may start the next request
             return None
         relay = self._response_relay(self._machine)
         writer = ResponseWriter(

@@ -19,10 +19,11 @@ from raftreg.dataplane.http.fields import (
     encoded,
     head_memo,
     joined,
-    read_field,
     read_fields,
+    read_lines,
     shown,
     tokens,
+    without,
 )
 from raftreg.dataplane.http.names import HOP_BY_HOP
 
@@ -71,7 +72,6 @@ class ResponseHead(msgspec.Struct, frozen=True):
         fields: Forwarded fields.
         has_date: The response has a `Date`; the proxy adds a missing one (RFC 9110, section 6.6.1).
         encoded: Status line and forwarded fields as they are sent, without the empty line.
-        encoded_with_end: `encoded` and the empty line.
     """
 
     status: int
@@ -84,7 +84,6 @@ class ResponseHead(msgspec.Struct, frozen=True):
     fields: tuple[Field, ...]
     has_date: bool
     encoded: bytes
-    encoded_with_end: bytes
 
 
 def read_response_head(head: bytes, fields_max: int) -> ResponseHead:
@@ -95,17 +94,14 @@ def read_response_head(head: bytes, fields_max: int) -> ResponseHead:
         HeadTooLarge: There are more than `fields_max` fields.
     """
     line, _, _ = head.partition(b"\r\n")
-    fields = read_fields(head[len(line) :], fields_max)
-    control_lines = b"".join([field.line for field in fields if field.control])
+    control_lines, copied = read_fields(head[len(line) :], fields_max)
     control = _controls[b"%b\r\n%b" % (line, control_lines)]
-    copied = [field for field in fields if not field.control]
     headers = joined(copied, control.headers)
     if control.connection_options:
-        copied = [field for field in copied if field.name not in control.connection_options]
-    forwarded = (*control.fields, *copied)
+        copied = without(copied, control.connection_options)
     if control.status >= 200:
-        forwarded = (*forwarded, _VIA)
-    start = control.line + encoded(forwarded)
+        copied.append(_VIA)
+    forwarded = control.fields + tuple(copied)
     return ResponseHead(
         control.status,
         control.length,
@@ -116,8 +112,7 @@ def read_response_head(head: bytes, fields_max: int) -> ResponseHead:
         headers,
         forwarded,
         "date" in headers,
-        start,
-        start + b"\r\n",
+        control.line + encoded(forwarded),
     )
 
 
@@ -127,12 +122,12 @@ def _read_control(head: bytes) -> ResponseControl:
     Raises:
         ProtocolError: They are invalid or contradict each other.
     """
-    line, *lines = head.split(b"\r\n")[:-1]
+    line, _, lines = head.partition(b"\r\n")
     found = _LINE.fullmatch(line)
     if found is None:
         raise ProtocolError(f"invalid status line: {shown(line)}")
     status = int(found[2])
-    fields = _with_one_length([read_field(each) for each in lines])
+    fields = _with_one_length(read_lines(lines))
     headers = joined(fields)
     if sum(field.name == "transfer-encoding" for field in fields) > 1:
         raise ProtocolError("more than one Transfer-Encoding field")
