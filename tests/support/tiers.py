@@ -25,7 +25,7 @@ LAB = Path("/run/raftreg-lab")
 TIERS = ("quick", "short", "full")
 SMOKE_FOLDER = "e2e"
 FULL_FOLDERS = {"bench", "envoy", "examples", "hosts", "jepsen", "kubernetes", "openapi", "sim"}
-SYSTEM_FOLDERS = {*FULL_FOLDERS, "compat", "deploy", "docs", SMOKE_FOLDER, "lab", "ui"}
+SYSTEM_FOLDERS = {*FULL_FOLDERS, "compat", "deploy", "docs", SMOKE_FOLDER, "lab", "speed", "ui"}
 SYSTEM_FIXTURES = {"raftreg", "etcd_url"}
 #: Fixtures that run servers for many tests. They end after the last test in a row that uses them:
 #: idle processes take CPU time, and servers on a shared event loop stand still during other tests.
