@@ -317,7 +317,7 @@ def _selected(row: _Row | None) -> Source | None:
     return row.source if row is not None and row.is_selected else None
 
 
-def sse_event(kind: str, data: Rendered, at: Position | None) -> bytes:
+def sse_event(kind: str, data: Mapping[str, Any], at: Position | None) -> bytes:
     """Format a server-sent event (WHATWG HTML, "Server-sent events").
 
     Args:

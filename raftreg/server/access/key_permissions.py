@@ -14,7 +14,7 @@ _CHECKS: Final = (KVVerb.CHECK_INDEX, KVVerb.CHECK_SESSION, KVVerb.CHECK_NOT_EXI
 #: These need no permission: their results leave out the keys that the caller may not read.
 _GETS: Final = (KVVerb.GET, KVVerb.GET_TREE)
 #: The verbs that need a permission for exactly their key, with its level.
-KEY_LEVELS: Final = {
+KEY_LEVELS: Final[dict[KVVerb, Level]] = {
     verb: Level.READ if verb in _CHECKS else Level.WRITE
     for verb in KVVerb
     if verb not in (*_GETS, KVVerb.DELETE_TREE)
