@@ -6,22 +6,23 @@ import asyncio
 import os
 import signal
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import click
 import msgspec
 from rich.console import Console
 
-from bench import machine
-from bench.consul import Consul, find
+from bench import consul, etcd, machine
+from bench.documents import Documents
 from bench.earlier import Earlier, checked_out
 from bench.failure import BenchFailure
 from bench.holds.store import SIZES
 from bench.measurement import RunSettings
 from bench.report import Report, Row, details_markdown, markdown, show
 from bench.scenarios import SCENARIOS
-from bench.summary import summary
-from jepsen_like.sections import NoSection, fill_section
+from bench.systems import System
+from jepsen_like.sections import NoSection
 from raftreg.config.descriptors import raise_descriptor_limit
 from raftreg.errors import RaftregError
 
@@ -68,14 +69,22 @@ FILE_COLUMNS = 200  #: width of the table if the output is not a terminal
     metavar="PATH",
     type=click.Path(path_type=Path),
     help="Consul binary to measure in alternation with raftreg. Default: the one on the search "
-    "path; without it, published results are shown.",
+    "path; without it, Consul is left out.",
+)
+@click.option(
+    "--etcd",
+    "etcd_binary",
+    metavar="PATH",
+    type=click.Path(path_type=Path),
+    help="The same for etcd, in the scenarios puts and gets.",
 )
 @click.option(
     "--against",
     "commit",
     metavar="COMMIT",
-    help="Measure this commit of raftreg in alternation, instead of Consul, and print the changes.",
+    help="Measure this commit in alternation, instead of the peers, and print the changes.",
 )
+@click.option("--peers", is_flag=True, help="With --against, measure Consul and etcd, too.")
 @click.option("--markdown", "as_markdown", is_flag=True, help="Print the table as Markdown.")
 @click.option(
     "--into",
@@ -88,6 +97,11 @@ FILE_COLUMNS = 200  #: width of the table if the output is not a terminal
     "short_document",
     type=click.Path(dir_okay=False, exists=True, writable=True, path_type=Path),
     help="Replace the short tables in this document.",
+)
+@click.option(
+    "--keep-rows",
+    is_flag=True,
+    help="With --into, keep the document's other rows, also in the short tables.",
 )
 @click.option(
     "--from",
@@ -105,19 +119,25 @@ def main(  # noqa: PLR0913, PLR0917 - click passes one argument per option
     json_file: Path | None,
     directory: Path | None,
     consul_binary: Path | None,
+    etcd_binary: Path | None,
     commit: str | None,
+    peers: bool,
     as_markdown: bool,
     document: Path | None,
     short_document: Path | None,
+    keep_rows: bool,
     results: tuple[Path, ...],
 ) -> None:
     """Measure three real servers on loopback, with fsync on."""
     notes = Console(stderr=True, highlight=False)
+    if keep_rows and document is None:
+        raise click.UsageError("--keep-rows needs --into")
+    documents = Documents(document, short_document, keep_rows)
     if results:
-        _print(_read(results), document, short_document, as_markdown=as_markdown)
+        _print(_read(results), documents, as_markdown=as_markdown)
         sys.exit(0)
     earlier = None if commit is None else _earlier(commit)
-    consul = None if earlier else _consul(consul_binary, notes)
+    with_peers = peers or earlier is None
     names = [name for name in SCENARIOS if not only or name in only]
     before = os.getloadavg()[0]
     run = _Run(notes)
@@ -125,7 +145,8 @@ def main(  # noqa: PLR0913, PLR0917 - click passes one argument per option
         directory=directory,
         quick=quick,
         say=run.say,
-        consul=consul,
+        consul=_peer(consul.find, consul_binary, notes) if with_peers else None,
+        etcd=_peer(etcd.find, etcd_binary, notes) if with_peers else None,
         earlier=earlier,
         routes=routes,
         sizes=sizes,
@@ -137,18 +158,19 @@ def main(  # noqa: PLR0913, PLR0917 - click passes one argument per option
         notes.print("interrupted; results so far:")
         run.exit_code = 130
     report = Report(
-        machine=machine.describe(),
+        machine=machine.describe(directory),
         load_before=before,
         load_after=os.getloadavg()[0],
         rows=run.rows,
-        consul="" if consul is None else consul.name,
+        consul="" if settings.consul is None else settings.consul.name,
+        etcd="" if settings.etcd is None else settings.etcd.name,
         earlier="" if earlier is None else earlier.name,
     )
     if json_file is not None:
         text = msgspec.json.format(msgspec.json.encode(report), indent=2)
         json_file.write_bytes(text + b"\n")
     if run.rows:
-        _print(report, document, short_document, as_markdown=as_markdown)
+        _print(report, documents, as_markdown=as_markdown)
     sys.exit(run.exit_code)
 
 
@@ -193,16 +215,14 @@ def _earlier(commit: str) -> Earlier:
         raise click.BadParameter(error.message, param_hint="--against") from error
 
 
-def _consul(binary: Path | None, notes: Console) -> Consul | None:
-    """Return the Consul to compare with; None if there is none."""
+def _peer(
+    find: Callable[[Path | None], System], binary: Path | None, notes: Console
+) -> System | None:
+    """Return a peer to compare with; None if there is none."""
     try:
         found = find(binary)
     except BenchFailure as error:
-        notes.print(
-            f"{error.message}: published results of Consul 1.8 are shown instead",
-            markup=False,
-            soft_wrap=True,
-        )
+        notes.print(f"{error.message}, so it is left out", markup=False, soft_wrap=True)
         return None
     notes.print(f"comparing with {found.name}", markup=False)
     return found
@@ -215,15 +235,10 @@ def _read(files: tuple[Path, ...]) -> Report:
     return msgspec.structs.replace(reports[0], rows=[*rows.values()])
 
 
-def _print(
-    report: Report, document: Path | None, short_document: Path | None, *, as_markdown: bool
-) -> None:
-    """Print the results, and replace the tables in the documents that are given."""
+def _print(report: Report, documents: Documents, *, as_markdown: bool) -> None:
+    """Print the results, and write them into the documents."""
     try:
-        if document is not None:
-            fill_section(document, "bench", f"\n{markdown(report)}\n")
-        if short_document is not None:
-            fill_section(short_document, "bench:summary", f"\n{summary(report)}\n")
+        documents.write(report)
     except NoSection as error:
         raise click.UsageError(str(error)) from error
     if as_markdown:

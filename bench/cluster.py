@@ -196,14 +196,18 @@ class Cluster:
             for name, host in self.servers.items():
                 if not self.processes[name].running:
                     continue
-                status, body, _ = await self.get(host, "/v1/status/leader", 2.0)
-                address = body.decode("utf-8", "replace").strip('"\n').rpartition(":")[0]
+                address = await self.leader_address(host)
                 for candidate, other in self.servers.items():
-                    running = self.processes[candidate].running
-                    if status == 200 and other.address == address and running:
+                    if other.address == address and self.processes[candidate].running:
                         return candidate
             await asyncio.sleep(_PAUSE_S * 10)
         raise BenchFailure(f"no leader in {READY_S_MAX:.0f} s{self.log_tails()}")
+
+    async def leader_address(self, host: Host) -> str:
+        """Return the leader's IP address according to a server; "" if it names none."""
+        status, body, _ = await self.get(host, "/v1/status/leader", 2.0)
+        address = body.decode("utf-8", "replace").strip('"\n').rpartition(":")[0]
+        return address if status == 200 else ""
 
     async def until_answers(self, name: str, limit_s: float = READY_S_MAX) -> None:
         """Wait until a host answers a linearizable read, so that it has started and caught up.
@@ -214,11 +218,15 @@ class Cluster:
         deadline = time.perf_counter() + limit_s
         while time.perf_counter() < deadline:
             await check_running(self.processes[name])
-            status, _, _ = await self.get(self.host(name), "/v1/kv/first", 2.0)
-            if status in {200, 404}:
+            if await self.answers(self.host(name)):
                 return
             await asyncio.sleep(_PAUSE_S * 4)
         raise BenchFailure(f"{name} does not answer after {limit_s:.0f} s{self.log_tails()}")
+
+    async def answers(self, host: Host) -> bool:
+        """Return True if a host answers a linearizable read."""
+        status, _, _ = await self.get(host, "/v1/kv/first", 2.0)
+        return status in {200, 404}
 
     def host(self, name: str) -> Host:
         """Return a server or an agent by name."""
@@ -307,7 +315,12 @@ class Cluster:
 
 @contextlib.asynccontextmanager
 async def cluster(
-    parent: Path | None, agents: int = 0, *, start: bool = True, system: System | None = None
+    parent: Path | None,
+    agents: int = 0,
+    *,
+    start: bool = True,
+    system: System | None = None,
+    kind: type[Cluster] = Cluster,
 ) -> AsyncIterator[Cluster]:
     """Run a cluster in a new directory while the block runs; remove processes and files after it.
 
@@ -316,12 +329,13 @@ async def cluster(
         agents: Number of agents in addition to the three servers.
         start: Start all processes and wait until they respond.
         system: The system to start; None: raftreg.
+        kind: Class of the cluster, for a system with another API.
     """
     system = system or Raftreg()
     with files(parent) as directory, claimed_layout(directory, agents) as layout:
         system.write_files(layout)
         async with aiohttp.ClientSession() as session:
-            made = Cluster(system, layout, session)
+            made = kind(system, layout, session)
             try:
                 if start:
                     await made.start([*made.servers, *made.agents])

@@ -4,18 +4,14 @@ benchmark.
 
 from __future__ import annotations
 
-import os
-import shutil
-import subprocess
 from pathlib import Path
 
 import msgspec
 
-from bench.failure import BenchFailure
+from bench import binaries
 from raftreg.config.descriptors import descriptor_limit
 from raftreg_cli.demo.plan import Host, Plan
 
-VERSION_S_MAX = 20.0
 #: The default of 200 is too low for the watchers.
 CONNECTIONS_MAX = 20_000
 #: Other open files. Consul does not start if connections alone could reach the limit.
@@ -103,25 +99,4 @@ def find(wanted: Path | None) -> Consul:
     Raises:
         BenchFailure: There is none, or it does not run.
     """
-    if wanted is None:
-        found = shutil.which("consul")
-        if found is None:
-            raise BenchFailure("Consul is not installed")
-        wanted = Path(found)
-    if not wanted.is_file() or not os.access(wanted, os.X_OK):
-        raise BenchFailure(f"{wanted} is not an executable file")
-    return Consul(wanted.resolve(), _version(wanted))
-
-
-def _version(binary: Path) -> str:
-    """Return the version in the program's own words. Any other program is a BenchFailure."""
-    try:
-        told = subprocess.run(
-            [binary, "version"], capture_output=True, timeout=VERSION_S_MAX, check=True, text=True
-        )
-    except (OSError, subprocess.SubprocessError) as error:
-        raise BenchFailure(f"{binary} version: {error}") from error
-    first = told.stdout.strip().partition("\n")[0]
-    if not first.startswith("Consul"):
-        raise BenchFailure(f"{binary} is not Consul: its version is {first[:80]!r}")
-    return first
+    return Consul(*binaries.find(wanted, "Consul", "version"))

@@ -5,24 +5,51 @@ from __future__ import annotations
 import os
 import platform
 import resource
+import tempfile
 from collections.abc import Callable
 from importlib.metadata import version
 from pathlib import Path
 
 import psutil
 
+_SYSFS = Path("/sys")
 
-def describe() -> dict[str, str]:
-    """Return a description of the machine and the versions, without names and dates."""
+
+def describe(directory: Path | None) -> dict[str, str]:
+    """Return a description of the machine and the versions, without names and dates.
+
+    Args:
+        directory: Parent of the data directories; None: that of temporary files.
+    """
     return {
         "cores": str(os.cpu_count()),
         "processor": _processor(),
         "memory": f"{psutil.virtual_memory().total / 2**30:.0f} GiB",
         "system": f"{platform.system()} {platform.release().split('-')[0]}",
+        "file system": file_system(directory or Path(tempfile.gettempdir())),
         "python": platform.python_version(),
         "event loop": _event_loop(),
         "aiohttp": version("aiohttp"),
     }
+
+
+def file_system(directory: Path) -> str:
+    """Return the type of a directory's file system; for ext4 also whether it has a journal.
+
+    With a journal, the sync of an append takes several times as long.
+    """
+    path = directory.resolve()
+    mounts = {Path(one.mountpoint): one.fstype for one in psutil.disk_partitions(all=True)}
+    kind = next((mounts[each] for each in (path, *path.parents) if each in mounts), "unknown")
+    if kind != "ext4":
+        return kind
+    device = path.stat().st_dev
+    name = (_SYSFS / f"dev/block/{os.major(device)}:{os.minor(device)}").resolve().name
+    try:
+        task = (_SYSFS / "fs/ext4" / name / "journal_task").read_text(encoding="ascii")
+    except OSError:
+        return "ext4 (journal unknown)"
+    return "ext4 without a journal" if task.strip() == "<none>" else "ext4 with a journal"
 
 
 def _processor() -> str:

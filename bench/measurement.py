@@ -12,10 +12,11 @@ from pathlib import Path
 import msgspec
 
 from bench.cluster import Cluster, cluster
+from bench.etcd import EtcdCluster
 from bench.failure import BenchFailure
 from bench.generator.jobs import DnsJob, Job, Tally, percentile
 from bench.machine import OtherLoad
-from bench.report import Goal, Published, Row, Times
+from bench.report import Goal, Row, Times
 from bench.systems import Raftreg, System
 
 
@@ -27,8 +28,8 @@ class RunSettings(msgspec.Struct, frozen=True, kw_only=True):
         quick: Fewer and shorter measurements, as a smoke test.
         say: Prints a line about the progress.
         consul: Consul, to measure in alternation with raftreg; None leaves it out.
-        earlier: An earlier commit of raftreg, likewise. Then there are more and shorter turns,
-            because small differences only show if neighbouring turns find the machine alike.
+        etcd: etcd, likewise, but only in measurements that ask for it.
+        earlier: An earlier commit of raftreg, likewise. Then the turns are shorter.
         routes: `holds` and `busy-host` send only inputs with such a text in their name; (): all.
         sizes: `holds` measures only at these sizes; (): at all.
     """
@@ -37,26 +38,39 @@ class RunSettings(msgspec.Struct, frozen=True, kw_only=True):
     quick: bool
     say: Callable[[str], None]
     consul: System | None = None
+    etcd: System | None = None
     earlier: Raftreg | None = None
     routes: tuple[str, ...] = ()
     sizes: tuple[str, ...] = ()
 
     @property
     def beside(self) -> tuple[System, ...]:
-        """Other systems to measure in alternation with raftreg."""
+        """Other systems with raftreg's API, to measure in alternation with it."""
         return tuple(filter(None, (self.consul, self.earlier)))
+
+    @property
+    def paired(self) -> bool:
+        """True if an earlier commit is the only other system.
+
+        Then there are more turns, and their loads alternate: small differences only show if both
+        commits find the machine alike. Beside a peer, each system has its turn to itself, so that
+        it pays for its own background work.
+        """
+        return self.earlier is not None and not (self.consul or self.etcd)
 
     @property
     def repeats(self) -> int:
         """Number of measurements of a rate."""
         if self.quick:
             return 1
-        return 9 if self.earlier else 3
+        return 9 if self.paired else 3
 
     @property
     def seconds(self) -> float:
         """Length of one measurement of a rate, in seconds."""
-        return 1.0 if self.quick or self.earlier else 3.0
+        if self.quick or self.paired:
+            return 1.0
+        return 0.8 if self.earlier else 3.0
 
 
 Scenario = Callable[[RunSettings], Awaitable[list[Row]]]
@@ -68,8 +82,6 @@ class Line(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     unit: str = "/s"
     more_is_better: bool = True
-    consul: Published | None = None
-    etcd: Published | None = None
     goal: Goal | Times | None = None
 
 
@@ -96,7 +108,8 @@ class Measurement(msgspec.Struct, frozen=True, kw_only=True):
         turn: Measures once, given the cluster and the number of the turn; returns figures by line.
         repeats: Number of turns; None: that of the settings.
         restarts: It ends processes, so the CPU time of the clusters is unknown.
-        sharing: How the systems share the machine beside an earlier commit.
+        sharing: How the systems share the machine if the run is `RunSettings.paired`.
+        with_etcd: etcd takes part, too.
     """
 
     lines: tuple[Line, ...]
@@ -104,6 +117,7 @@ class Measurement(msgspec.Struct, frozen=True, kw_only=True):
     repeats: int | None = None
     restarts: bool = False
     sharing: Sharing = Sharing.TURNS
+    with_etcd: bool = False
 
 
 async def side_by_side(
@@ -126,18 +140,20 @@ async def side_by_side(
         system: Another form of raftreg to measure.
 
     Raises:
-        BenchFailure: It failed on raftreg. A failure of Consul is only noted in the row.
+        BenchFailure: It failed on raftreg or etcd. A failure of Consul is only noted in the row.
     """
     rows: list[Row] = []
+    etcd = settings.etcd if any(one.with_etcd for one in measurements) else None
     async with contextlib.AsyncExitStack() as stack:
         clusters: list[Cluster] = []
-        for each in (system or Raftreg(), *settings.beside):
+        for each in filter(None, (system or Raftreg(), *settings.beside, etcd)):
             settings.say(f"starting {each.name}")
+            kind = EtcdCluster if each is etcd else Cluster
             try:
                 made = await stack.enter_async_context(
-                    cluster(settings.directory, agents, system=each)
+                    cluster(settings.directory, agents, system=each, kind=kind)
                 )
-                if agents and settings.earlier:
+                if agents and settings.paired:
                     await made.lead_at_agent()
                 if prepare is not None:
                     await prepare(made)
@@ -182,13 +198,14 @@ async def _measure(
     """Measure all systems in turns, so that a change of the machine's load affects them alike."""
     turns = measurement.repeats or settings.repeats
     watch = OtherLoad(lambda: sum(one.all_cpu_s() for one in clusters))
-    taken = _Taken(settings, tuple(one.system for one in clusters))
-    sharing = measurement.sharing if settings.earlier else Sharing.TURNS
+    measured = [one for one in clusters if measurement.with_etcd or one.system is not settings.etcd]
+    taken = _Taken(settings, tuple(one.system for one in measured))
+    sharing = measurement.sharing if settings.paired else Sharing.TURNS
     lock = asyncio.Lock() if sharing is Sharing.BURSTS else None
     for one in clusters:
         one.turn = lock
     for turn in range(turns):
-        ordered = clusters[::-1] if turn % 2 else clusters  # no system is always first
+        ordered = measured[::-1] if turn % 2 else measured  # no system is always first
         for group in [[one] for one in ordered] if sharing is Sharing.TURNS else [ordered]:
             names = " and ".join(one.system.name for one in group)
             settings.say(f"{measurement.lines[0].name}: {names}, {turn + 1} of {turns}")
@@ -224,22 +241,23 @@ class _Taken:
 
     def _row(self, line: Line, position: int) -> Row:
         """Return the row of a line: our figures beside those of the other measured systems."""
-        ours, theirs, earlier = (
+        settings = self._settings
+        ours, consul, etcd, earlier = (
             _joined(self._turns.get(system.name, []) if system else [], position)
-            for system in (self.systems[0], self._settings.consul, self._settings.earlier)
+            for system in (self.systems[0], settings.consul, settings.etcd, settings.earlier)
         )
         return Row(
             name=line.name,
             unit=line.unit,
             samples=ours.values,
             more_is_better=line.more_is_better,
-            consul_samples=theirs.values,
+            consul_samples=consul.values,
+            etcd_samples=etcd.values,
             earlier_samples=earlier.values,
-            consul=line.consul,
-            etcd=line.etcd,
             goal=line.goal,
             note=ours.note,
-            consul_note="; ".join(filter(None, [theirs.note, *self._troubles.values()])),
+            consul_note="; ".join(filter(None, [consul.note, *self._troubles.values()])),
+            etcd_note=etcd.note,
         )
 
 

@@ -3,43 +3,15 @@
 from __future__ import annotations
 
 import statistics
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 from rich.console import Console
 from rich.markup import escape
 from rich.table import Table
 
-#: Goals and etcd's results are no measurements of a run, so documents lack these columns.
-_TERMINAL_ONLY = ("goal", "etcd 3.5")
-
-
-class Published(msgspec.Struct, frozen=True):
-    """A published result, or a range.
-
-    Attributes:
-        low, high: The range; equal when it is one figure.
-        note: Additional information.
-    """
-
-    low: float
-    high: float
-    note: str = ""
-
-    def best(self, *, more_is_better: bool) -> float:
-        """Return the end of the range that is harder to reach."""
-        return self.high if more_is_better else self.low
-
-    def __str__(self) -> str:
-        text = number(self.low)
-        if self.high != self.low:
-            text += f" to {number(self.high)}"
-        return f"{text} ({self.note})" if self.note else text
-
-
-def published(low: float, high: float | None = None, note: str = "") -> Published:
-    """Return a published result, or a range."""
-    return Published(low, low if high is None else high, note)
+#: Goals are no measurements of a run, so documents lack this column.
+_TERMINAL_ONLY = "goal"
 
 
 class Goal(msgspec.Struct, frozen=True, tag="value"):
@@ -62,7 +34,7 @@ class Goal(msgspec.Struct, frozen=True, tag="value"):
 
 
 class Times(msgspec.Struct, frozen=True, tag="times"):
-    """Goal as a multiple of Consul's result: the measured one, else the published one."""
+    """Goal as a multiple of Consul's result in the same run."""
 
     factor: float
 
@@ -86,13 +58,11 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
         unit: Unit of the samples.
         samples: Result of each repetition.
         more_is_better: True for rates, False for times and sizes.
-        consul_samples: Results of Consul, measured in alternation.
+        consul_samples, etcd_samples: Results of these peers, measured in alternation.
         earlier_samples: Results of an earlier commit of raftreg, one for each of `samples`.
-        consul, etcd: Published results of Consul 1.8 and etcd 3.5 with three servers on loopback of
-            a two-core machine, fsync on.
         goal: The goal; None without one.
         note: Additional information.
-        consul_note: Additional information about Consul's results.
+        consul_note, etcd_note: Additional information about the results of these peers.
         load_average: Load average over one minute at the beginning.
         others: Share of the machine's CPU time that other programs used, 0 to 1.
         details: Single results behind the samples; None if the row has none.
@@ -103,12 +73,12 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     samples: list[float]
     more_is_better: bool = False
     consul_samples: list[float] = []
+    etcd_samples: list[float] = []
     earlier_samples: list[float] = []
-    consul: Published | None = None
-    etcd: Published | None = None
     goal: Goal | Times | None = None
     note: str = ""
     consul_note: str = ""
+    etcd_note: str = ""
     load_average: float | None = None
     others: float | None = None
     details: Details | None = None
@@ -127,21 +97,16 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
         return statistics.median(self.samples)
 
     @property
-    def reference(self) -> float | None:
-        """Consul's result: measured if available, else published; None without one."""
-        if self.consul_samples:
-            return statistics.median(self.consul_samples)
-        if self.consul is None:
-            return None
-        return self.consul.best(more_is_better=self.more_is_better)
-
-    @property
     def ratio(self) -> float | None:
-        """Factor by which raftreg is better than Consul; None if a result is missing or zero."""
-        reference, median = self.reference, self.median
-        if not reference or not median:
+        """Factor by which raftreg is better than Consul; see `ratio_to`."""
+        return self.ratio_to(self.consul_samples)
+
+    def ratio_to(self, samples: Sequence[float]) -> float | None:
+        """Return the factor by which raftreg is better; None if a result is missing or zero."""
+        theirs, ours = statistics.median(samples or [0.0]), self.median
+        if not theirs or not ours:
             return None
-        return median / reference if self.more_is_better else reference / median
+        return ours / theirs if self.more_is_better else theirs / ours
 
     @property
     def reached(self) -> bool | None:
@@ -165,7 +130,13 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     load_after: float
     rows: list[Row]
     consul: str = ""
+    etcd: str = ""
     earlier: str = ""
+
+    @property
+    def paired(self) -> bool:
+        """True if an earlier commit was the only other system."""
+        return bool(self.earlier) and not (self.consul or self.etcd)
 
 
 def number(value: float) -> str:
@@ -180,11 +151,11 @@ def span(samples: Sequence[float]) -> str:
     return f"{number(min(samples))} to {number(max(samples))}"
 
 
-def consul_text(row: Row) -> str:
-    """Format Consul's result, measured or published."""
-    if row.consul_samples:
-        return number(statistics.median(row.consul_samples))
-    return "" if row.consul is None else f"{row.consul} published"
+def beside_cells(row: Row, samples: Sequence[float]) -> tuple[str, str]:
+    """Format the median of another system, and the factor by which raftreg is better."""
+    ratio = row.ratio_to(samples)
+    median = number(statistics.median(samples)) if samples else ""
+    return median, "" if ratio is None else f"{ratio:.3g}"
 
 
 def goal_text(row: Row) -> str:
@@ -196,16 +167,10 @@ def goal_text(row: Row) -> str:
     return f"{'>=' if row.more_is_better else '<='} {row.goal}"
 
 
-def ratio_text(row: Row) -> str:
-    """Format the factor by which raftreg is better than Consul."""
-    return "" if row.ratio is None else f"{row.ratio:.3g}"
-
-
 def notes_text(row: Row) -> str:
     """Join the notes of the row."""
-    return "; ".join(
-        part for part in (row.note, row.consul_note and f"Consul: {row.consul_note}") if part
-    )
+    notes = {"": row.note, "Consul: ": row.consul_note, "etcd: ": row.etcd_note}
+    return "; ".join(whose + note for whose, note in notes.items() if note)
 
 
 def busy_text(row: Row) -> str:
@@ -216,18 +181,6 @@ def busy_text(row: Row) -> str:
     return f"{row.load_average:.1f}{others}"
 
 
-_COLUMNS = (
-    ("what", "left"),
-    ("median", "right"),
-    ("min to max", "right"),
-    ("unit", "left"),
-    ("goal", "right"),
-    ("Consul", "right"),
-    ("times better", "right"),
-    ("etcd 3.5", "right"),
-    ("load, others", "right"),
-    ("", "left"),
-)
 _CHANGE_COLUMNS = (
     ("what", "left"),
     ("now", "right"),
@@ -239,20 +192,43 @@ _CHANGE_COLUMNS = (
 )
 
 
-def _cells(row: Row) -> tuple[str, ...]:
-    """Return the cells of a row, in the order of the table's headers."""
-    return (
+def _beside(report: Report) -> dict[str, Callable[[Row], list[float]]]:
+    """Return the headers of the other systems in the table, each with its samples of a row."""
+    systems: dict[str, Callable[[Row], list[float]]] = {}
+    if report.earlier:
+        systems["earlier"] = lambda row: row.earlier_samples
+    systems["Consul"] = lambda row: row.consul_samples
+    if any(row.etcd_samples for row in report.rows):
+        systems["etcd"] = lambda row: row.etcd_samples
+    return systems
+
+
+def _columns(report: Report) -> list[tuple[str, str]]:
+    """Return the headers of the table, each with its alignment."""
+    return [
+        ("what", "left"),
+        ("median", "right"),
+        ("min to max", "right"),
+        ("unit", "left"),
+        ("goal", "right"),
+        *((header, "right") for name in _beside(report) for header in (name, "times better")),
+        ("load, others", "right"),
+        ("", "left"),
+    ]
+
+
+def _cells(report: Report, row: Row) -> list[str]:
+    """Return the cells of a row, in the order of `_columns`."""
+    return [
         row.name,
         number(row.median),
         span(row.samples),
         row.unit,
         goal_text(row),
-        consul_text(row),
-        ratio_text(row),
-        "" if row.etcd is None else str(row.etcd),
+        *(cell for samples in _beside(report).values() for cell in beside_cells(row, samples(row))),
         busy_text(row),
         notes_text(row),
-    )
+    ]
 
 
 def change_cells(row: Row) -> tuple[str, ...]:
@@ -276,10 +252,10 @@ def change_cells(row: Row) -> tuple[str, ...]:
 def _table(report: Report) -> tuple[Sequence[tuple[str, str]], list[tuple[Row, list[str]]]]:
     """Return the columns, and the rows with their cells.
 
-    A run beside an earlier commit shows only the rows that both commits have.
+    A run beside nothing but an earlier commit shows only the rows that both commits have.
     """
-    if not report.earlier:
-        return _COLUMNS, [(row, list(_cells(row))) for row in report.rows]
+    if not report.paired:
+        return _columns(report), [(row, _cells(report, row)) for row in report.rows]
     compared = [msgspec.structs.replace(row, goal=None) for row in report.rows]
     return _CHANGE_COLUMNS, [
         (row, list(change_cells(row))) for row in compared if row.earlier_samples
@@ -287,15 +263,16 @@ def _table(report: Report) -> tuple[Sequence[tuple[str, str]], list[tuple[Row, l
 
 
 def heading(report: Report) -> str:
-    """Return the text above the table: machine, the other system, load."""
+    """Return the text above the table: machine, the other systems, load."""
     machine = ", ".join(f"{key} {value}" for key, value in report.machine.items())
-    consul = report.consul or "none; figures marked 'published' are of Consul 1.8"
-    beside = f"earlier: {report.earlier}" if report.earlier else f"Consul: {consul}"
-    return (
-        f"{machine}\n"
-        f"{beside}\n"
-        f"load average before {report.load_before:.1f}, after {report.load_after:.1f}"
-    )
+    peers = [f"Consul: {report.consul or 'none'}", f"etcd: {report.etcd or 'none'}"]
+    lines = [
+        machine,
+        *([f"earlier: {report.earlier}"] if report.earlier else []),
+        *([] if report.paired else [", ".join(peers)]),
+        f"load average before {report.load_before:.1f}, after {report.load_after:.1f}",
+    ]
+    return "\n".join(lines)
 
 
 def show(report: Report, console: Console) -> None:
@@ -320,7 +297,7 @@ def show(report: Report, console: Console) -> None:
 def markdown(report: Report) -> str:
     """Return the table as Markdown."""
     columns, rows = _table(report)
-    kept = [at for at, (name, _) in enumerate(columns) if name not in _TERMINAL_ONLY]
+    kept = [at for at, (name, _) in enumerate(columns) if name != _TERMINAL_ONLY]
     lines = [
         "| " + " | ".join(columns[at][0] or "notes" for at in kept) + " |",
         "|" + "|".join("---:" if columns[at][1] == "right" else "---" for at in kept) + "|",

@@ -51,9 +51,15 @@ def write_certificates(layout: Plan) -> None:
 
 
 class RaftregWithTls(RaftregWithAccess):
-    """raftreg whose servers issue their own certificates, as after `raftreg init`."""
+    """raftreg whose servers issue their own certificates, as after `raftreg init`.
 
-    name = "raftreg with TLS"
+    Args:
+        plain: The version to run; None: the installed one.
+    """
+
+    def __init__(self, plain: Raftreg | None = None) -> None:
+        self._plain = plain or Raftreg()
+        self.name = f"{self._plain.name} with TLS"
 
     def write_files(self, layout: Plan) -> None:
         """Write the CAs, and the settings of both roles."""
@@ -70,14 +76,14 @@ class RaftregWithTls(RaftregWithAccess):
 
     def server_command(self, layout: Plan, host: Host) -> list[str]:
         """Return the command line `raftreg server …`."""
-        words = Raftreg().server_command(layout, host)
+        words = self._plain.server_command(layout, host)
         key = words.index("--encrypt-key-file")  # Raft uses the certificates instead
         return [*words[:key], *words[key + 2 :], f"--config={layout.directory}/server.toml"]
 
     def agent_command(self, layout: Plan, host: Host) -> list[str]:
         """Return the command line `raftreg agent …`, which joins by HTTPS."""
         https = {server.http: f"{server.address}:{HTTPS_PORT}" for server in layout.servers}
-        words = (https.get(word, word) for word in Raftreg().agent_command(layout, host))
+        words = (https.get(word, word) for word in self._plain.agent_command(layout, host))
         return [*words, f"--config={layout.directory}/client.toml"]
 
 

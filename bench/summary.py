@@ -20,6 +20,13 @@ _FORWARDED: Final = {
     "the same for a lookup of 10 instances": (
         "agent's CPU time: health of 10 instances {}, 1 connections"
     ),
+    "check-and-set": "check-and-set {}, 16 connections",
+    "locks acquired or released": "locks {}, 16 connections",
+    "transactions of 10 keys": "transactions of 10 keys {}, 16 connections",
+    "lists of 1,000 keys": "lists of 1,000 keys {}, 4 connections",
+    "a change reaches the last of 1,000 watchers of a key": (
+        "change of a key to the last of 1,000 watchers, {}"
+    ),
 }
 #: Text in the table, and the name of its row in the report.
 BESIDE_CONSUL: Final = {
@@ -32,10 +39,16 @@ BESIDE_CONSUL: Final = {
         "change to the last of 1,000 watchers, through an agent"
     ),
     "Registrations at an agent": "registrations through an agent, 64 connections",
+    "Key writes, 1 connection": "KV puts of 200 B, 1 connections",
+    "Key writes, 16 connections": "KV puts of 200 B, 16 connections",
     "Key writes, 64 connections": "KV puts of 200 B, 64 connections",
     "One write on an idle cluster": "write, idle, at the leader",
     "Linearizable key reads, 64 connections": "KV gets, consistent, 64 connections",
     "One linearizable read on an idle cluster": "consistent read, idle, at the leader",
+    "Check-and-set": "check-and-set at the leader, 16 connections",
+    "Locks acquired or released": "locks at the leader, 16 connections",
+    "Transactions of 10 keys": "transactions of 10 keys at the leader, 16 connections",
+    "Lists of 1,000 keys": "lists of 1,000 keys at the leader, 4 connections",
     "Write outage when the leader is killed": "leader killed with -9 to the next accepted write",
     "Write outage when the leader falls silent": (
         "leader silent (SIGSTOP) to the next accepted write"
@@ -61,12 +74,12 @@ BESIDE_PROXIES: Final = {
 def summary(report: Report) -> str:
     """Return the medians as two Markdown tables. Rows that were not measured are left out."""
     rows = {row.name: row for row in report.rows}
-    lines = [f"| | raftreg | {report.consul or 'Consul'} |", "|---|---:|---:|"]
+    peers = f"{report.consul or 'Consul'} | {report.etcd or 'etcd'}"
+    lines = [f"| | raftreg | {peers} |", "|---|---:|---:|---:|"]
     for text, name in BESIDE_CONSUL.items():
         if row := rows.get(name):
-            lines.append(
-                f"| {text} | {_figure(row, row.samples)} | {_figure(row, row.consul_samples)} |"
-            )
+            systems = (row.samples, row.consul_samples, row.etcd_samples)
+            lines.append(f"| {text} | {' | '.join(_figure(row, each) for each in systems)} |")
     lines += ["", f"| proxy | {' | '.join(BESIDE_PROXIES)} |", "|---|---:|---:|---:|"]
     last = [*BESIDE_PROXIES.values()][-1]  # its rows are those of the proxies alone
     for proxy in (name.removeprefix(last) for name in rows if name.startswith(last)):

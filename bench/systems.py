@@ -12,7 +12,7 @@ from raftreg_cli.demo.plan import Host, Plan
 
 
 class System(Protocol):
-    """A registry with Consul's HTTP and DNS interface."""
+    """A replicated store. All but etcd have Consul's HTTP and DNS interface."""
 
     @property
     def name(self) -> str:

@@ -8,7 +8,7 @@ from typing import assert_never
 
 import msgspec
 
-from bench.generator import closed_loop, dns_queries, paced, watching
+from bench.generator import closed_loop, dns_queries, etcd_calls, paced, watching
 from bench.generator.jobs import AnyJob, DnsJob, Job, PacedJob, Tally, WatchJob, WatchTally
 
 
@@ -22,7 +22,7 @@ def run(job: AnyJob) -> Tally | WatchTally:
     """
     match job:
         case Job():
-            return closed_loop.run(job)
+            return etcd_calls.run(job) if job.etcd else closed_loop.run(job)
         case PacedJob():
             return paced.run(job)
         case DnsJob():

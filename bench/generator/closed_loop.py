@@ -89,7 +89,8 @@ class Connection:
 class _Loop:
     """All connections of a job, and their counts."""
 
-    def __init__(self, address: str, sources: list[Iterator[bytes]]) -> None:
+    def __init__(self, job: Job, sources: list[Iterator[bytes]]) -> None:
+        self._wants_true = job.kind in requests.CONDITIONAL
         self._poll = select.epoll()
         self._connections: dict[int, Connection] = {}
         self._buffer = bytearray(READ_BYTES)
@@ -100,7 +101,7 @@ class _Loop:
         self._pauses_at_s = math.inf
         self._paused = 0
         for source in sources:
-            sock = connect(address)
+            sock = connect(job.address)
             self._connections[sock.fileno()] = Connection(sock, source)
             self._poll.register(sock.fileno(), select.EPOLLIN)
 
@@ -178,10 +179,12 @@ class _Loop:
             return
         now_s = time.perf_counter()
         self.answers_total += 1
-        if connection.status == b"200":
-            self.latencies_s.append(now_s - connection.sent_at_s)
-        else:
+        if connection.status != b"200":
             self._fail(connection.status.decode("latin-1"), now_s)
+        elif self._wants_true and not self._buffer.endswith((b"true", b"true\n"), 0, count):
+            self._fail("false", now_s)
+        else:
+            self.latencies_s.append(now_s - connection.sent_at_s)
         if now_s < self._pauses_at_s:
             self._send_next(connection, now_s)
         else:
@@ -236,7 +239,7 @@ def run(job: Job) -> Tally:
     else:
         sources = [requests.messages_of(job, number) for number in range(job.connections)]
         warmup_s, seconds_max = job.warmup_s, job.seconds
-    with contextlib.closing(_Loop(job.address, sources)) as loop:
+    with contextlib.closing(_Loop(job, sources)) as loop:
         seconds = bursts.run(loop, job) if job.takes_turns else loop.measure(warmup_s, seconds_max)
         latencies_s, failures = loop.latencies_s.copy(), dict(loop.failures)
         failed_last_s = loop.failed_last_s

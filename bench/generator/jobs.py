@@ -18,13 +18,15 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, tag="http"):
         connections: Number of connections, and so of open requests.
         seconds: Length of the measurement.
         warmup_s: Length of the load before it, which is not counted.
-        salt: Makes registrations differ from those of an earlier run.
+        salt: Makes registrations, locks and new keys differ from those of an earlier run.
         keys: Number of keys that "fill" writes, and gets read.
         value_bytes: Length of written values.
         path: Target of the requests of kinds "path" and "traced".
         instances: Number of instances that "fill-service" and "fill-catalog" register.
         per_service: Number of instances of a service that "fill-catalog" registers.
         tokens: Secrets that the requests have in turn; none: requests without a token.
+        session: Id of the session that takes the locks of kind "lock".
+        etcd: Send the calls of `bench.generator.etcd_calls` instead, all on one connection.
         takes_turns: Alternate with another generator, see `bench.generator.bursts`.
     """
 
@@ -40,6 +42,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, tag="http"):
     instances: int = 0
     per_service: int = 100
     tokens: tuple[str, ...] = ()
+    session: str = ""
+    etcd: bool = False
     takes_turns: bool = False
 
 
@@ -83,15 +87,16 @@ class DnsJob(msgspec.Struct, frozen=True, kw_only=True, tag="dns"):
 
 
 class WatchJob(msgspec.Struct, frozen=True, kw_only=True, tag="watch"):
-    """Blocking queries for one service, and changes of it.
+    """Blocking queries for one service or key, and changes of it.
 
     Attributes:
         address: host:port that the watchers query.
-        path: Path of their queries, with a query string.
+        path: Path of their queries: that of a key, or a lookup with a query string.
         change_address: host:port that gets the changes.
         watchers: Number of connections, each with one blocking query.
         rounds: Number of changes.
         settle_s: Time between the last watcher's query and the change.
+        token: Secret of the watchers; "": they send none.
         takes_turns: See `Job`.
     """
 
@@ -101,6 +106,7 @@ class WatchJob(msgspec.Struct, frozen=True, kw_only=True, tag="watch"):
     watchers: int = 1000
     rounds: int = 10
     settle_s: float = 0.5
+    token: str = ""
     takes_turns: bool = False
 
 
@@ -111,7 +117,8 @@ class Tally(msgspec.Struct, frozen=True, kw_only=True):
         answers: Successful responses during the measurement: status 200, or DNS records.
         per_s: Successful responses per second.
         failures: Other responses by status; "closed" counts connections closed by the server,
-            "lost" queries without a response within a second.
+            "lost" queries without a response within a second, "false" conditional writes whose
+            condition did not hold.
         p50_ms, p99_ms, max_ms: Latency of the successful responses.
         seconds: Length of the measurement.
         answers_total: All responses, including those of the warm-up.

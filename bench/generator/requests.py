@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Callable, Iterator, Sequence
-from itertools import cycle
+from itertools import count, cycle
 from typing import Any, TypeVar
 
 import orjson
@@ -22,6 +23,12 @@ INSTANCES_PER_NODE = 100
 OPERATIONS_MAX = 64
 #: So long that no check expires during a benchmark.
 TTL = "30m"
+TRANSACTION_KEYS = 10
+LIST_KEYS = 1000
+#: Kinds whose requests have failed unless the response is `true`.
+CONDITIONAL = frozenset({"cas", "lock"})
+#: Stands for the number of a request, in kinds whose requests must not repeat.
+_SERIAL = b"<serial>"
 
 
 def put(host: str, path: str, body: bytes) -> bytes:
@@ -37,6 +44,13 @@ def get(host: str, path: str) -> bytes:
 def _request(method: str, host: str, path: str, body: bytes) -> bytes:
     length = f"Content-Length: {len(body)}\r\n" if method != "GET" else ""
     return f"{method} {path} HTTP/1.1\r\nHost: {host}\r\n{length}\r\n".encode() + body
+
+
+def with_token(message: bytes, token: str) -> bytes:
+    """Return a request with a token; for "" the same request."""
+    if not token:
+        return message
+    return message.replace(b"\r\n\r\n", b"\r\nX-Consul-Token: %b\r\n\r\n" % token.encode(), 1)
 
 
 def kv_puts(host: str, connection: int, value_bytes: int) -> list[bytes]:
@@ -63,6 +77,45 @@ def kv_gets(host: str, connection: int, keys: int, query: str) -> list[bytes]:
     return [
         get(host, f"/v1/kv/fill/{(first + i) % keys:08}{query}")
         for i in range(REQUESTS_PER_CONNECTION)
+    ]
+
+
+def _check_and_set(job: Job, connection: int) -> list[bytes]:
+    """Return a write that creates a key unless it exists, with `_SERIAL` in the key.
+
+    Any other index would need a read before each write.
+    """
+    key = f"bench/cas/{connection}-{job.salt}/{_SERIAL.decode()}"
+    return [put(job.address, f"/v1/kv/{key}?cas=0", b"v" * job.value_bytes)]
+
+
+def _locks(job: Job, connection: int) -> list[bytes]:
+    """Return the requests that acquire and release a lock for which nobody else asks."""
+    path = f"/v1/kv/bench/lock/{connection}-{job.salt}"
+    return [
+        put(job.address, f"{path}?{verb}={job.session}", b"v" * job.value_bytes)
+        for verb in ("acquire", "release")
+    ]
+
+
+def _transactions(job: Job, connection: int) -> list[bytes]:
+    """Return transactions that each change the values of `TRANSACTION_KEYS` keys."""
+    made = []
+    for i in range(REQUESTS_PER_CONNECTION):
+        value = base64.b64encode(b"%*d" % (job.value_bytes, i)).decode()
+        operations = [
+            {"KV": {"Verb": "set", "Key": f"bench/txn/{connection}/{key}", "Value": value}}
+            for key in range(TRANSACTION_KEYS)
+        ]
+        made.append(put(job.address, "/v1/txn", orjson.dumps(operations)))
+    return made
+
+
+def _lists(job: Job, connection: int) -> list[bytes]:
+    """Return reads of each `LIST_KEYS` keys of `kv_fill`; each connection begins at others."""
+    lists = job.keys // LIST_KEYS
+    return [
+        get(job.address, f"/v1/kv/fill/{(connection + i) % lists:05}?recurse") for i in range(lists)
     ]
 
 
@@ -247,6 +300,10 @@ _KINDS: dict[str, Callable[[Job, int], list[bytes]]] = {
     "get": lambda job, number: kv_gets(job.address, number, job.keys, ""),
     "get-consistent": lambda job, number: kv_gets(job.address, number, job.keys, "?consistent"),
     "get-stale": lambda job, number: kv_gets(job.address, number, job.keys, "?stale"),
+    "cas": _check_and_set,
+    "lock": _locks,
+    "txn": _transactions,
+    "list": _lists,
     "catalog": lambda job, number: catalog_registrations(job.address, number, job.salt),
     "agent": lambda job, number: agent_registrations(job.address, number, job.salt),
     "heartbeat": lambda job, number: heartbeats(job.address, number),
@@ -268,16 +325,18 @@ def messages_of(job: Job, connection: int) -> Iterator[bytes]:
         ValueError: The kind is unknown.
     """
     messages = _known(_KINDS, job)(job, connection)
-    return cycle(_with_tokens(messages, job.tokens, connection) if job.tokens else messages)
+    repeated = cycle(_with_tokens(messages, job.tokens, connection) if job.tokens else messages)
+    if _SERIAL not in messages[0]:
+        return repeated
+    return (next(repeated).replace(_SERIAL, b"%d" % serial) for serial in count())
 
 
 def _with_tokens(messages: list[bytes], tokens: Sequence[str], connection: int) -> list[bytes]:
     """Return `REQUESTS_PER_CONNECTION` requests with tokens; each connection begins at others."""
     made = []
     for number in range(REQUESTS_PER_CONNECTION):
-        head, end, body = messages[number % len(messages)].partition(b"\r\n\r\n")
         token = tokens[(connection * REQUESTS_PER_CONNECTION + number) % len(tokens)]
-        made.append(b"%b\r\nX-Consul-Token: %b%b%b" % (head, token.encode(), end, body))
+        made.append(with_token(messages[number % len(messages)], token))
     return made
 
 

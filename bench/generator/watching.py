@@ -1,4 +1,4 @@
-"""Sends many blocking queries for one service, and measures how soon each returns after a change.
+"""Sends many blocking queries for a service or key, and measures how soon they return a change.
 
 All watchers run in one process and are notified within milliseconds of each other, so the times
 include the reading of their responses, about 10 µs each.
@@ -6,6 +6,7 @@ include the reading of their responses, about 10 µs each.
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import http.client
 import select
@@ -87,15 +88,16 @@ class _Watchers:
         """
         self._wait_for_turn()
         mark = f"round-{time.perf_counter_ns()}"  # differs from all earlier ones
+        change, wanted = change_of(self._job, mark)
         query = self._query(_index_of(self._job))
         for watcher in self._watchers.values():
             watcher.ask(query)
-        self._wait_until(time.perf_counter() + self._job.settle_s, mark, set(self._watchers))
+        self._wait_until(time.perf_counter() + self._job.settle_s, wanted, set(self._watchers))
         waiting = set(self._watchers)
         self._wait_for_turn()  # so that the changes of both systems follow each other closely
         began_s = time.perf_counter()
-        self._changes.send(mark)
-        self._wait_until(began_s + ROUND_S_MAX, mark, waiting)
+        self._changes.send(change)
+        self._wait_until(began_s + ROUND_S_MAX, wanted, waiting)
         if waiting:
             raise TimeoutError(f"{len(waiting)} watchers were not notified in {ROUND_S_MAX:.0f} s")
         self._changes.confirm()
@@ -105,9 +107,8 @@ class _Watchers:
         if self._job.takes_turns:
             bursts.wait_for_turn()
 
-    def _wait_until(self, end_s: float, mark: str, waiting: set[int]) -> None:
+    def _wait_until(self, end_s: float, wanted: bytes, waiting: set[int]) -> None:
         """Read responses until a time, or until no watcher is left in `waiting`."""
-        wanted = mark.encode()
         while waiting and time.perf_counter() < end_s:
             for handle, _ in self._poll.poll(_POLL_S):
                 watcher = self._watchers[handle]
@@ -129,21 +130,33 @@ class _Watchers:
         watcher.ask(self._query(_index_in(watcher.data)))
 
     def _query(self, index: int) -> bytes:
-        return requests.get(self._job.address, f"{self._job.path}&index={index}&wait={_WAIT}")
+        job = self._job
+        target = f"{job.path}{'&' if '?' in job.path else '?'}index={index}&wait={_WAIT}"
+        return requests.with_token(requests.get(job.address, target), job.token)
+
+
+def change_of(job: WatchJob, mark: str) -> tuple[bytes, bytes]:
+    """Return the request that makes a change, and the bytes by which a response shows it.
+
+    A key gets the mark as its value. The first instance of a service gets it as a tag.
+    """
+    if job.path.startswith("/v1/kv/"):
+        value = mark.encode()
+        return requests.put(job.change_address, job.path, value), base64.b64encode(value)
+    body = orjson.dumps(requests.instance(SERVICE, 0, mark))
+    return requests.put(job.change_address, "/v1/catalog/register", body), mark.encode()
 
 
 class _Changes:
-    """Registers the first instance again with another tag."""
+    """The connection that sends the changes."""
 
     def __init__(self, address: str) -> None:
-        self._address = address
         self._sock: socket.socket = connect(address)
         self._sock.setblocking(True)
         self._sock.settimeout(ROUND_S_MAX)
 
-    def send(self, mark: str) -> None:
-        body = orjson.dumps(requests.instance(SERVICE, 0, mark))
-        self._sock.sendall(requests.put(self._address, "/v1/catalog/register", body))
+    def send(self, change: bytes) -> None:
+        self._sock.sendall(change)
 
     def confirm(self) -> None:
         """Read the response to the last change.
@@ -160,7 +173,7 @@ class _Changes:
 
 
 def _index_of(job: WatchJob) -> int:
-    """Return the current index of the watched service."""
+    """Return the current index of the watched service or key."""
     host, _, port = job.address.rpartition(":")
     connection = http.client.HTTPConnection(host, int(port), timeout=ROUND_S_MAX)
     with contextlib.closing(connection):

@@ -38,6 +38,7 @@ SCENARIOS: dict[str, Scenario] = {
     "idle": idle.run,
     "puts": rates.puts,
     "gets": rates.gets,
+    "keys": rates.keys,
     "health": discovery.health,
     "dns": discovery.names,
     "watchers": discovery.watchers,

@@ -93,8 +93,8 @@ def _cost(
 
     Requests have the tokens `secrets` in turn, but only at a cluster with access control.
 
-    Beside an earlier commit, both processes are under load at the same time and share one core. The
-    speed of a core may vary by 20 % from one second to the next; so it is the same for both.
+    In a paired run, both processes are under load at the same time and share one core. The speed
+    of a core may vary by 20 % from one second to the next; so it is the same for both.
     """
 
     async def turn(servers: Cluster, number: int) -> Sequence[Figures]:
@@ -103,7 +103,7 @@ def _cost(
         job = job_for(servers.host(name))
         if isinstance(servers.system, RaftregWithAccess):
             job = msgspec.structs.replace(job, tokens=secrets)
-        if settings.earlier:
+        if settings.paired:
             servers.isolate(name)
         tally, cpu_s = await timed(servers, name, job)
         return [Figures([cpu_s / tally.answers_total * 1e6], f"at {tally.per_s:,.0f}/s")]

@@ -17,15 +17,15 @@ from bench.measurement import (
     side_by_side,
     timed,
 )
-from bench.report import Row, Times, published
+from bench.report import Row, Times
 from bench.scenarios.rates import at_agent, at_leader, load
 from raftreg.config import join_host_port
 
-#: Number of instances; goal as a multiple of Consul; Consul's results on a server and on an agent.
-HEALTH = ((10, 3, 7_100, 7_000), (100, 10, 1_300, 2_000), (1000, 20, 141, 232))
+#: Number of instances; goal as a multiple of Consul.
+HEALTH = ((10, 3), (100, 10), (1000, 20))
 HEALTH_CONNECTIONS = 16
-#: Number of instances; Consul's results for A queries on an agent and on a server.
-NAMES = ((3, 4_400, 19_000), (10, 2_400, 11_000), (50, 680, 3_500))
+#: Numbers of instances behind a DNS name.
+NAMES = (3, 10, 50)
 WATCHERS = 1000
 WATCHED_INSTANCES = 10
 WATCH_ROUNDS = 10
@@ -55,19 +55,18 @@ async def health(settings: RunSettings) -> list[Row]:
     """
 
     async def prepare(servers: Cluster) -> None:
-        for instances, *_ in HEALTH:
+        for instances, _ in HEALTH:
             await fill(servers, f"web-{instances}", instances)
 
     measurements = []
-    for instances, factor, on_server, on_agent in HEALTH:
+    for instances, factor in HEALTH:
         path = f"/v1/health/service/web-{instances}?passing"
-        for where, what, query, consul in (
-            (at_leader, "server", "", on_server),
-            (at_agent, "agent, cached", "&cached", on_agent),
+        for where, what, query in (
+            (at_leader, "server", ""),
+            (at_agent, "agent, cached", "&cached"),
         ):
             line = Line(
                 name=f"health of {instances} instances, {what}, {HEALTH_CONNECTIONS} connections",
-                consul=published(consul),
                 goal=Times(factor),
             )
             measurements.append(
@@ -80,22 +79,20 @@ async def names(settings: RunSettings) -> list[Row]:
     """Measure A and SRV queries over UDP, without EDNS0."""
 
     async def prepare(servers: Cluster) -> None:
-        for instances, *_ in NAMES:
+        for instances in NAMES:
             await fill(servers, f"web-{instances}", instances)
 
     measurements = [
-        _questions(settings, rdtype, instances, agent=agent, consul=consul)
+        _questions(settings, rdtype, instances, agent=agent)
         for rdtype in ("A", "SRV")
-        for instances, on_agent, on_server in NAMES
-        for agent, consul in ((True, on_agent), (False, on_server))
+        for instances in NAMES
+        for agent in (True, False)
     ]
     return await side_by_side(settings, measurements, agents=1, prepare=prepare)
 
 
-def _questions(
-    settings: RunSettings, rdtype: str, instances: int, *, agent: bool, consul: float
-) -> Measurement:
-    """Measure DNS queries per second. `consul` is the published rate of Consul."""
+def _questions(settings: RunSettings, rdtype: str, instances: int, *, agent: bool) -> Measurement:
+    """Measure DNS queries per second."""
     where, what = (at_agent, "agent") if agent else (at_leader, "server")
 
     async def turn(servers: Cluster, number: int) -> Sequence[Figures]:
@@ -112,7 +109,6 @@ def _questions(
 
     line = Line(
         name=f"DNS {rdtype}, {instances} instances, {what}",
-        consul=published(consul) if rdtype == "A" else None,
         goal=Times(10 if agent else 3),
     )
     return Measurement(lines=(line,), turn=turn, sharing=Sharing.BURSTS)
@@ -126,20 +122,18 @@ async def watchers(settings: RunSettings) -> list[Row]:
         await fill(servers, WATCHED, WATCHED_INSTANCES)
 
     measurements = [
-        _watch(settings, count, what, agent=agent, query=query, consul=consul)
-        for agent, what, query, consul in (
-            (False, "the leader", "", 73),
-            (True, "an agent", "", 370),
-            (True, "an agent, cached", "&cached", 370),
+        _watch(settings, count, what, agent=agent, query=query)
+        for agent, what, query in (
+            (False, "the leader", ""),
+            (True, "an agent", ""),
+            (True, "an agent, cached", "&cached"),
         )
     ]
     return await side_by_side(settings, measurements, agents=1, prepare=prepare)
 
 
-def _watch(
-    settings: RunSettings, count: int, what: str, *, agent: bool, query: str, consul: float
-) -> Measurement:
-    """Measure how soon many watchers hear of a change. `consul` is the published time of Consul."""
+def _watch(settings: RunSettings, count: int, what: str, *, agent: bool, query: str) -> Measurement:
+    """Measure how soon many watchers hear of a change."""
 
     async def turn(servers: Cluster, number: int) -> Sequence[Figures]:
         del number  # all turns are equal
@@ -164,15 +158,12 @@ def _watch(
                 name=label.format("median"),
                 unit="ms",
                 more_is_better=False,
-                consul=published(consul),
                 goal=Times(3),
             ),
             Line(
                 name=label.format("last"),
                 unit="ms",
                 more_is_better=False,
-                # Only the median was published; Consul's last watcher was notified later.
-                consul=published(consul, note="its median"),
                 goal=Times(3),
             ),
         ),

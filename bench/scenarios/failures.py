@@ -13,7 +13,7 @@ from bench.cluster import Cluster
 from bench.failure import BenchFailure
 from bench.generator.jobs import Job
 from bench.measurement import Figures, Line, Measurement, RunSettings, side_by_side
-from bench.report import Goal, Row, published
+from bench.report import Goal, Row
 from raftreg_cli.demo.plan import Host
 
 SERVICE = "bench-web"
@@ -30,7 +30,7 @@ async def leader_lost(settings: RunSettings) -> list[Row]:
     sends nothing, so the others notice it only by a timeout.
     """
     # Election timeouts are random, so a difference of a few percent needs many rounds.
-    kills, pauses = (3, 1) if settings.quick else (60, 150) if settings.earlier else (20, 10)
+    kills, pauses = (3, 1) if settings.quick else (60, 150) if settings.paired else (20, 10)
     return await side_by_side(
         settings,
         [
@@ -40,8 +40,6 @@ async def leader_lost(settings: RunSettings) -> list[Row]:
                         name="leader killed with -9 to the next accepted write",
                         unit="s",
                         more_is_better=False,
-                        consul=published(15.4),
-                        etcd=published(1.3, note="worst of 5: 1.75"),
                         goal=Goal(0.8, worst=1.5),
                     ),
                 ),
@@ -97,7 +95,6 @@ async def host_killed(settings: RunSettings) -> list[Row]:
         name="host killed to gone from passing",
         unit="s",
         more_is_better=False,
-        consul=published(5.6),
         goal=Goal(4.0, worst=4.0),
     )
     kill = Measurement(

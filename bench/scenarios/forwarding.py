@@ -10,7 +10,7 @@ import msgspec
 
 from bench.cluster import Cluster
 from bench.generator import requests
-from bench.generator.jobs import Job
+from bench.generator.jobs import Job, WatchJob
 from bench.measurement import (
     Figures,
     Line,
@@ -24,9 +24,9 @@ from bench.measurement import (
 )
 from bench.report import Row, Times
 from bench.scenarios.costs import RULES, must_put
-from bench.scenarios.discovery import fill
+from bench.scenarios.discovery import WATCHERS, fill
 from bench.scenarios.idle import one_at_a_time
-from bench.scenarios.rates import fill_keys
+from bench.scenarios.rates import KEY_LOADS, fill_keys, session_for
 from bench.secured import ConsulWithTls, RaftregWithTls
 from raftreg.clock import new_id
 
@@ -34,49 +34,57 @@ CONNECTIONS = 32
 #: Agents choose their server at random, and it may be the leader. So each turn has another agent.
 AGENTS = 3
 _HEALTH = "/v1/health/service/web?passing"
-#: Name of the row, kind of the job, its connections. Equal lookups at the same time would share
-#: one request to the server.
+_WATCHED = "/v1/kv/bench/watched"
+#: Name of the row, kind of the job, its connections, goal as a multiple of Consul. Equal lookups at
+#: the same time would share one request to the server.
 LOADS = (
-    ("key reads", "get", CONNECTIONS),
-    ("key writes", "put", CONNECTIONS),
-    ("health of 10 instances", "path", 1),
-    ("health of 10 instances", "path", CONNECTIONS),
+    ("key reads", "get", CONNECTIONS, 1.0),
+    ("key writes", "put", CONNECTIONS, 1.0),
+    ("health of 10 instances", "path", 1, 1.0),
+    ("health of 10 instances", "path", CONNECTIONS, 1.0),
+    *((what, kind, connections, factor) for what, kind, connections, _, factor in KEY_LOADS),
 )
 
 
 async def plain(settings: RunSettings) -> list[Row]:
     """Measure without TLS and access control."""
-    agents = 1 if settings.earlier or settings.quick else AGENTS
-    return await side_by_side(settings, _measurements(settings, ""), agents=agents, prepare=_fill)
+    measurements = _measurements(settings, "")
+    return await side_by_side(settings, measurements, agents=_agents(settings), prepare=_fill)
 
 
 async def secured(settings: RunSettings) -> list[Row]:
     """Measure with TLS, and with a token that has an application's rights."""
     secret = new_id()
     consul = settings.consul and ConsulWithTls(settings.consul)
-    settings = msgspec.structs.replace(settings, consul=consul, earlier=None)
+    earlier = settings.earlier and RaftregWithTls(settings.earlier)
+    settings = msgspec.structs.replace(settings, consul=consul, earlier=earlier)
     return await side_by_side(
         settings,
         _measurements(settings, secret),
-        agents=1 if settings.quick else AGENTS,
+        agents=_agents(settings),
         prepare=partial(_fill, secret=secret),
         system=RaftregWithTls(),
     )
 
 
+def _agents(settings: RunSettings) -> int:
+    return 1 if settings.paired or settings.quick else AGENTS
+
+
 async def _fill(servers: Cluster, secret: str = "") -> None:
+    leader = servers.servers[await servers.leader()]
     if secret:
-        leader = servers.servers[await servers.leader()]
         await must_put(servers, leader, "/v1/acl/policy", {"Name": "programs", "Rules": RULES})
         token: dict[str, object] = {"SecretID": secret, "Policies": [{"Name": "programs"}]}
         await must_put(servers, leader, "/v1/acl/token", token)
     await fill_keys(servers)
     await fill(servers, "web", 10)
+    await must_put(servers, leader, _WATCHED, {})
 
 
 def _measurements(settings: RunSettings, secret: str) -> list[Measurement]:
     how = "through an agent, TLS and tokens" if secret else "through an agent"
-    times = 20 if settings.quick else 100
+    times = 20 if settings.quick else 50 if settings.earlier and not settings.paired else 100
     single = {
         "read": requests.get("x", "/v1/kv/fill/00000000"),
         "write": requests.put("x", "/v1/kv/bench/single", b"v" * 200),
@@ -84,16 +92,22 @@ def _measurements(settings: RunSettings, secret: str) -> list[Measurement]:
     return [
         *(_latency(f"{what}, idle, {how}", sent, secret, times) for what, sent in single.items()),
         *(
-            _load(settings, f"{what} {how}, {count} connections", kind, count, secret)
-            for what, kind, count in LOADS
+            _load(
+                settings,
+                Line(name=f"{what} {how}, {count} connections", goal=Times(factor)),
+                kind,
+                count,
+                secret,
+            )
+            for what, kind, count, factor in LOADS
         ),
+        _watch(settings, how, secret),
     ]
 
 
 def _latency(name: str, request: bytes, secret: str, times: int) -> Measurement:
     """Measure single requests, which alternate with the same ones at the leader."""
-    if secret:
-        request = request.replace(b"\r\n", f"\r\nX-Consul-Token: {secret}\r\n".encode(), 1)
+    request = requests.with_token(request, secret)
 
     async def turn(servers: Cluster, number: int) -> Sequence[Figures]:
         agents, own_turn = servers.layout.agents, servers.turn or asyncio.Lock()
@@ -110,7 +124,7 @@ def _latency(name: str, request: bytes, secret: str, times: int) -> Measurement:
 
 
 def _load(
-    settings: RunSettings, name: str, kind: str, connections: int, secret: str
+    settings: RunSettings, line: Line, kind: str, connections: int, secret: str
 ) -> Measurement:
     """Measure the rate of a load, and the agent's CPU time for it."""
 
@@ -121,11 +135,35 @@ def _load(
             address=agent.http,
             connections=connections,
             seconds=settings.seconds,
+            salt=f"run-{number}",
             path=_HEALTH,
             tokens=(secret,) if secret else (),
+            session=await session_for(kind, servers, agent),
         )
         tally, cpu_s = await timed(servers, agent.name, job)
         return [rate(tally), Figures([cpu_s / tally.answers_total * 1e6])]
 
-    cost = Line(name=f"agent's CPU time: {name}", unit="µs", more_is_better=False, goal=Times(1))
-    return Measurement(lines=(Line(name=name), cost), turn=turn, sharing=Sharing.BURSTS)
+    cost = Line(
+        name=f"agent's CPU time: {line.name}", unit="µs", more_is_better=False, goal=Times(1)
+    )
+    return Measurement(lines=(line, cost), turn=turn, sharing=Sharing.BURSTS)
+
+
+def _watch(settings: RunSettings, how: str, secret: str) -> Measurement:
+    """Measure how soon the last of many blocking queries of a key returns a change."""
+    count = WATCHERS // 10 if settings.quick else WATCHERS
+
+    async def turn(servers: Cluster, number: int) -> Sequence[Figures]:
+        job = WatchJob(
+            address=servers.layout.agents[number % len(servers.agents)].http,
+            path=_WATCHED,
+            change_address=servers.servers[await servers.leader()].http,
+            watchers=count,
+            rounds=2,
+            token=secret,
+        )
+        return [Figures((await servers.watch(job)).last_ms)]
+
+    name = f"change of a key to the last of {count:,} watchers, {how}"
+    line = Line(name=name, unit="ms", more_is_better=False, goal=Times(5))
+    return Measurement(lines=(line,), turn=turn, sharing=Sharing.BURSTS)

@@ -17,7 +17,7 @@ from bench.measurement import (
     milliseconds,
     side_by_side,
 )
-from bench.report import Row, published
+from bench.report import Row
 from raftreg_cli.demo.plan import Host
 
 PAUSE_S = 0.01
@@ -39,8 +39,6 @@ async def run(settings: RunSettings) -> list[Row]:
                     name="memory, empty",
                     unit="MiB",
                     more_is_better=False,
-                    consul=published(54),
-                    etcd=published(40),
                 ),
             ),
             turn=memory,

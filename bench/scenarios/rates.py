@@ -5,7 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
+import orjson
+
 from bench.cluster import Cluster
+from bench.failure import BenchFailure
+from bench.generator import etcd_calls
 from bench.generator.jobs import Job
 from bench.measurement import (
     Figures,
@@ -17,17 +21,21 @@ from bench.measurement import (
     side_by_side,
     timed,
 )
-from bench.report import Goal, Row, Times, published
+from bench.report import Row, Times
+from raftreg_cli.demo.plan import Host
 
-#: Number of connections; goal; results of Consul and etcd.
-PUTS = (
-    (1, 520, published(380), published(520)),
-    (16, 2_300, published(1_700), published(2_300)),
-    (64, 5_850, published(3_600), published(2_100, 3_900)),
-    (256, 7_500, published(4_900), published(5_000)),
-)
+#: Number of connections; goal as a multiple of Consul.
+PUTS = ((1, 1.2), (16, 1.7), (64, 1.8), (256, 1.8))
 KEYS = 10_000
 CONNECTIONS = 64
+#: Name of the row, kind of the job, its connections; goals as multiples of Consul, at the leader
+#: and through an agent.
+KEY_LOADS = (
+    ("check-and-set", "cas", 16, 1.2, 1.0),
+    ("locks", "lock", 16, 1.5, 1.0),
+    ("transactions of 10 keys", "txn", 16, 1.0, 0.9),
+    ("lists of 1,000 keys", "list", 4, 1.0, 2.0),
+)
 
 
 class _Where(Protocol):
@@ -66,10 +74,27 @@ def load(
             salt=f"run-{number}",
             keys=KEYS,
             path=path,
+            session=await session_for(kind, servers, servers.host(name)),
         )
         return [rate(*await timed(servers, name, job))]
 
-    return Measurement(lines=(line,), turn=turn, sharing=Sharing.BURSTS)
+    with_etcd = kind in etcd_calls.KINDS
+    return Measurement(lines=(line,), turn=turn, sharing=Sharing.BURSTS, with_etcd=with_etcd)
+
+
+async def session_for(kind: str, servers: Cluster, host: Host) -> str:
+    """Create a session at a host if a kind of load needs one. Return its id, else "".
+
+    Raises:
+        BenchFailure: The session was refused.
+    """
+    if kind != "lock":
+        return ""
+    async with servers.session.put(f"http://{host.http}/v1/session/create") as answer:
+        body = await answer.read()
+    if answer.status != 200:
+        raise BenchFailure(f"{servers.system.name}: {host.name} creates no session: {body!r}")
+    return str(orjson.loads(body)["ID"])
 
 
 async def puts(settings: RunSettings) -> list[Row]:
@@ -79,15 +104,13 @@ async def puts(settings: RunSettings) -> list[Row]:
             settings,
             Line(
                 name=f"KV puts of 200 B, {connections} connections",
-                consul=consul,
-                etcd=etcd,
-                goal=Goal(goal),
+                goal=Times(factor),
             ),
             at_leader,
             "put",
             connections,
         )
-        for connections, goal, consul, etcd in PUTS
+        for connections, factor in PUTS
     ]
     return await side_by_side(settings, measurements)
 
@@ -105,18 +128,31 @@ async def gets(settings: RunSettings) -> list[Row]:
             settings,
             Line(
                 name=f"KV gets, {what}, {CONNECTIONS} connections",
-                consul=consul,
-                etcd=etcd,
                 goal=Times(2),
             ),
             at_leader,
             kind,
         )
-        for kind, what, consul, etcd in (
-            ("get-consistent", "consistent", None, published(7_500)),
-            ("get", "default", published(23_000), None),
-            ("get-stale", "stale", published(23_000), published(10_600)),
+        for kind, what in (
+            ("get-consistent", "consistent"),
+            ("get", "default"),
+            ("get-stale", "stale"),
         )
+    ]
+    return await side_by_side(settings, measurements, prepare=fill_keys)
+
+
+async def keys(settings: RunSettings) -> list[Row]:
+    """Measure conditional writes, transactions and lists at the leader."""
+    measurements = [
+        load(
+            settings,
+            Line(name=f"{what} at the leader, {connections} connections", goal=Times(factor)),
+            at_leader,
+            kind,
+            connections,
+        )
+        for what, kind, connections, factor, _ in KEY_LOADS
     ]
     return await side_by_side(settings, measurements, prepare=fill_keys)
 
@@ -130,7 +166,6 @@ async def registrations(settings: RunSettings) -> list[Row]:
             settings,
             Line(
                 name=f"registrations through an agent, {CONNECTIONS} connections",
-                consul=published(110, 210),
                 goal=Times(10),
             ),
             at_agent,
@@ -140,8 +175,7 @@ async def registrations(settings: RunSettings) -> list[Row]:
             settings,
             Line(
                 name=f"registrations through the catalog, {CONNECTIONS} connections",
-                consul=published(1_100, 1_400),
-                goal=Goal(1_400),
+                goal=Times(1),
             ),
             at_leader,
             "catalog",
@@ -160,7 +194,6 @@ async def heartbeats(settings: RunSettings) -> list[Row]:
     """Measure heartbeats of TTL checks at an agent."""
     line = Line(
         name=f"TTL heartbeats through an agent, {CONNECTIONS} connections",
-        consul=published(1_300),
         goal=Times(10),
     )
     beats = load(settings, line, at_agent, "heartbeat")

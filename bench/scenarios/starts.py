@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from bench.cluster import Cluster, cluster
 from bench.generator.jobs import Job
 from bench.measurement import Figures, Line, Measurement, RunSettings, alone_in_turn, side_by_side
-from bench.report import Goal, Row, Times, published
+from bench.report import Goal, Row, Times
 from bench.systems import System
 
 KEYS = 100_000
@@ -57,8 +57,6 @@ def _empty_line() -> Line:
         name="start of three to the first write, empty",
         unit="s",
         more_is_better=False,
-        consul=published(6.0),
-        etcd=published(1.2),
         goal=Goal(2.5),
     )
 
@@ -70,15 +68,12 @@ def _full_lines(keys: int) -> tuple[Line, ...]:
             name=f"the same with {keys:,} keys, after kill -9",
             unit="s",
             more_is_better=False,
-            consul=published(10.0),
-            etcd=published(1.2),
             goal=Times(1 / 0.9),
         ),
         Line(
             name=f"memory with {keys:,} keys of 200 B, just written",
             unit="MiB",
             more_is_better=False,
-            etcd=published(115),
         ),
         Line(
             name=f"memory with {keys:,} keys of 200 B, after a start",

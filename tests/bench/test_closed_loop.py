@@ -24,6 +24,15 @@ async def test_a_sample_that_is_shorter_than_a_stall_still_has_a_rate():
     assert tally.per_s > 0
 
 
+@pytest.mark.parametrize("kind", ["cas", "lock"])
+@pytest.mark.parametrize("holds", [True, False])
+async def test_a_condition_that_does_not_hold_is_a_failure(kind: str, holds: bool):
+    async with listening(says(holds)) as address:
+        job = Job(kind=kind, address=address, connections=1, seconds=0.01, warmup_s=0)
+        tally = await asyncio.to_thread(closed_loop.run, job)
+    assert (tally.answers > 0, list(tally.failures)) == (holds, [] if holds else ["false"])
+
+
 @pytest.mark.system
 async def test_generators_that_take_turns_send_in_separate_bursts():
     senders, turn = [], asyncio.Lock()

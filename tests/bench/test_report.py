@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import io
+import re
 import shutil
 from pathlib import Path
 from typing import Any
@@ -11,7 +12,7 @@ from click.testing import CliRunner
 from rich.console import Console
 
 from bench.__main__ import main
-from bench.report import Goal, Report, Row, Times, markdown, published, show
+from bench.report import Goal, Report, Row, Times, markdown, show
 from bench.summary import BESIDE_CONSUL, BESIDE_PROXIES, summary
 
 
@@ -26,37 +27,31 @@ def _report(*rows: Row) -> Report:
 @pytest.mark.parametrize(
     ("fields", "ratio", "reached"),
     [
-        ({"more_is_better": True, "consul": published(50), "goal": Times(2)}, 2.0, True),
-        ({"more_is_better": True, "consul": published(40, 50), "goal": Times(2.1)}, 2.0, False),
-        ({"consul": published(200, 300), "goal": Times(2)}, 2.0, True),
-        ({"consul": published(50), "consul_samples": [300.0, 400.0, 500.0]}, 4.0, None),
+        ({"more_is_better": True, "consul_samples": [50.0], "goal": Times(2)}, 2.0, True),
+        ({"more_is_better": True, "consul_samples": [50.0], "goal": Times(2.1)}, 2.0, False),
+        ({"consul_samples": [300.0, 400.0, 500.0]}, 4.0, None),
         ({"goal": Times(2)}, None, None),
         ({"goal": Goal(100.0)}, None, True),
         ({"goal": Goal(100.0, worst=105.0)}, None, False),
         ({"more_is_better": True, "goal": Goal(101.0)}, None, False),
-        ({"samples": [0.0], "consul": published(5.0)}, None, None),
+        ({"samples": [0.0], "consul_samples": [5.0]}, None, None),
     ],
 )
 def test_rows_are_judged(fields: dict[str, Any], ratio: float | None, reached: bool | None) -> None:
-    """A ratio above 1 is always better.
-
-    A measured value of Consul wins over a published one. Of a published range, the end counts that
-    is harder to beat.
-    """
+    """A ratio above 1 is always better."""
     row = _row(**fields)
     assert row.ratio == ratio
     assert row.reached is reached
 
 
 def test_markdown_is_a_table() -> None:
-    """All rows have the same number of cells. Published results are marked; goals are left out."""
+    """All rows have the same number of cells. Goals are left out."""
     report = _report(
-        _row(more_is_better=True, consul=published(500), goal=Times(2), note="a|b"),
+        _row(more_is_better=True, consul_samples=[500.0], goal=Times(2), note="a|b"),
         _row(
             name="told",
             unit="ms",
             consul_samples=[250.0],
-            consul=published(9),
             others=0.25,
             load_average=1.5,
         ),
@@ -64,10 +59,9 @@ def test_markdown_is_a_table() -> None:
     lines = [line for line in markdown(report).splitlines() if line.startswith("|")]
     cells = [line.replace("\\|", "/").count("|") for line in lines]
     assert cells == [cells[0]] * 4
-    assert "500 published" in lines[2]
+    assert "| 500 | 0.2 |" in lines[2]
     assert "2 x Consul" not in lines[2]
     assert "| 250 |" in lines[3]
-    assert "published" not in lines[3]
     assert "1.5, 25%" in lines[3]
 
 
@@ -80,7 +74,7 @@ def test_terminal_table_shows_names_as_they_are() -> None:
 
 def test_report_can_be_read_from_its_file() -> None:
     """A report written with --json can be printed later."""
-    report = _report(_row(goal=Times(2)), _row(goal=Goal(1.0, worst=2.0), consul=published(1, 2)))
+    report = _report(_row(goal=Times(2)), _row(goal=Goal(1.0, worst=2.0), etcd_samples=[1.0]))
     assert msgspec.json.decode(msgspec.json.encode(report), type=Report) == report
 
 
@@ -88,10 +82,13 @@ DOCS = Path(__file__).parents[2] / "docs/internals"
 
 
 def test_the_summary_has_the_medians_beside_those_of_the_peers() -> None:
-    dns = _row(name="DNS A, 10 instances, agent", consul_samples=[7.0])
+    dns = _row(name="DNS A, 10 instances, agent", consul_samples=[7.0], etcd_samples=[8.0])
     proxies = [_row(name=f"{start}nginx 1.22") for start in BESIDE_PROXIES.values()]
     lines = summary(_report(dns, _row(), *proxies)).splitlines()
-    assert lines[2:4] == ["| DNS lookup of 10 instances, at an agent | 100/s | 7.00/s |", ""]
+    assert lines[2:4] == [
+        "| DNS lookup of 10 instances, at an agent | 100/s | 7.00/s | 8.00/s |",
+        "",
+    ]
     assert lines[-1] == "| nginx 1.22 | 100 | 100 | 100 |"
 
 
@@ -115,6 +112,41 @@ def test_results_of_several_runs_get_into_the_documents(tmp_path: Path) -> None:
     assert "| gets | 100 |" in Path(full).read_text()
     assert "at an agent | 777/s |" in Path(short).read_text()
     assert CliRunner().invoke(main, [*arguments, "--into", short]).exit_code == 2
+
+
+def test_a_part_of_the_results_keeps_the_other_rows(tmp_path: Path) -> None:
+    """Each row stays below the description of its own run. The earlier commit is left out."""
+    dns, puts = "DNS A, 10 instances, agent", "KV puts of 200 B, 64 connections"
+    full, short, file = tmp_path / "full.md", tmp_path / "short.md", tmp_path / "run.json"
+    full.write_text("<!-- bench -->\n<!-- /bench -->\n")
+    short.write_text("<!-- bench:summary -->\n<!-- /bench:summary -->\n")
+
+    def write(cores: str, *rows: Row) -> str:
+        run = {"machine": {"cores": cores}, "consul": "Consul v1", "earlier": "commit 0"}
+        file.write_bytes(msgspec.json.encode(msgspec.structs.replace(_report(*rows), **run)))
+        arguments = [f"--from={file}", f"--into={full}", f"--summary-into={short}", "--keep-rows"]
+        done = CliRunner().invoke(main, arguments)
+        assert done.exit_code == 0, done.output
+        return full.read_text()
+
+    write("2", _row(name=dns, consul_samples=[1234.0], note="a|b"), _row(name=puts))
+    write("4", _row(name=puts, samples=[555.0]))
+    text = write("8", _row(name=puts, samples=[777.0], etcd_samples=[9.0], earlier_samples=[1.0]))
+    assert re.findall(r"^(cores \d|\| [DK].*?\| \d+)", text, re.MULTILINE) == [
+        *("cores 8", f"| {puts} | 777"),
+        *("cores 2", f"| {dns} | 100"),
+    ]
+    assert "earlier" not in text
+    assert "at an agent | 100/s | 1,234/s |  |" in short.read_text()
+    assert "64 connections | 777/s |  | 9.00/s |" in short.read_text()
+
+
+def test_an_earlier_commit_and_the_peers_share_a_table() -> None:
+    row = _row(earlier_samples=[200.0], consul_samples=[300.0], etcd_samples=[50.0], etcd_note="x")
+    report = msgspec.structs.replace(_report(row), earlier="0.1", etcd="etcd 3.4")
+    head, _, cells = markdown(report).splitlines()[-3:]
+    assert "| earlier | times better | Consul | times better | etcd | times better |" in head
+    assert cells.endswith("| 200 | 2 | 300 | 3 | 50.0 | 0.5 |  | etcd: x |")
 
 
 def test_a_change_is_the_median_of_neighbouring_turns() -> None:

@@ -15,8 +15,10 @@ from click.testing import CliRunner
 from bench.__main__ import main
 from bench.earlier import Earlier
 from bench.report import Report
+from bench.scenarios import rates
 from tests.bench.conftest import program
 from tests.released.versions import LATEST
+from tests.support.tools import find
 
 ROOT = Path(__file__).parents[2]
 
@@ -79,14 +81,32 @@ def test_an_earlier_commit_runs_its_own_sources() -> None:
     assert paths == [str(tree / "raftreg"), str(tree / "cli" / "raftreg_cli")]
 
 
-def test_a_missing_consul_is_replaced_by_published_results(tmp_path: Path) -> None:
-    """The run continues, and its output names their source."""
+def test_missing_peers_are_left_out(tmp_path: Path) -> None:
+    """The run continues, and its output says so."""
+    none = tmp_path / "none"
     code, out, err = _bench(
-        "--quick", "--only", "disk", "--consul", str(tmp_path / "none"), "--dir", str(tmp_path)
+        "--quick", "--only=disk", f"--consul={none}", f"--etcd={none}", f"--dir={tmp_path}"
     )
     assert code == 0, err
-    assert "is not an executable file: published results of Consul 1.8 are shown instead" in err
+    assert err.count("is not an executable file, so it is left out") == 2
+    assert "Consul: none, etcd: none" in out
     assert "append and fdatasync" in out
+
+
+def test_an_earlier_commit_is_measured_beside_the_peers(
+    tmp_path: Path, data: Path, standin: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    LATEST.sources()  # skips the test without the git history
+    monkeypatch.setattr(rates, "PUTS", rates.PUTS[1:2])
+    file = tmp_path / "figures.json"
+    code, _, err = _bench(
+        "--quick", "--only", "puts", "--against", LATEST.commit, "--peers",
+        "--consul", str(standin), "--etcd", find("etcd"), "--json", str(file), "--dir", str(data),
+    )  # fmt: skip
+    assert code == 0, err
+    (row,) = msgspec.json.decode(file.read_bytes(), type=Report).rows
+    for samples in (row.samples, row.earlier_samples, row.consul_samples, row.etcd_samples):
+        assert samples[0] > 0
 
 
 def test_a_consul_that_ends_at_once_is_an_error(tmp_path: Path, data: Path) -> None:
@@ -116,7 +136,13 @@ def test_generator_is_measured_alone() -> None:
 
 
 @pytest.mark.parametrize(
-    "arguments", [("--only", "nothing"), ("--from", "/nowhere"), ("--against", "no-such-commit")]
+    "arguments",
+    [
+        ("--only", "nothing"),
+        ("--from", "/nowhere"),
+        ("--against", "no-such-commit"),
+        ("--keep-rows",),
+    ],
 )
 def test_wrong_arguments_are_refused(arguments: tuple[str, ...]) -> None:
     """A slip measures nothing."""
