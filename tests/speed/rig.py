@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from random import Random
@@ -22,7 +23,7 @@ from raftreg_cli.processes.run_server import replica_settings
 from raftreg_cli.processes.server_process import ServerParts, run_server_process
 from tests.sim.sim_disk import SimDisk
 from tests.sim.whole import loop, net, taps
-from tests.sim.whole.process import AgentProcess, Process, ServerProcess, SimClock
+from tests.sim.whole.process import EPOCH_S, AgentProcess, Process, ServerProcess, SimClock
 from tests.sim.whole.seams import installed
 from tests.sim.whole.world import WholeWorld
 from tests.speed.counter import Counts, count
@@ -219,6 +220,7 @@ def new_rig() -> Iterator[Rig]:
             (taps, "of_leases", lambda _: ()),
             (taps, "of_views", lambda _: ()),
             (Recorder, "start", lambda *_: None),  # its thread runs in real time
+            (time, "time", lambda: EPOCH_S + world.timeline.now),  # for the header Date
         ):
             stack.enter_context(mock.patch.object(target, name, instead))
         stack.enter_context(installed(world))
