@@ -15,6 +15,8 @@ _T = TypeVar("_T")
 
 #: Number of different requests of each connection; they repeat in the same order.
 REQUESTS_PER_CONNECTION = 200
+#: So many that no proxy finds a head in its cache.
+_TRACES_PER_CONNECTION: Final = 2_000
 #: Number of instances that each connection registers at an agent: with 64 connections, 512.
 INSTANCES_PER_CONNECTION = 8
 #: Number of instances of `catalog_fill` on a node.
@@ -287,10 +289,10 @@ def _traced(job: Job, connection: int) -> list[bytes]:
     (https://www.w3.org/TR/trace-context/).
     """
     head = get(job.address, job.path).removesuffix(b"\r\n")
-    first = connection * REQUESTS_PER_CONNECTION + 1
+    first = connection * _TRACES_PER_CONNECTION + 1
     return [
         b"%btraceparent: 00-%032x-%016x-01\r\n\r\n" % (head, number, number)
-        for number in range(first, first + REQUESTS_PER_CONNECTION)
+        for number in range(first, first + _TRACES_PER_CONNECTION)
     ]
 
 
