@@ -83,7 +83,7 @@ def test_no_watch_returns_an_overwritten_value(make_world):
     assert register.watched > before[1]
 
 
-@pytest.mark.parametrize("make_world", [0], indirect=True)
+@pytest.mark.parametrize("make_world", [1], indirect=True)
 def test_the_check_finds_a_response_that_is_given_to_late_clients(make_world, monkeypatch):
     def add(watch, watcher):
         (watch._early or watch._late)[watcher] = None
