@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextvars import ContextVar
-from typing import ClassVar, Final
+from typing import Any, ClassVar, Final
 
+from raftreg.http.fastpath.connection import FRAMEWORK_S
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.overload.admission import ORDINARY, Admission, Groups, Waiting
 from raftreg.http.overload.kinds import Flow, Kind
@@ -83,8 +84,15 @@ class AgentAdmission(Admission):
         """Return whether a request may start now."""
         return self._forwarded() <= FORWARDED_MAX and super().is_open()
 
-    async def run_paced(self, work: Awaitable[None]) -> None:
-        """Run a task of the fast path, whose steps wait for time."""
+    def run_paced(self, work: Awaitable[None]) -> Coroutine[Any, Any, None]:
+        """Return a task of the fast path, whose steps wait for time.
+
+        Its start counts in this turn, as that of a handler does: a burst then takes turns.
+        """
+        self.until_s -= FRAMEWORK_S
+        return self._paced(work)
+
+    async def _paced(self, work: Awaitable[None]) -> None:
         await self.steps.paced(work, _kind.get())
 
     def look(self) -> None:

@@ -214,11 +214,12 @@ async def test_leaked_watches_make_room_for_other_programs(query, silent):
             client.transport.close()
 
 
-async def test_an_agent_forwards_a_burst_in_turns_with_a_lookup():
+@pytest.mark.parametrize("burst", ["PUT /v1/txn", "PUT /v1/kv/k", "PUT /v1/txn?pretty"])
+async def test_an_agent_forwards_a_burst_in_turns_with_a_lookup(burst):
     async with registry() as found, running(agent_of(found)) as app:
         await app.view.ready.wait()
         clients = [Client(app._http.protocol) for _ in range(301)]
-        for client, line in zip(clients, ["PUT /v1/txn"] * 300 + [LOOKUP], strict=True):
+        for client, line in zip(clients, [burst] * 300 + [LOOKUP], strict=True):
             body = "" if line == LOOKUP else "[]"
             sent = f"{line} HTTP/1.1\r\nHost: a\r\nContent-Length: {len(body)}\r\n\r\n{body}"
             client.protocol.data_received(sent.encode())
