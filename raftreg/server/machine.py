@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from operator import itemgetter
 
 import msgspec
 import structlog
@@ -23,6 +24,8 @@ from raftreg.server import kept_results
 from raftreg.server.access.bodies import is_uuid
 
 _log = structlog.get_logger(__name__)
+_KIND = itemgetter(0)
+_ONLY_KEYS = frozenset({"kv"})
 
 #: Arguments: changed topics, changed catalog rows, and the registry index.
 Listener = Callable[[tuple[Topic, ...], tuple[CatalogDelta, ...], int], None]
@@ -56,6 +59,7 @@ class RegistryMachine:
         self.on_apply: Callable[[int, bytes, Sequence[Replaced]], None] = lambda *_: None
         self.on_snapshot: Callable[[], None] = lambda: None
         self._listeners: list[Listener] = []
+        self._key_listeners: list[Listener] = []  # those that do not ignore keys
         self._topics: dict[Topic, None] = {}
         self._deltas: list[CatalogDelta] = []
 
@@ -64,19 +68,27 @@ class RegistryMachine:
         """Size of the state, as the quota counts it."""
         return self.state.size_bytes
 
-    def on_change(self, listener: Listener) -> None:
+    def on_change(self, listener: Listener, *, ignores_keys: bool = False) -> None:
         """Add a listener, called on the event loop after each log entry that changed something.
 
         If the topics contain `ALL`, anything may have changed, and the deltas are incomplete.
         A listener that raises an error is called again with `ALL`, so that it rebuilds what it
         derives from the state. If that fails too, the server stops: it could answer by outdated
         rights.
+
+        Args:
+            listener: The listener.
+            ignores_keys: Do not call it for entries that change only single keys, as most do.
         """
         self._listeners.append(listener)
+        if not ignores_keys:
+            self._key_listeners.append(listener)
 
     def remove_listener(self, listener: Listener) -> None:
         """Remove a listener of `on_change`. No listener may call this."""
         self._listeners.remove(listener)
+        if listener in self._key_listeners:
+            self._key_listeners.remove(listener)
 
     def raise_level(self, level: int) -> None:
         """Set the feature level for the following commands.
@@ -133,7 +145,8 @@ class RegistryMachine:
         topics, deltas = tuple(self._topics), tuple(self._deltas)
         self._topics.clear()
         self._deltas.clear()
-        for listener in self._listeners:
+        only_keys = not deltas and _ONLY_KEYS.issuperset(map(_KIND, topics))
+        for listener in self._key_listeners if only_keys else self._listeners:
             try:
                 listener(topics, deltas, self.state.index)
             except Exception:  # noqa: BLE001 - see `on_change`

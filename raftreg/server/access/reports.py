@@ -125,7 +125,7 @@ class AccessReports:
         self._rows = 0  # size of all reports together, see `_size`
         leader.handle(_REPORT, self._take)
         leader.handle(_KNOWN, self._known)
-        machine.on_change(self._changed)
+        machine.on_change(self._changed, ignores_keys=True)
 
     def _changed(self, topics: tuple[Topic, ...], *_: object) -> None:
         if ACCESS_SETTINGS in topics:

@@ -21,7 +21,7 @@ class Departures:
     def __init__(self, machine: RegistryMachine) -> None:
         self.hosts: dict[str, str] = {}
         self._machine = machine
-        machine.on_change(self._changed)
+        machine.on_change(self._changed, ignores_keys=True)
 
     def _changed(self, topics: tuple[Topic, ...], deltas: tuple[CatalogDelta, ...], _: int) -> None:
         if not deltas:

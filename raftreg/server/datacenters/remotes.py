@@ -57,7 +57,7 @@ class Remotes(Collector):
         self.on_end: Callable[[Remote], object] = lambda _: None
         self._context, self._rng, self._directory = context, rng, directory
         self._changed, self._files_due = asyncio.Event(), asyncio.Event()
-        context.machine.on_change(self._on_change)
+        context.machine.on_change(self._on_change, ignores_keys=True)
 
     def nearest_first(self) -> list[Remote]:
         """Return all of them; those that are down come last."""

@@ -97,7 +97,7 @@ class ExternalTtls:
         self._pending = PendingExpiries()
         self.timer = ExpiryTimer(clock)
         replica.on_role_change(self._role_changed)
-        machine.on_change(self._changed)
+        machine.on_change(self._changed, ignores_keys=True)
         leader.handle(_HEARTBEAT, lambda heartbeat: Refusable.of(self._take(heartbeat)))
 
     # -- heartbeats ------------------------------------------------------------------------------

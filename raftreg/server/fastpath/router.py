@@ -94,7 +94,8 @@ def server_router(
         lambda: context.authorizer.awaits_tables() or not reads.has_data(),
     )
     context.machine.on_change(
-        partial(_forget, router, authorizer, frozenset({ALL, *context.store.topics}))
+        partial(_forget, router, authorizer, frozenset({ALL, *context.store.topics})),
+        ignores_keys=True,
     )
     return router
 
