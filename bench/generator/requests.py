@@ -16,7 +16,7 @@ _T = TypeVar("_T")
 #: Number of different requests of each connection; they repeat in the same order.
 REQUESTS_PER_CONNECTION = 200
 #: So many that no proxy finds a head in its cache.
-_TRACES_PER_CONNECTION: Final = 2_000
+_TRACES_PER_CONNECTION = 2_000
 #: Number of instances that each connection registers at an agent: with 64 connections, 512.
 INSTANCES_PER_CONNECTION = 8
 #: Number of instances of `catalog_fill` on a node.
