@@ -49,6 +49,9 @@ BESIDE_CONSUL: Final = {
     "Locks acquired or released": "locks at the leader, 16 connections",
     "Transactions of 10 keys": "transactions of 10 keys at the leader, 16 connections",
     "Lists of 1,000 keys": "lists of 1,000 keys at the leader, 4 connections",
+    "Writes and such lists in turn": (
+        "writes and lists of 1,000 keys in turn at the leader, 4 connections"
+    ),
     "Write outage when the leader is killed": "leader killed with -9 to the next accepted write",
     "Write outage when the leader falls silent": (
         "leader silent (SIGSTOP) to the next accepted write"

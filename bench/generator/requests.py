@@ -121,6 +121,19 @@ def _lists(job: Job, connection: int) -> list[bytes]:
     ]
 
 
+def _changed_lists(job: Job, connection: int) -> list[bytes]:
+    """Return writes of a key, each followed by its list, which no other connection reads."""
+    prefix = f"/v1/kv/fill/{connection:05}"
+    return [
+        request
+        for i in range(REQUESTS_PER_CONNECTION // 2)
+        for request in (
+            put(job.address, f"{prefix}{i % 10}00", b"%*d" % (job.value_bytes, i)),
+            get(job.address, f"{prefix}?recurse"),
+        )
+    ]
+
+
 def catalog_registrations(host: str, connection: int, salt: str) -> list[bytes]:
     """Return registrations of a node with a service and a check; `salt` makes them differ from an
     earlier run.
@@ -306,6 +319,7 @@ _KINDS: dict[str, Callable[[Job, int], list[bytes]]] = {
     "lock": _locks,
     "txn": _transactions,
     "list": _lists,
+    "changed-list": _changed_lists,
     "catalog": lambda job, number: catalog_registrations(job.address, number, job.salt),
     "agent": lambda job, number: agent_registrations(job.address, number, job.salt),
     "heartbeat": lambda job, number: heartbeats(job.address, number),

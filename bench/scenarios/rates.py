@@ -36,6 +36,8 @@ KEY_LOADS = (
     ("transactions of 10 keys", "txn", 16, 1.0, 0.9),
     ("lists of 1,000 keys", "list", 4, 1.0, 2.0),
 )
+#: A server shares the response of an unchanged list, which this load prevents.
+_CHANGED_LISTS = ("writes and lists of 1,000 keys in turn", "changed-list", 4, 1.0, 1.0)
 
 
 class _Where(Protocol):
@@ -152,7 +154,7 @@ async def keys(settings: RunSettings) -> list[Row]:
             kind,
             connections,
         )
-        for what, kind, connections, factor, _ in KEY_LOADS
+        for what, kind, connections, factor, _ in (*KEY_LOADS, _CHANGED_LISTS)
     ]
     return await side_by_side(settings, measurements, prepare=fill_keys)
 
