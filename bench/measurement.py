@@ -63,7 +63,9 @@ class RunSettings(msgspec.Struct, frozen=True, kw_only=True):
         """Number of measurements of a rate."""
         if self.quick:
             return 1
-        return 9 if self.paired else 3
+        if self.paired:
+            return 9
+        return 5 if self.earlier else 3
 
     @property
     def seconds(self) -> float:
