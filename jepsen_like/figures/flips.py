@@ -2,9 +2,10 @@
 starts.
 
 Every flip must be refused at the start, repaired from the remaining data, or proved to change
-nothing: state, log, term and vote are identical to those of an unchanged copy. The server's own
-code opens all changed directories in this process (`opening.py`). One in twenty is also opened by a
-real `raftreg server`, with the same result.
+nothing: state, log, term and vote are identical to those of an unchanged copy. Only a batch that
+was being synced at the kill may go, since it was never acknowledged. The server's own code opens
+all changed directories in this process (`opening.py`). One in twenty is also opened by a real
+`raftreg server`, with the same result.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from jepsen_like.client import NoResponse, NotSent
 from jepsen_like.environment import loopback
 from jepsen_like.environment.hosts import ProcessHost
 from jepsen_like.figures.figure import Done, Figure, Row, none_lost
-from jepsen_like.figures.opening import Opened, found_when_read, opened
+from jepsen_like.figures.opening import Opened, found_when_read, opened, synced_bytes
 from jepsen_like.figures.record import Record, Round
 from jepsen_like.figures.workspace import (
     Cluster,
@@ -229,9 +230,12 @@ def _judge(
     if start.fault:
         named = start.file == flip.file
         return "refused at the start", [] if named else [f"the refusal blames {start.fault}"]
-    if not start.same_as(original.whole):
-        return "served", [f"it started, and differs: {start}"]
     said = [event for event, file in start.said if file in {flip.file, ""}]
+    if not start.same_as(original.whole):
+        is_cut = "log_tail_cut" in said and start.state == original.whole.state
+        if is_cut and flip.offset >= synced_bytes(original.folder, flip.file):
+            return "cut off with a batch whose sync had not ended", []
+        return "served", [f"it started, and differs: {start}"]
     if "snapshot_passed_over" in said:
         return "repaired from the older snapshot and the log", []
     if "log_tail_cut" in said:

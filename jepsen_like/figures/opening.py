@@ -20,6 +20,7 @@ from raftreg.clock import SystemClock
 from raftreg.raft.errors import CorruptLog, CorruptSnapshot, StorageError
 from raftreg.raft.replica import open_replica
 from raftreg.raft.settings import ReplicaSettings
+from raftreg.raft.storage import segment
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.real_disk import RealDisk
 from raftreg.raft.storage.snapshots import SnapshotStore
@@ -102,6 +103,15 @@ def found_when_read(folder: Path, snapshot: str) -> bool:
     finally:
         disk.close()
     return False
+
+
+def synced_bytes(folder: Path, name: str) -> int:
+    """Return the end of the last mark in a segment. No later record was acknowledged."""
+    disk, end = RealDisk.open(folder, _at_once), 0
+    with contextlib.closing(disk), contextlib.suppress(segment.Damage):
+        for record in segment.SegmentReader(disk, name).records():
+            end = record.end if record.kind == segment.MARK else end
+    return end
 
 
 def _applied(status: Any, at_least: int) -> bool:

@@ -22,7 +22,7 @@ from jepsen_like.environment.capabilities import loopback_only
 from jepsen_like.figures import record as records
 from jepsen_like.figures import run
 from jepsen_like.figures.figure import Done, Figure, Row, none_lost, quantile, within
-from jepsen_like.figures.opening import found_when_read, opened
+from jepsen_like.figures.opening import found_when_read, opened, synced_bytes
 from jepsen_like.figures.record import Record, Round
 from jepsen_like.figures.tables import markdown
 from jepsen_like.figures.workspace import MeasurementFailed, Workspace
@@ -33,6 +33,7 @@ from raftreg.core.commands import KVOp, KVVerb, encode
 from raftreg.raft.replica import open_replica
 from raftreg.raft.settings import ReplicaSettings
 from raftreg.raft.snapshots.compaction import CompactionLimits
+from raftreg.raft.storage.segment import MARK_BYTES
 from raftreg.server.machine import RegistryMachine
 
 
@@ -340,6 +341,16 @@ async def test_a_flipped_byte_is_refused_or_changes_nothing(
     _flip(path, int(path.stat().st_size * share))
     found = await opened(folder, whole.applied)
     assert found.file == path.name if found.fault else found.same_as(whole)
+
+
+def test_only_a_mark_shows_that_records_were_synced(directory: Path, tmp_path: Path) -> None:
+    folder = _copy(directory, tmp_path / "killed")
+    path = max(folder.glob("wal-*.seg"))
+    whole = path.read_bytes()
+    path.write_bytes(whole + bytes(100))
+    assert synced_bytes(folder, path.name) == len(whole)
+    path.write_bytes(whole[:-MARK_BYTES] + bytes(100))
+    assert 0 < synced_bytes(folder, path.name) < len(whole) - MARK_BYTES
 
 
 async def test_damage_in_an_unused_file_is_found_later(directory: Path, tmp_path: Path) -> None:
