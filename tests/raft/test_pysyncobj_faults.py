@@ -187,9 +187,8 @@ def test_s13_a_full_disk_stops_the_server_and_loses_nothing() -> None:
     meets = lab.write("A", "meets")
     lab.tick("A")
     assert lab.failed == ["A"]
-    lab.write("A", "later")
     with pytest.raises(DiskFailure):
-        lab.tick("A")
+        lab.write("A", "later")
     assert (before, meets) == (["ok"], [])
     lab.crash("A")
     lab.start("A")
