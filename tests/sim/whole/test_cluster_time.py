@@ -77,9 +77,9 @@ def test_a_successor_continues_from_the_time_of_a_restarted_leader(make_world, s
     leader.replica.node.record_time()
     world.run(0.2)
     restart_after_a_quiet_time(world, leader, 20)
-    second, third = (server for server in world.servers.values() if server is not leader)
+    third = next(server for server in world.servers.values() if server is not leader)
     world.network.heal()
-    world.network.cut(second.name, third.name)
+    world.network.cut_off(third.name)  # otherwise its vote could take a detour
     world.run_while(lambda: world.leader() is not leader, "an election")
     world.network.heal()
     world.run(4)
