@@ -131,8 +131,8 @@ def test_a_removal_succeeds_when_the_disks_have_just_become_slow(make_world):
     leader, (asked, removed) = world.leader(), world.followers()
     slow_disks(2)(world)
     assert world.request(asked, "DELETE", "operator/raft/peer", id=removed.server_id).status == 200
-    status = leader.replica.status()
-    assert (len(status.servers), status.commit_index) == (2, status.last_log_index)
+    tracker = leader.replica.node.configuration_tracker
+    assert (len(tracker.current.servers), tracker.committed) == (2, True)
 
 
 def test_the_age_of_a_follower_includes_the_queue_on_its_line(make_world):
