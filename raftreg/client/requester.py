@@ -125,8 +125,12 @@ class _Attempts:
             progress.limits = {limit: self.limit_s - self.wait_s}
         return limit
 
-    def begin(self, server: str) -> None:
+    def begin(self, server: str, *, is_limited: bool) -> None:
         """Record the start of an attempt.
+
+        Args:
+            server: URL of its server.
+            is_limited: It ends after `attempt_s`, so it needs no more time than that.
 
         Raises:
             RaftregError: The request's final error, when the time for repetitions is over, or when
@@ -138,6 +142,8 @@ class _Attempts:
             raise self.final_error()
         refused = not self._reads and self._last is not None and self._indefinite is None
         needed_s = max(min(_LAST_ATTEMPT_S, self.limit_s / 4), self._longest_s * 1.25)
+        if is_limited:
+            needed_s = min(needed_s, self.attempt_s)
         if refused and self._ends_at - now < needed_s:
             raise self.final_error()
         self.server = server
@@ -353,7 +359,7 @@ class Requester:
         """Send a request until a server returns one of the accepted statuses."""
 
         async def send(server: str) -> Response:
-            limited = request.idempotent and len(self._pool) > 1 and not self._hedges
+            limited = self._limits_attempts(request)
             sent = self._transport.send(server, request)
             request.progress.begin(server)
             response = await (_within(attempts, request, server, sent) if limited else sent)
@@ -419,7 +425,7 @@ class Requester:
                     if not servers:
                         attempts.fail(Unreachable("no server is known yet"))
                     for server in dict.fromkeys(servers):
-                        attempts.begin(server)
+                        attempts.begin(server, is_limited=self._limits_attempts(request))
                         try:
                             result = await send(server)
                         except RaftregError as error:
@@ -448,6 +454,10 @@ class Requester:
         self._pool.failed(server, self.clock.monotonic(), silent=silent)
         if not request.may_repeat(error):
             raise attempts.final_error() from error
+
+    def _limits_attempts(self, request: Request) -> bool:
+        """Return whether a late attempt is given up for one at another server."""
+        return request.idempotent and len(self._pool) > 1 and not self._hedges
 
     def _attempt_s(self, *, reads: bool) -> float:
         """Return the time limit of one attempt."""

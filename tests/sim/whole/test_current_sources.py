@@ -10,6 +10,7 @@ import pytest
 
 from jepsen_like.client import NoResponse
 from tests.sim.whole.client import SimClient
+from tests.sim.whole.run import OPERATOR
 
 pytestmark = pytest.mark.parametrize("make_world", [0], indirect=True)
 
@@ -294,3 +295,18 @@ def test_the_first_view_arrives_over_a_slow_line(world):
     agent.start()
     world.run(20)
     assert "x59" in agent.app.view.catalog.nodes
+
+
+@pytest.mark.parametrize("sync_s", [1.0, 1.4, 2.0, 2.4, 3.0])
+def test_no_write_of_an_agent_fails_when_the_disk_of_its_server_becomes_slow(make_world, sync_s):
+    """That server confirms the token late, or refuses after almost the time of an attempt."""
+    world = make_world(agents=1, operator=OPERATOR)
+    (agent,), slow = world.agents.values(), world.followers()[0]
+    attach(world, agent, slow)
+    slow.disk.stall(sync_s)
+    waiting = []
+    for number in range(60):
+        waiting.append(world.send(agent, "PUT", f"kv/{number}"))
+        world.run(0.1)
+    world.run(10)
+    assert statuses(waiting) == {200}
