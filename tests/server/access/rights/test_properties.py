@@ -188,9 +188,12 @@ def normalised(request: Request, response: Response) -> tuple[int, Any]:
     # These lists are shuffled, or sorted by random ids.
     is_ordered = not re.search("/query|/session", request.route)
     try:
-        return response.status, _normal(orjson.loads(text), is_ordered=is_ordered)
+        body = orjson.loads(text)
     except orjson.JSONDecodeError:
         return response.status, text
+    if request.route == "GET /v1/problems":  # each host reports its own ones by a timer
+        body["Problems"] = [each for each in body["Problems"] if not each["Host"]]
+    return response.status, _normal(body, is_ordered=is_ordered)
 
 
 async def test_responses_are_those_of_a_registry_without_the_hidden_rows():
