@@ -19,6 +19,8 @@ CallLater: TypeAlias = Callable[[float, Callable[[], None]], object]
 SECTOR_BYTES = 512
 #: Few, so that short runs often reach their end.
 ZEROS_BYTES_MAX = 700
+#: Text of the errors of `SimDisk.fail_next_sync`.
+INJECTED = "injected"
 
 
 class SimulatedCrash(BaseException):
@@ -185,7 +187,7 @@ class SimDisk:
 
     def fail_next_sync(self, code: int = errno.EIO) -> None:
         """Make the next sync, or other durable operation, fail (errno.EIO, errno.ENOSPC)."""
-        self._faults.append(OSError(code, "injected"))
+        self._faults.append(OSError(code, INJECTED))
 
     def heal(self) -> None:
         """Cancel the faults that have not happened yet, and end a stall, hang or lack of space."""

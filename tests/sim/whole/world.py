@@ -13,6 +13,7 @@ from typing import Any
 
 from raftreg.client.api import RegistryClient
 from tests.sim.scheduler import Violation
+from tests.sim.sim_disk import INJECTED
 from tests.sim.states import Rare
 from tests.sim.whole.leases import KEPT_MIN
 from tests.sim.whole.loop import ProcessLoop
@@ -164,6 +165,8 @@ class WholeWorld:
         event = str(line.get("event"))
         self._follow(event, line)
         if event == "server_copied" and any(it.is_clone for it in self.servers.values()):
+            return
+        if event == "snapshot_failed" and line["error"].endswith(INJECTED):
             return
         if event in _BROKEN or level == "exception":
             self.broken(f"log: {dict(line)}", None)
