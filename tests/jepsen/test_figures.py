@@ -295,10 +295,13 @@ async def _fill(folder: Path) -> None:
     )
     replica = open_replica(settings, RegistryMachine(), SystemClock(), Random(1))
     await replica.start()
-    for number in range(50):
-        command = KVOp(verb=KVVerb.SET, key=f"k{number}", value=b"value")
-        await replica.propose(encode(command))
-    await replica.runner.until(lambda: len(list(folder.glob("snapshot-*.snap"))) == 2, 20)
+    for snapshots in (1, 2):  # without the wait, one snapshot could cover all writes
+        for number in range(25):
+            command = KVOp(verb=KVVerb.SET, key=f"k{snapshots}/{number}", value=b"value")
+            await replica.propose(encode(command))
+        await replica.runner.until(
+            lambda least=snapshots: len(list(folder.glob("snapshot-*.snap"))) >= least, 20
+        )
     await replica.stop()
 
 
