@@ -37,6 +37,8 @@ def bound(address: str, port: int, *, shared: bool = False) -> socket.socket:
         (address, port), family=family, backlog=BACKLOG, reuse_port=shared
     )
     listening.setblocking(False)
+    # Connections inherit this. Unlike uvloop, asyncio does not set it for such a socket.
+    listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return probing(listening)
 
 

@@ -259,6 +259,14 @@ async def _say(writer: asyncio.StreamWriter, data: bytes) -> None:
     writer.write_eof()
 
 
+def test_an_accepted_connection_holds_no_bytes_back() -> None:
+    """With Nagle's algorithm, the second part of a response would wait 40 ms for an ACK."""
+    with bound(HOST, 0) as listening, socket.create_connection(listening.getsockname()):
+        listening.setblocking(True)
+        with listening.accept()[0] as accepted:
+            assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+
+
 async def test_an_instance_that_is_gone_is_passed_over() -> None:
     """The caller sees nothing of it."""
     async with world(echo) as mesh:

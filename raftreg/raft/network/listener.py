@@ -85,6 +85,8 @@ class Listener:
         """
         self._socket = await _bind(bind)
         self._socket.setblocking(False)
+        # Connections inherit this. Unlike uvloop, asyncio does not set it for such a socket.
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._watch()
         return Address(bind.host, self._socket.getsockname()[1])
 

@@ -48,6 +48,15 @@ async def test_messages_arrive_whole_and_in_order(security: Security) -> None:
         assert a.messages == []
 
 
+async def test_an_accepted_connection_holds_no_frame_back() -> None:
+    """With Nagle's algorithm, the second frame of a handshake would wait 40 ms for an ACK."""
+    a, b = Node("a"), Node("b")
+    async with running(a, b):
+        await connect(a, b)
+        sock = b.transport._inbound["a"]._transport.get_extra_info("socket")
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+
+
 async def test_one_encoding_serves_several_peers() -> None:
     """A message encoded once is sent to each peer, sealed for its connection."""
     nodes = [Node(name, security=shared_key(KEY)) for name in "abc"]

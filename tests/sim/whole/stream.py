@@ -460,6 +460,9 @@ class RawListener(Listener):
     def setblocking(self, flag: bool) -> None:
         """See socket."""
 
+    def setsockopt(self, level: int, option: int, value: int) -> None:
+        """See socket."""
+
 
 class SimDatagrams(asyncio.DatagramTransport):
     """UDP socket."""
