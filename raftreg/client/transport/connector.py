@@ -81,10 +81,10 @@ class Connector:
         """
         loop = asyncio.get_running_loop()
         if self._dial is not None:
-            return (await loop.create_unix_connection(Connection, sock=await self._dial()))[1]
+            return await _open(loop.create_unix_connection, sock=await self._dial())
         if (path := socket_path(base)) is not None:
             async with asyncio.timeout(self._limit_s):
-                return (await loop.create_unix_connection(Connection, path))[1]
+                return await _open(loop.create_unix_connection, path=path)
         if self._tunnel is None:
             return await self._by_tcp(base)
         async with asyncio.timeout(self._limit_s):
@@ -103,7 +103,16 @@ class Connector:
         name = (self._tls.server_name or host).rstrip(".") if context else None
         sock = await resolver.connect(host, url.port or 0, self._limit_s, keepalive_socket)
         async with asyncio.timeout(self._limit_s):
-            opening = loop.create_connection(
-                Connection, sock=sock, ssl=context, server_hostname=name
-            )
-            return (await opening)[1]
+            return await _open(loop.create_connection, sock=sock, ssl=context, server_hostname=name)
+
+
+async def _open(create: Callable[..., Awaitable[object]], **options: object) -> Connection:
+    """Return a new connection, made by a `create_` method of the event loop."""
+    connection = Connection()
+    try:
+        await create(lambda: connection, **options)
+    except asyncio.CancelledError:
+        # uvloop omits this call, and its transport and the connection would hold each other.
+        connection.connection_lost(None)
+        raise
+    return connection

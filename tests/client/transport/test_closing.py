@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from contextlib import suppress
 
+import uvloop
+
 from raftreg.client.api import RegistryClient
+from raftreg.client.tls import client_tls
+from raftreg.client.transport.connection import Connection
+from raftreg.client.transport.connector import Connector
 from tests.support.streams import stream_server
 
 RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
@@ -47,3 +53,24 @@ async def test_a_client_that_is_entered_again_keeps_its_connections() -> None:
                 for _ in range(3):
                     await client.request("GET", "/v1/status/leader")
     assert len(connections) == 2
+
+
+def test_a_dial_that_is_cancelled_at_its_end_lets_go_of_its_transport(monkeypatch) -> None:
+    """There uvloop never calls `connection_lost`, and its transport keeps the connection."""
+    made, connection_made = [], Connection.connection_made
+
+    async def dial(url: str) -> None:
+        task = asyncio.current_task()
+
+        def cancel(connection: Connection, transport: asyncio.BaseTransport) -> None:
+            connection_made(connection, transport)
+            made.append(connection)
+            task.cancel()
+
+        monkeypatch.setattr(Connection, "connection_made", cancel)
+        with suppress(asyncio.CancelledError):
+            await Connector(60, client_tls(None), None, None).connect(url)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        uvloop.run(dial(f"http://127.0.0.1:{listener.getsockname()[1]}"))
+    assert [each._transport for each in made] == [None]
