@@ -152,6 +152,10 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
         self._error = self._error or ConnectionAbortedError("the client has closed it")
 
+    def abandon(self) -> None:
+        """Let go of the transport of a cancelled dial, for which uvloop omits `connection_lost`."""
+        self._transport = None
+
     # -- called by the transport -------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:  # noqa: D102

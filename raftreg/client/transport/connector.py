@@ -112,7 +112,6 @@ async def _open(create: Callable[..., Awaitable[object]], **options: object) -> 
     try:
         await create(lambda: connection, **options)
     except asyncio.CancelledError:
-        # uvloop omits this call, and its transport and the connection would hold each other.
-        connection.connection_lost(None)
+        connection.abandon()
         raise
     return connection
