@@ -299,10 +299,13 @@ class CallMachine:
         return self.step
 
     def _blamed(self, outcome: Outcome, assignment: Assignment, *, uploading: bool) -> Outcome:
-        if outcome.status and assignment.instance.secure:
+        if outcome.status and assignment.instance.secure and not self._is_outside():
             outcome = of_sidecar(outcome, self._headers)
         short_s = self.deadline_s - self._sent_s if self._short else None
         return blamed(outcome, self._call, short_s=short_s, uploading=uploading)
+
+    def _is_outside(self) -> bool:
+        return self._state is not None and self._state.target.outside is not None
 
     def close(self, now_s: float, *, broke: bool = False) -> None:
         """End the call after its response was passed on. Does nothing if the call is over.
@@ -384,7 +387,10 @@ class CallMachine:
             routed = upstream.config.routes.route(call, self._environment.rng)
             if routed is None:
                 return self._refuse(Reason.NO_ROUTE, now_s)
-            leg = upstream.leg(routed)
+            allowed = upstream.allowed_part(upstream.leg(routed), call)
+            if isinstance(allowed, str):
+                return self._refuse(Reason.DENIED, now_s, detail=allowed)
+            leg = allowed
         self._leg = leg
         if leg.routed.version is not None and upstream.name == self._name:  # not a fallback
             self._uncounted = leg.routed

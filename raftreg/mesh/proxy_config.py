@@ -20,7 +20,9 @@ from raftreg.core.config.entries.settings import adjusted
 from raftreg.core.config.intentions import Intention
 from raftreg.core.datacenters.directory import callers_by_domain
 from raftreg.decoding import JsonDecoder
+from raftreg.mesh.edge import EdgeListener
 from raftreg.mesh.intention import Intentions
+from raftreg.mesh.outside import Outside
 from raftreg.mesh.route import CONNECT_S, compile_routes, direct_routes, exposed_routes
 from raftreg.mesh.settings import ServiceSettings
 from raftreg.mesh.settings_reader import service_settings, with_upstream_config
@@ -62,6 +64,7 @@ class ConfigRequest(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", 
         admin: Address of the proxy's admin port, "host:port"; "": none.
         datacenters: Whether the proxy can verify peers in other datacenters.
         source_peers: Whether the proxy applies the `peer` of intentions.
+        edge: Whether the proxy is the edge of the `ingress-gateway` entry named like `service`.
     """
 
     service: str
@@ -74,6 +77,7 @@ class ConfigRequest(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", 
     admin: str = ""
     datacenters: bool = False
     source_peers: bool = False
+    edge: bool = False
 
 
 class Health(enum.Enum):
@@ -94,7 +98,7 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_
         weight: Weight for its present health; 0: it gets no calls, not even in panic.
         zone: Zone of its host; "": unknown.
         health: Present health. Critical instances are called in panic only.
-        secure: Whether it uses the TLS of the mesh.
+        secure: Whether it uses TLS: that of the mesh, unless its target has `Outside.tls`.
     """
 
     key: str
@@ -171,6 +175,7 @@ class InboundBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
         calls_max: Greatest number of concurrent requests to the service; 0: the default.
         exposed: Paths that can be called without TLS, on ports of their own.
         withdrawn: Whether the instance is deregistered or in maintenance.
+        edges: Folded names of the local callers that are edges.
     """
 
     service: str
@@ -189,6 +194,7 @@ class InboundBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
     calls_max: int = 0
     exposed: tuple[ExposedPath, ...] = ()
     withdrawn: bool = False
+    edges: tuple[str, ...] = ()
 
 
 class PeerBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
@@ -232,7 +238,9 @@ class ProxyConfig(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
         pending: Ids of remote targets whose instances the agent does not know yet. A proxy keeps
             the endpoints that it has for them.
         strict: Ids of the targets whose `MutualTLSMode` is strict, for the texts of errors.
-        refusals: By target id, the reason why its datacenter takes no calls. It has no endpoints.
+        refusals: By target id, the reason why it takes no calls. It has no endpoints.
+        outside: Targets that are outside services, by id.
+        edge: Listeners of an edge; None for other proxies, and from an agent that knows no edges.
     """
 
     revision: str
@@ -251,6 +259,8 @@ class ProxyConfig(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
     pending: tuple[str, ...] = ()
     strict: tuple[str, ...] = ()
     refusals: Mapping[str, str] = {}
+    outside: Mapping[str, Outside] = {}
+    edge: tuple[EdgeListener, ...] | None = None
 
     @property
     def callers(self) -> list[PeerBody]:
@@ -290,8 +300,12 @@ def outbound_table(config: ProxyConfig) -> Generator[None, None, MeshTable]:
             down=config.down,
             strict=config.strict,
             refusals=config.refusals,
+            outside=config.outside,
         )
-        upstreams[name] = UpstreamConfig(routes=routes)
+        intentions = {
+            id_: target.outside.access() for id_, target in routes.targets.items() if target.outside
+        }
+        upstreams[name] = UpstreamConfig(routes=routes, outside_intentions=intentions)
         yield
     return MeshTable(
         upstreams=upstreams, settings=settings, zone=config.zone, revision=config.revision
@@ -323,7 +337,8 @@ def _with_sidecars(config: ProxyConfig) -> set[str]:
         target.get("Service", "")
         for upstream in config.upstreams.values()
         for id_, target in upstream.chain.get("Targets", {}).items()
-        if id_ in secure and target.get("Datacenter") not in config.peers
+        if id_ in secure and id_ not in config.outside
+        if target.get("Datacenter") not in config.peers
     }
 
 

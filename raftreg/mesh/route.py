@@ -23,6 +23,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.mesh.balance.hashing import HashPolicy, check_policies, hash_call
 from raftreg.mesh.header_changes import HeaderChanges, Rewrite, header_changes
 from raftreg.mesh.match import Condition, all_of, always, from_sources, http_condition
+from raftreg.mesh.outside import Outside
 from raftreg.mesh.rollout.legs import STICKY_NUMBERS, Leg
 from raftreg.mesh.types import Call, Instance, Randomness
 
@@ -51,7 +52,8 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
         remote: Whether it is in another datacenter than the caller.
         down: Whether that datacenter is down, so that failover tries the target last.
         strict: Whether instances without a sidecar are left out.
-        refusal: Reason why its datacenter takes no calls; "": none.
+        refusal: Reason why it takes no calls; "": none.
+        outside: How it is called, if it is an outside service.
     """
 
     id: str
@@ -67,6 +69,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     down: bool = False
     strict: bool = False
     refusal: str = ""
+    outside: Outside | None = None
 
     @property
     def name(self) -> str:
@@ -254,6 +257,7 @@ def compile_routes(
     down: Sequence[str] = (),
     strict: Sequence[str] = (),
     refusals: Mapping[str, str] | None = None,
+    outside: Mapping[str, Outside] | None = None,
 ) -> RoutingTable:
     """Compile the routing table of a service.
 
@@ -264,6 +268,7 @@ def compile_routes(
         down: Datacenters that are down.
         strict: See `ProxyConfig`.
         refusals: Likewise.
+        outside: Likewise.
 
     Raises:
         MeshConfigError: The chain is invalid; the text names the place.
@@ -274,9 +279,10 @@ def compile_routes(
         raise MeshConfigError(f"the discovery chain can't be read: {error}") from error
     check_policies(sticky)
     targets = {key: _target(found, key, datacenter, down, strict) for key in found["Targets"]}
-    for key, text in (refusals or {}).items():
-        if key in targets:
-            targets[key] = msgspec.structs.replace(targets[key], refusal=text)
+    for key, target in targets.items():
+        targets[key] = msgspec.structs.replace(
+            target, refusal=(refusals or {}).get(key, ""), outside=(outside or {}).get(key)
+        )
     return _Compiler(found, tuple(sticky), targets).compile()
 
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from raftreg.core.config.chain import is_http
 from raftreg.core.config.entries.mesh_settings import OtherService, TimeoutSettings
 from raftreg.mesh.events import Event
 from raftreg.mesh.intention import Intentions
@@ -25,7 +26,7 @@ from raftreg.mesh.settings import (
     timeouts_of_route,
 )
 from raftreg.mesh.target import TargetState
-from raftreg.mesh.types import Randomness
+from raftreg.mesh.types import Call, Randomness
 
 
 class UpstreamConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -35,11 +36,13 @@ class UpstreamConfig(msgspec.Struct, frozen=True, kw_only=True):
         routes: Routes to it.
         intentions: Access rules; None if the called side checks them.
         peer_timeouts: Time limits for callers with a verified identity; None: the same as for all.
+        outside_intentions: Access rules of the targets that are outside services, by id.
     """
 
     routes: RoutingTable
     intentions: Intentions | None = None
     peer_timeouts: TimeoutSettings | None = None
+    outside_intentions: Mapping[str, Intentions] = {}
 
     def tcp_idle_s(self, settings: ServiceSettings, *, is_peer: bool) -> float:
         """Return the idle timeout of a TCP connection; 0: no limit."""
@@ -150,7 +153,7 @@ class Upstream:
 
     Attributes:
         targets: Targets by id.
-        only: The leg of all calls; None if there are several.
+        only: The leg of all calls; None if there are several, or if `allowed_part` is needed.
 
     Raises:
         MeshConfigError: Its settings are invalid.
@@ -193,7 +196,7 @@ class Upstream:
             id(routed): self._make_leg(routed, table, known, moment.now_s)
             for routed in config.routes.legs()
         }
-        only = config.routes.only
+        only = None if config.outside_intentions else config.routes.only
         self.only: Leg | None = self._legs[id(only)] if only is not None else None
 
     def _part(
@@ -217,6 +220,24 @@ class Upstream:
         if before is not None and getattr(before.settings, group) == settings:
             return getattr(before, name)
         return None if settings is None else make(settings)
+
+    def allowed_part(self, leg: Leg, call: Call) -> Leg | str:
+        """Return a leg without the outside services whose intentions deny a call.
+
+        If that is the leg's first target, the result is the rule that denies the call.
+        """
+        if not self.config.outside_intentions:
+            return leg
+        request = call if is_http(self.config.routes.protocol) and call.method else None
+        denied = {}
+        for state in leg.states:
+            rules = self.config.outside_intentions.get(state.target.id)
+            if rules and not (verdict := rules.decide(call.source, request)).allowed:
+                denied[state] = verdict.why
+        if leg.states[0] in denied:
+            return denied[leg.states[0]]
+        states = tuple(state for state in leg.states if state not in denied)
+        return msgspec.structs.replace(leg, states=states) if denied else leg
 
     def leg(self, routed: Routed) -> Leg:
         """Return the leg for a result of `RoutingTable.route`."""

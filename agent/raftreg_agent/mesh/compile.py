@@ -17,13 +17,15 @@ from raftreg.caches import BY_CATALOG, KIB, MIB, Cache
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic, fold
 from raftreg.core.config.chain_graph import Chain, ChainError, ChainTarget
-from raftreg.core.config.entries import OF_THE_MESH, PROXY_DEFAULTS
+from raftreg.core.config.entries import INGRESS_GATEWAY, OF_THE_MESH, PROXY_DEFAULTS
 from raftreg.core.config.entries.routing import AccessLogs, UpstreamConfig
 from raftreg.core.config.entries.settings import MeshConfigError
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.intentions import without_peers
 from raftreg.core.datacenters.directory import directory_of
 from raftreg.errors import InvalidRequest
+from raftreg.mesh import outside
+from raftreg.mesh.edge import EdgeListener, listeners_of
 from raftreg.mesh.proxy_config import (
     UPSTREAMS_MAX,
     ConfigRequest,
@@ -60,6 +62,7 @@ from raftreg.model import Node, ServiceInstance
 from raftreg.slices import Steps
 from raftreg_agent.datacenters.remote_names import RemoteRows
 from raftreg_agent.mesh.inbound import inbound_of
+from raftreg_agent.mesh.outside import outside_of
 from raftreg_agent.mesh.parts import Made, Part, UsedParts, digest_of, encode, part_of
 from raftreg_agent.mesh.remote_endpoints import remote_endpoints
 from raftreg_agent.mesh.standby import with_standby
@@ -172,11 +175,19 @@ class _Compilation:
     ) -> None:
         self._parts = parts
         self._context = context
-        self._entries = context.entries
         self._request = request
         self._requested = {each.name for each in request.upstreams}
         self._sidecar = sidecar
-        self._stamp = (context.entries.writes, context.datacenter, context.trust_domain)
+        written = context.entries
+        self._listed = parts.get("listed", written.writes, lambda: outside.listed_services(written))
+        diverted = parts.get("diverted", written.writes, lambda: outside.diversions(written))
+        leaking = outside.leaking(diverted, self._needs_tls)
+        self._stamp = (written.writes, context.datacenter, context.trust_domain, leaking)
+        self._entries = written
+        if leaking:
+            self._entries = parts.get(
+                "entries", self._stamp, lambda: outside.without_routing(written, leaking)
+            )
         self._upstreams: dict[str, Part[UpstreamBody]] = {}
         self._settings: dict[str, Part[SettingsBody]] = {}
         self._endpoints: dict[str, Part[tuple[Endpoint, ...]]] = {}
@@ -191,6 +202,7 @@ class _Compilation:
         self._pending: set[str] = set()
         self._strict: set[str] = set()
         self._refusals: dict[str, str] = {}
+        self._outside: dict[str, outside.Outside] = {}
 
     def run(self) -> Steps[Compiled]:
         """Compile all parts. Equal content has the same revision at every agent."""
@@ -205,7 +217,10 @@ class _Compilation:
         yield from self._add_all(
             self._named(each.name, each.protocol) for each in self._request.upstreams
         )
-        inbound = self._inbound()
+        edge = self._edge()
+        served = {name: None for listener in edge or () for name in listener.hosts.values()}
+        yield from self._add_all(Upstream(key=name, service=name) for name in served)
+        inbound = self._inbound(self._edges())
         if inbound is not None:
             self._add_settings(inbound.value.service)
         own_logs = None if sidecar is None else sidecar.proxy.get("AccessLogs")
@@ -229,6 +244,8 @@ class _Compilation:
             pending=tuple(sorted(self._pending)),
             strict=tuple(sorted(self._strict)),
             refusals=self._refusals,
+            outside=self._outside,
+            edge=edge,
             **{
                 field: {key: part.value for key, part in own.items()}
                 for field, own in parts.items()
@@ -266,7 +283,11 @@ class _Compilation:
             if each.key in self._upstreams or each.key in self._errors:
                 continue
             if len(self._upstreams) + len(self._errors) >= UPSTREAMS_MAX:
-                raise InvalidRequest(f"a proxy has at most {UPSTREAMS_MAX} upstreams")
+                too_many = f"a proxy has at most {UPSTREAMS_MAX} upstreams"
+                if not self._request.edge:
+                    raise InvalidRequest(too_many)
+                self._errors[each.key] = too_many  # the other sites stay online
+                return
             try:
                 yield from self._add(each)
             except (ChainError, InvalidRequest, MeshConfigError) as error:
@@ -357,9 +378,14 @@ class _Compilation:
         """Return the instances of a target."""
         catalog = self._context.catalog
         self._add_settings(target["Service"])
-        wanted = instances_of(target, self._entries, self._settings[target["Service"]].value.blocks)
+        blocks = self._settings[target["Service"]].value.blocks
         if target["Datacenter"] != self._context.datacenter:
+            wanted = instances_of(target, self._entries, blocks)
             return (yield from self._remote_endpoints(target, wanted))
+        if not self._admits(target):
+            return _NO_ENDPOINTS
+        linked = self._listed.get(fold(target["Service"]))
+        wanted = instances_of(target, self._entries, blocks, linked)
         if wanted.strict and self._context.shows(wanted.service):
             self._strict.add(target["ID"])
         readable = self._context.readable
@@ -369,6 +395,45 @@ class _Compilation:
         index = catalog.last_change(topics_endpoints(wanted.service))
         found = () if self._parts.has(wanted, index) else (yield from known.read(catalog))
         return self._parts.get(wanted, index, lambda: part_of(found))
+
+    # -- edges and outside services ------------------------------------------------------------
+
+    def _edge(self) -> tuple[EdgeListener, ...] | None:
+        """Return the listeners of the proxy; None if it is no edge."""
+        if not self._request.edge:
+            return None
+        entry = self._entries.body(INGRESS_GATEWAY, self._request.service)
+        return listeners_of(entry) if entry else ()
+
+    def _edges(self) -> tuple[str, ...]:
+        """Return the folded names of the edges that have an entry and are registered."""
+        found = []
+        for name in () if self._sidecar is None else self._entries.names(INGRESS_GATEWAY):
+            self._services[name] = None
+            if any(row.kind == INGRESS_GATEWAY for row in self._context.catalog.instances(name)):
+                found.append(fold(name))
+        return tuple(found)
+
+    def _needs_tls(self, service: str) -> bool:
+        return outside.needs_tls(self._listed, self._context.catalog, service)
+
+    def _admits(self, target: ChainTarget) -> bool:
+        """Record how an outside service is called, and return whether a target gets endpoints.
+
+        A caller that intentions shut out gets none. That also stops proxies of older versions.
+        """
+        id_, service, caller = target["ID"], target["Service"], self._request.service
+        shows = self._context.shows(service)
+        refusal = outside.unverifiable(self._listed, self._context.catalog, service)
+        if linked := self._listed.get(fold(service)):
+            if not shows:
+                return False
+            found = self._outside[id_] = outside_of(linked, caller, self._entries)
+            if not refusal and found.access().shut_out(caller):
+                refusal = f"an intention denies calls from {caller} to {service}"
+        if refusal and shows:
+            self._refusals[id_] = refusal
+        return not refusal
 
     # -- other datacenters ---------------------------------------------------------------------
 
@@ -440,7 +505,8 @@ class _Compilation:
         if service in self._settings:
             return
         overrides = self._overrides(service)
-        key = ("settings", service, encode(overrides), self._context.shows(service))
+        shows, needs_tls = self._context.shows(service), self._needs_tls(service)
+        key = ("settings", service, encode(overrides), shows, needs_tls)
         found = self._parts.get(key, self._stamp, lambda: self._read_settings(service, overrides))
         if isinstance(found, str):
             self._errors[f"settings of {service}"] = found
@@ -452,6 +518,8 @@ class _Compilation:
     ) -> Part[SettingsBody] | str:
         """Return the settings of a service, or the text of the error in them."""
         blocks = settings_blocks(self._entries_of(service), service)
+        if self._needs_tls(service):
+            blocks = tuple(map(outside.without_other_services, blocks))
         try:
             settings = service_settings(*blocks)
             for each in overrides:
@@ -468,7 +536,7 @@ class _Compilation:
 
     # -- inbound -------------------------------------------------------------------------------
 
-    def _inbound(self) -> Part[InboundBody] | None:
+    def _inbound(self, edges: tuple[str, ...]) -> Part[InboundBody] | None:
         """Compile the inbound part; None for a program, or while the service's port is unknown."""
         context, sidecar = self._context, self._sidecar
         if sidecar is None:
@@ -483,9 +551,11 @@ class _Compilation:
             if found is None:
                 return None
             rules = found.intentions if knows_peers else tuple(without_peers(found.intentions))
-            return part_of(msgspec.structs.replace(found, intentions=rules, withdrawn=withdrawn))
+            return part_of(
+                msgspec.structs.replace(found, intentions=rules, withdrawn=withdrawn, edges=edges)
+            )
 
-        source = (self._stamp, sidecar, context.node, instance, withdrawn, knows_peers)
+        source = (self._stamp, sidecar, context.node, instance, withdrawn, knows_peers, edges)
         return self._parts.get(("inbound", sidecar.id), source, compiled)
 
 

@@ -27,6 +27,7 @@ from raftreg.dataplane.http.local_responses import (
     unknown_upstream,
 )
 from raftreg.dataplane.http.outgoing import deadline_lines, request_head, response_lines
+from raftreg.dataplane.http.outside import outside_head
 from raftreg.dataplane.http.request import RequestLine
 from raftreg.dataplane.http.request_fields import RequestFields, with_trace
 from raftreg.dataplane.http.response_head import WITHOUT_BODY, ResponseHead
@@ -313,15 +314,19 @@ class RequestRelay:
         downstream, fields = self._downstream, self._fields
         self._phase = _SENT
         self._upstream = upstream
-        head = request_head(
-            self._line,
-            fields,
-            downstream.policy.identity_lines(
-                fields, downstream.source, downstream.datacenter, downstream.address
-            ),
-            deadline_lines(fields, send.deadline_s - self._sent_s, self._machine.timeouts.hop_s),
-            send.routed,
-        )
+        if send.target.outside is None:
+            left_s = send.deadline_s - self._sent_s
+            head = request_head(
+                self._line,
+                fields,
+                downstream.policy.identity_lines(
+                    fields, downstream.source, downstream.datacenter, downstream.address
+                ),
+                deadline_lines(fields, left_s, self._machine.timeouts.hop_s),
+                send.routed,
+            )
+        else:
+            head = outside_head(self._line, fields, send)
         if self._upload is None:
             upstream.send_request(self, head + self._body)
             return

@@ -33,7 +33,9 @@ from raftreg.core.catalog.rows import mesh_service
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic
 from raftreg.core.config.chain_graph import ChainTarget
+from raftreg.core.config.entries.gateways import LinkedService
 from raftreg.core.config.entry_table import ConfigTable
+from raftreg.mesh.outside import wants_tls
 from raftreg.mesh.proxy_config import Endpoint, Health
 from raftreg.mesh.settings_reader import merged
 from raftreg.model import (
@@ -78,6 +80,7 @@ class Instances(msgspec.Struct, frozen=True):
         only_passing: Instances with a warning get no calls.
         strict: Leave out instances without TLS.
         panics: Instances with failing checks may get calls, by the panic threshold.
+        outside_tls: The instances themselves are called, with the TLS of an outside service.
     """
 
     service: str
@@ -85,17 +88,29 @@ class Instances(msgspec.Struct, frozen=True):
     only_passing: bool = False
     strict: bool = False
     panics: bool = False
+    outside_tls: bool = False
 
 
 def instances_of(
-    target: ChainTarget, entries: ConfigTable, blocks: Sequence[Mapping[str, Any]]
+    target: ChainTarget,
+    entries: ConfigTable,
+    blocks: Sequence[Mapping[str, Any]],
+    linked: LinkedService | None = None,
 ) -> Instances:
-    """Return the selection for a target whose service has these `settings_blocks`."""
+    """Return the selection for a target.
+
+    Args:
+        target: The target.
+        entries: All configuration entries.
+        blocks: `settings_blocks` of its service.
+        linked: Its entry among `outside.listed_services`, which are never strict.
+    """
     return Instances(
         service=target["Service"],
         filter=target["Subset"].get("Filter", ""),
         only_passing=target["Subset"].get("OnlyPassing", False),
-        strict=entries.mutual_tls(target["Service"]) == STRICT,
+        strict=linked is None and entries.mutual_tls(target["Service"]) == STRICT,
+        outside_tls=linked is not None and wants_tls(linked),
         panics=bool(merged(blocks).get("Balance", {}).get("PanicThreshold")),
     )
 
@@ -171,7 +186,7 @@ class Endpoints:
             weight=0 if is_failing or is_excluded else weight,
             zone=zone_of(row, node),
             health=_HEALTH[status],
-            secure=speaks_tls(row),
+            secure=speaks_tls(row) or self._wanted.outside_tls,
         )
 
 
@@ -268,6 +283,9 @@ def callable_instances(catalog: Catalog, wanted: Instances) -> Iterator[Pair | N
     None marks a step without a result.
     """
     instances = yield from catalog.scan_instances(wanted.service)
+    if wanted.outside_tls:
+        yield from ((row, None) for row in instances)
+        return
     plain = {(row.node, row.id): row for row in instances}
     stopped: dict[tuple[str, str], ServiceInstance] = {}
     connected = yield from catalog.scan_instances(wanted.service, connected=True)

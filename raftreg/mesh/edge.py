@@ -1,0 +1,96 @@
+"""Listeners of an edge, from its `ingress-gateway` entry. Pure.
+
+An edge is a sidecar without a service, behind a front proxy (docs/guides/edge.md). A request can
+only reach a service that the entry lists by name.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from raftreg.core.config.common_rules import WILDCARD
+from raftreg.core.config.entries.gateways import IngressGateway, IngressListener
+
+#: Defaults: name of the entry and of the edge's service, port for requests, and admin port.
+EDGE: Final = "edge"
+EDGE_PORT: Final = 8480
+EDGE_ADMIN_PORT: Final = 8481
+#: An edge responds to this path itself, under any host.
+READY_PATH: Final = "/.raftreg/ready"
+#: A service without `Hosts` has Consul's default: `web.ingress.*`.
+_INGRESS: Final = ".ingress."
+_PORT: Final = re.compile(r":[0-9]*\Z")
+_LABELS_MAX: Final = 127
+
+
+class EdgeListener(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
+    """A port of an edge.
+
+    Attributes:
+        port: TCP port.
+        tcp: Whether connections are passed on unread, to the service of the host `*`.
+        hosts: Services by `canonical_host`, `*.example.com`, `SERVICE.ingress.*` or `*`.
+    """
+
+    port: int
+    tcp: bool = False
+    hosts: Mapping[str, str] = {}
+
+    def service(self, authority: str) -> str:
+        """Return the service for the host of a request; "" if there is none.
+
+        An exact name comes first, then the longest `*.suffix`, a default name, and `*`.
+        """
+        hosts = self.hosts
+        if (found := hosts.get(authority)) is not None:
+            return found
+        return next(filter(None, map(hosts.get, _patterns(canonical_host(authority)))), "")
+
+    def names(self, host: str) -> bool:
+        """Return whether a host is listed by its exact name, so that it may get a certificate."""
+        return WILDCARD not in host and canonical_host(host) in self.hosts
+
+
+def canonical_host(authority: str) -> str:
+    """Return a host in lower case, without port and final dot."""
+    return _PORT.sub("", authority).removesuffix(".").lower()
+
+
+def _patterns(host: str) -> Iterator[str]:
+    yield host
+    labels = host.split(".", _LABELS_MAX)
+    yield from ("*." + ".".join(labels[at:]) for at in range(1, len(labels)))
+    if _INGRESS in host:
+        yield f"{host.partition(_INGRESS)[0]}{_INGRESS}*"
+    yield WILDCARD
+
+
+def listeners_of(entry: IngressGateway) -> tuple[EdgeListener, ...]:
+    """Return the listeners that an edge opens. If two services have one host, the first gets it."""
+    found = []
+    for listener in entry.get("Listeners", ()):
+        if closed_because(entry, listener):
+            continue
+        tcp, hosts = listener.get("Protocol", "tcp") == "tcp", dict[str, str]()
+        for service in listener.get("Services", ()):
+            name = service.get("Name", WILDCARD)
+            default = WILDCARD if tcp else f"{name}{_INGRESS}*"
+            for host in () if name == WILDCARD else service.get("Hosts") or [default]:
+                hosts.setdefault(canonical_host(host), name)
+        found.append(EdgeListener(port=listener.get("Port", 0), tcp=tcp, hosts=hosts))
+    return tuple(found)
+
+
+def closed_because(entry: IngressGateway, listener: IngressListener) -> str:
+    """Return the reason why an edge does not open a listener; "" if it does."""
+    places: list[Mapping[str, Any]] = [entry, listener, *listener.get("Services", ())]
+    settings = [place.get("TLS") or {} for place in places]
+    if any(each.get("Enabled") or any(each.get("SDS", {}).values()) for each in settings):
+        return "it has TLS, and certificates belong to the front proxy"
+    if (protocol := listener.get("Protocol", "tcp")) not in ("http", "tcp"):
+        return f"an edge speaks http and tcp, not {protocol}"
+    return ""

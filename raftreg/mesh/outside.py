@@ -1,0 +1,174 @@
+"""Outside services: those in the `terminating-gateway` entry named `external`. Pure.
+
+There is no gateway process. The caller's proxy applies the entry and the intentions
+(docs/guides/external.md).
+
+Requests to an HTTPS API carry secrets, and four rules keep these from any other peer:
+
+* If the entry has `SNI`, each instance of the service must prove that name, whoever registered it.
+* The instance is marked, too. A marked service without `SNI` gets no calls.
+* The marked instance is registered as `Connect.Native`, and its endpoint is `secure`. So an agent
+  or proxy that knows no outside services starts the mesh's handshake, which fails.
+* Routers, splitters, resolvers and fallbacks of the service can't lead to a service without these
+  rules, or to another datacenter.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from raftreg.core.catalog.table import Catalog
+from raftreg.core.changes import fold
+from raftreg.core.config.common_rules import WILDCARD
+from raftreg.core.config.entries import TERMINATING_GATEWAY
+from raftreg.core.config.entries.gateways import LinkedService, TerminatingGateway
+from raftreg.core.config.entry_table import CHAIN_KINDS, ConfigTable, reference_fields
+from raftreg.core.config.intentions import Intention
+from raftreg.mesh.intention import Intentions
+
+#: Name of the entry. Entries with other names have no effect.
+EXTERNAL: Final = "external"
+#: An outside service `db` is the instance `db` of the node `external-db`.
+NODE_PREFIX: Final = "external-"
+#: Key in the metadata of an instance that may only be called with verified TLS.
+TLS_MARK: Final = "raftreg-tls"
+#: Request headers that describe the mesh or its customers. They are not sent to the outside.
+_INNER_HEADER: Final = re.compile(
+    r"x-(raftreg|envoy|forwarded|b3)-.*|b3|baggage|forwarded|grpc-timeout|traceparent|tracestate"
+    r"|x-real-ip"
+)
+_TLS_FIELDS: Final = ("SNI", "CAFile", "CertFile")
+_ELSEWHERE: Final = ("Datacenter", "Datacenters", "Peer", "SamenessGroup")
+
+
+class OutsideTls(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
+    """TLS towards an outside service. The files are on the caller's host.
+
+    Attributes:
+        name: Server name that is sent, and that the certificate must have.
+        ca_file: Trusted certificates; "": the system's.
+        cert_file, key_file: Client certificate; "": none.
+    """
+
+    name: str
+    ca_file: str = ""
+    cert_file: str = ""
+    key_file: str = ""
+
+
+class Outside(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
+    """How a proxy calls an outside service.
+
+    Attributes:
+        tls: Replaces the mesh's TLS; None: no TLS of the outside.
+        keeps_host: Whether `Host` stays as the caller wrote it.
+        intentions: Intentions that cover the proxy's service, as in `InboundBody`.
+        needs_token: As in `InboundBody`.
+    """
+
+    tls: OutsideTls | None = None
+    keeps_host: bool = False
+    intentions: tuple[Intention, ...] = ()
+    needs_token: bool = False
+
+    def access(self) -> Intentions:
+        """Compile the intentions. Raises `MeshConfigError` for an invalid one."""
+        return Intentions(self.intentions, needs_token=self.needs_token)
+
+    def host(self, address: str, port: int) -> str:
+        """Return `Host` for the instance at an address, without the scheme's default port."""
+        name, default = (self.tls.name, 443) if self.tls else (address, 80)
+        name = f"[{name}]" if ":" in name else name
+        return name if port == default else f"{name}:{port}"
+
+
+def stays_inside(header: str) -> bool:
+    """Return whether a request header, named in lower case, is kept from outside services."""
+    return _INNER_HEADER.fullmatch(header) is not None
+
+
+def listed_services(entries: ConfigTable) -> dict[str, LinkedService]:
+    """Return the outside services by their folded names. `*` lists nothing."""
+    entry: TerminatingGateway | None = entries.body(TERMINATING_GATEWAY, EXTERNAL)
+    services = entry.get("Services", ()) if entry else ()
+    # Of two spellings, one with TLS wins.
+    ordered = sorted(services, key=wants_tls)
+    return {fold(name): each for each in ordered if (name := each.get("Name", "")) != WILDCARD}
+
+
+def wants_tls(linked: LinkedService) -> bool:
+    """Return whether the entry of a service has a setting of TLS."""
+    return any(linked.get(field) for field in _TLS_FIELDS)
+
+
+def tls_of(linked: LinkedService) -> OutsideTls | None:
+    """Return the TLS settings in the entry of a service; None without a name to verify."""
+    if not linked.get("SNI"):
+        return None
+    return OutsideTls(
+        name=linked["SNI"],
+        ca_file=linked.get("CAFile", ""),
+        cert_file=linked.get("CertFile", ""),
+        key_file=linked.get("KeyFile", ""),
+    )
+
+
+def needs_tls(listed: Mapping[str, LinkedService], catalog: Catalog, service: str) -> bool:
+    """Return whether the entry or the mark demands verified TLS for a service."""
+    name = fold(service)
+    if wants_tls(listed.get(name, {})):
+        return True
+    instance = catalog.service(NODE_PREFIX + name, name)
+    return instance is not None and TLS_MARK in instance.meta
+
+
+def unverifiable(listed: Mapping[str, LinkedService], catalog: Catalog, service: str) -> str:
+    """Return the reason why a service that needs TLS gets no calls; "" if it can be called."""
+    if listed.get(fold(service), {}).get("SNI") or not needs_tls(listed, catalog, service):
+        return ""
+    return f"{service} needs TLS, but the {TERMINATING_GATEWAY} entry {EXTERNAL} has no SNI for it"
+
+
+def diversions(entries: ConfigTable) -> dict[str, set[str]]:
+    """Return the other services to which the entries of a service lead; "" for a datacenter."""
+    found: dict[str, set[str]] = {}
+    for kind in CHAIN_KINDS:
+        for entry in entries.of_kind(kind):
+            for _, place in reference_fields(entry) if entries.body(kind, entry.name) else ():
+                if any(map(place.get, _ELSEWHERE)):
+                    found.setdefault(entry.name, set()).add("")
+                elif fold(place.get("Service") or entry.name) != fold(entry.name):
+                    found.setdefault(entry.name, set()).add(place["Service"])
+    return found
+
+
+def leaking(diverted: Mapping[str, Iterable[str]], is_verified: Callable[[str], bool]) -> list[str]:
+    """Return the services that need TLS, but whose `diversions` lead to a place without it."""
+    return [
+        service
+        for service, others in diverted.items()
+        if is_verified(service) and not all(other and is_verified(other) for other in others)
+    ]
+
+
+def without_routing(entries: ConfigTable, services: Iterable[str]) -> ConfigTable:
+    """Return a copy of the entries in which services have no router, splitter and resolver."""
+    found = entries.fork()
+    for service in services:
+        for kind in CHAIN_KINDS:
+            for name in entries.spellings(kind, service):
+                found.deactivate((kind, name))
+    return found
+
+
+def without_other_services(block: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a `Raftreg` block whose fallbacks call no other service."""
+    steps = block.get("Fallback", {}).get("Steps", ())
+    kept = [step for step in steps if "Service" not in step]
+    if len(kept) == len(steps):
+        return block
+    return {**block, "Fallback": {**block["Fallback"], "Steps": kept}}
