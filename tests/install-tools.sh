@@ -5,6 +5,7 @@ export DEBIAN_FRONTEND=noninteractive
 export PATH="$PATH:/usr/sbin:/sbin" # where Debian keeps servers
 
 declare -A PACKAGE_OF=(
+  [caddy]=caddy
   [cc]=build-essential
   [chromedriver]=chromium-driver
   [chromium]=chromium
@@ -22,6 +23,7 @@ declare -A PACKAGE_OF=(
   [node]=nodejs
   [npm]=npm
   [patronictl]=patroni
+  [pebble]=pebble
   [prometheus]=prometheus
   [promtool]=prometheus
   [setpriv]=util-linux
