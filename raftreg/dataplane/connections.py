@@ -11,6 +11,9 @@ from typing import Final
 from raftreg import resolver
 from raftreg.client.transport.dead_peers import probing
 from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates, WrongPeer
+from raftreg.dataplane.outside_tls import outside_context, tls_failure
+from raftreg.errors import ConfigurationError, RaftregError
+from raftreg.mesh.outside import OutsideTls
 from raftreg.mesh.route import Target
 from raftreg.mesh.types import Cause, Instance
 from raftreg.tls.transport import TlsChannel, TlsTransport
@@ -27,6 +30,10 @@ SocketHandler = Callable[[socket.socket, ssl.SSLContext | None], Awaitable[None]
 
 class HandshakeStalled(TimeoutError):
     """An instance has accepted the connection, but not finished the TLS handshake in time."""
+
+
+class NotVerified(RaftregError):
+    """An outside service has not proved its name, or the files to verify it can't be used."""
 
 
 def protocol_handler(factory: Callable[[], asyncio.Protocol]) -> SocketHandler:
@@ -75,6 +82,9 @@ async def connect(
         RaftregError: There is no certificate, or the instance belongs to another service.
         ValueError: The address is not a valid host name.
     """
+    if target.outside is not None and target.outside.tls is not None:
+        await _connect_outside(protocol, instance, target.outside.tls, timeout_s)
+        return
     if not instance.secure:
         async with asyncio.timeout(timeout_s):
             await _connect(protocol, instance)
@@ -83,12 +93,37 @@ async def connect(
         raise NoCertificate("the instance needs mutual TLS, and this proxy has no certificate")
     channel = TlsChannel(identity.outgoing(target.peer), server=False, name=_server_name(target))
     secured = TlsTransport(channel, lambda: protocol, lambda why: identity.explain(why, target))
+    await _shake_hands(
+        secured,
+        instance,
+        timeout_s,
+        lambda: identity.check(channel.certificate, target.service, target.peer),
+    )
+
+
+async def _connect_outside(
+    protocol: asyncio.Protocol, instance: Instance, tls: OutsideTls, timeout_s: float
+) -> None:
+    try:
+        channel = TlsChannel(outside_context(tls), server=False, name=tls.name)
+        await _shake_hands(TlsTransport(channel, lambda: protocol), instance, timeout_s)
+    except (ssl.SSLError, ConfigurationError) as error:
+        raise NotVerified(tls_failure(tls, error)) from error
+
+
+async def _shake_hands(
+    secured: TlsTransport,
+    instance: Instance,
+    timeout_s: float,
+    check: Callable[[], object] = lambda: None,
+) -> None:
+    """Connect with TLS, and call `check`. The connection is aborted if any of it fails."""
     async with asyncio.timeout(timeout_s) as limit:
         await _connect(secured, instance)
     try:
         async with asyncio.timeout_at(limit.when()):
             await secured.ready
-        identity.check(channel.certificate, target.service, target.peer)
+        check()
     except BaseException as error:
         secured.abort()
         without_frames(error)
@@ -102,7 +137,7 @@ def cause_of(error: BaseException | None) -> Cause | None:
     if isinstance(error, HandshakeStalled):
         return Cause.STALLED
     while error is not None:
-        if isinstance(error, ssl.SSLError | NoCertificate | WrongPeer):
+        if isinstance(error, ssl.SSLError | NoCertificate | WrongPeer | NotVerified):
             return Cause.TLS
         error = error.__cause__
     return None

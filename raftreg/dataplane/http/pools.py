@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterator
+from typing import Final
 
 from raftreg.caches import Memo
 from raftreg.config import join_host_port
@@ -15,11 +16,15 @@ from raftreg.dataplane.http.upstream_connection import Pool, UpstreamConnection
 from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.telemetry.families import PoolUse
 from raftreg.errors import RaftregError
+from raftreg.mesh.outside import OutsideTls
 from raftreg.mesh.route import Target
 from raftreg.mesh.types import Cause, Instance
 
-#: Address, port, the service that the certificate must name ("" without TLS), and `Target.peer`.
-PoolKey = tuple[str, int, str, str]
+#: The pool of an outside service is replaced after this time: its name may have a new address.
+OUTSIDE_AGE_S: Final = 58.0
+#: Address, port, the service that the certificate must name ("" without TLS), `Target.peer`, and
+#: the TLS of an outside service.
+PoolKey = tuple[str, int, str, str, OutsideTls | None]
 #: Receives the new connection, or None with the reason and its cause.
 OnConnected = Callable[[UpstreamConnection | None, str, Cause | None], None]
 
@@ -50,19 +55,24 @@ class Pools:
         self._pools: dict[PoolKey, Pool] = {}
         #: Pools by `id` of the instance, for speed. The instance is stored so that its id stays
         #: unique.
-        self._by_id: dict[int, tuple[Instance, Pool]] = {}
+        self._by_id: dict[int, tuple[Target, Pool, Instance]] = {}
+        #: Pools of outside services, with the time of their first `sweep`.
+        self._outside: dict[PoolKey, float | None] = {}
 
     def of(self, instance: Instance, target: Target) -> Pool:
         """Return the pool of an instance; create it if needed."""
         known = self._by_id.get(id(instance))
-        if known is not None:
+        if known is not None and known[0] is target:
             return known[1]
         service = target.service if instance.secure else ""
-        key = (instance.address, instance.port, service, target.peer)
+        tls = target.outside.tls if target.outside else None
+        key = (instance.address, instance.port, service, target.peer, tls)
         pool = self._pools.get(key)
         if pool is None:
             pool = self._pools[key] = Pool(self._limits, join_host_port(*key[:2]))
-        self._by_id[id(instance)] = (instance, pool)
+        if target.outside:
+            self._outside.setdefault(key)
+        self._by_id[id(instance)] = (target, pool, instance)
         return pool
 
     def connect(
@@ -81,14 +91,24 @@ class Pools:
     def retain(self, addresses: Collection[tuple[str, int]]) -> None:
         """Retire the pools of all instances with other addresses and ports."""
         self._by_id.clear()
-        for key, pool in list(self._pools.items()):
+        for key in list(self._pools):
             if key[:2] not in addresses:
-                pool.retired = True
-                del self._pools[key]
-                pool.sweep(0.0)
+                self._retire(key)
+
+    def _retire(self, key: PoolKey) -> None:
+        self._by_id.clear()
+        self._outside.pop(key, None)
+        pool = self._pools.pop(key)
+        pool.retired = True
+        pool.sweep(0.0)
 
     def sweep(self, now_s: float) -> None:
         """Close expired connections. Call this regularly."""
+        for key, since_s in list(self._outside.items()):
+            if since_s is None:
+                self._outside[key] = now_s
+            elif now_s - since_s >= OUTSIDE_AGE_S:
+                self._retire(key)
         for pool in self._pools.values():
             pool.sweep(now_s)
 

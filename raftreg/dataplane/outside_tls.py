@@ -1,0 +1,51 @@
+"""TLS contexts for outside services."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from typing import Final
+
+from raftreg.caches import KIB, MIB, Cache
+from raftreg.config.certificates import client_context
+from raftreg.mesh.outside import OutsideTls
+
+#: Memory of a context: with the system's roots, and with a file of its own.
+_SYSTEM_BYTES: Final = MIB
+_OWN_BYTES: Final = 64 * KIB
+
+_contexts: Final[Cache[object, ssl.SSLContext]] = Cache("outside_contexts", 8 * MIB)
+
+
+def outside_context(tls: OutsideTls) -> ssl.SSLContext:
+    """Return a context that verifies the server's name. Changed files are read again.
+
+    Raises:
+        ConfigurationError: A file can't be used; the text names it.
+    """
+    trusted = tls.ca_file or ssl.get_default_verify_paths().cafile or ""
+    key = tuple((path, _version(path)) for path in (trusted, tls.cert_file, tls.key_file))
+    context = _contexts.get(key)
+    if context is None:
+        context = client_context(
+            ca_file=tls.ca_file, cert_file=tls.cert_file, key_file=tls.key_file
+        )
+        _contexts.put(key, context, _OWN_BYTES if tls.ca_file else _SYSTEM_BYTES)
+    return context
+
+
+def tls_failure(tls: OutsideTls, error: Exception) -> str:
+    """Describe an error of `outside_context` or of the handshake."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        trusted = tls.ca_file or "the system's roots"
+        return f"no valid certificate for {tls.name} by {trusted}: {error.verify_message}"
+    return f"no TLS with {tls.name}: {error}"
+
+
+def _version(path: str) -> tuple[int, ...]:
+    """Return numbers that change with the content of a file; none if it is missing."""
+    try:
+        status = os.stat(path)  # noqa: PTH116 - `Path("")` is the working directory
+    except (OSError, ValueError):
+        return ()
+    return status.st_ino, status.st_ctime_ns, status.st_size
