@@ -100,6 +100,14 @@ def listed_services(entries: ConfigTable) -> dict[str, LinkedService]:
     return {fold(name): each for each in ordered if (name := each.get("Name", "")) != WILDCARD}
 
 
+def is_listed_instance(entries: ConfigTable, node: str, service_id: str) -> bool:
+    """Return whether an instance is the one that `raftreg external add` registers.
+
+    Servers run its checks even without `external_checks.enabled`: an operator has listed it.
+    """
+    return node == NODE_PREFIX + service_id and service_id in listed_services(entries)
+
+
 def wants_tls(linked: LinkedService) -> bool:
     """Return whether the entry of a service has a setting of TLS."""
     return any(linked.get(field) for field in _TLS_FIELDS)

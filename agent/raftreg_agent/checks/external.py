@@ -10,8 +10,8 @@ still has the row that was compared.
 A server that has had no contact with a leader for a while stops probing: it could not write
 results, and the others have taken over. A new owner begins with the status in the catalog.
 
-Probes connect to any address in the catalog, so they must be enabled in `[external_checks]`.
-Scripts never run here.
+Probes connect to any address in the catalog, so they must be enabled in `[external_checks]`,
+except for the outside services that an operator has listed. Scripts never run here.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from raftreg.config import ExternalCheckSettings
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import CatalogVerb, CheckOp, Command, Deregister, ServiceOp, Txn
+from raftreg.core.config.entries import TERMINATING_GATEWAY
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.digests import blake2b
 from raftreg.errors import RaftregError, StoreFull
@@ -66,6 +67,10 @@ class ExternalRegistry(Protocol):
 
     def catalog(self) -> Catalog:
         """Return the catalog of this server."""
+        ...
+
+    def probes(self, node: str, service_id: str) -> bool:
+        """Return whether servers run the checks of an instance; "": those of the host itself."""
         ...
 
     def critical_s(self, node: str, check_id: str) -> float:
@@ -190,7 +195,7 @@ class ExternalChecks:
                 self.step()
                 self._wake.clear()
                 try:
-                    async with asyncio.timeout(TICK_S):
+                    async with asyncio.timeout(TICK_S if self._nodes else None):
                         await self._wake.wait()
                 except TimeoutError:
                     continue
@@ -233,7 +238,7 @@ class ExternalChecks:
     ) -> None:
         """Mark changed hosts without an agent for the next `step`, and wake `run`."""
         del index
-        if ALL in topics:
+        if ALL in topics or ("config", TERMINATING_GATEWAY) in topics:
             self._all_changed = True
             self._wake.set()
             return
@@ -270,6 +275,7 @@ class ExternalChecks:
             f"{node.name}\0{one.check_id}": one
             for one in found
             if one is not None and one.kind in self._kinds
+            if self._registry.probes(node.name, one.service_id)
         }
         me = self._registry.me()
         return {key: one for key, one in keyed.items() if owner_of(key, self._members) == me}

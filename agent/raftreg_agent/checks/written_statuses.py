@@ -18,10 +18,13 @@ class WrittenStatuses:
 
     Args:
         catalog: Returns the present catalog.
-        servers_probe: Servers run external checks, and log the results themselves.
+        servers_probe: Returns whether servers run the checks of an instance, by node and id. They
+            log these results themselves.
     """
 
-    def __init__(self, catalog: Callable[[], Catalog], *, servers_probe: bool) -> None:
+    def __init__(
+        self, catalog: Callable[[], Catalog], *, servers_probe: Callable[[str, str], bool]
+    ) -> None:
         self._catalog = catalog
         self._servers_probe = servers_probe
         self._log = ChangeLog("external_check_changed")
@@ -61,5 +64,6 @@ class WrittenStatuses:
             check_id=row.check_id, name=row.name, kind=CheckKind.TTL, service_id=row.service_id
         )
         is_probed = row.check_id == HOST_CHECK or definition.kind is not CheckKind.TTL
-        if not (is_probed and self._servers_probe and is_external(catalog.nodes.get(row.node))):
+        is_probed = is_probed and self._servers_probe(row.node, row.service_id)
+        if not (is_probed and is_external(catalog.nodes.get(row.node))):
             self._log.changed(row.node, definition, row.status, row.output)

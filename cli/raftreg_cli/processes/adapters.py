@@ -22,6 +22,7 @@ from raftreg.core.view.delta import CatalogDelta
 from raftreg.dns.backends import QueryAnswer, QueryLookup, QueryRow
 from raftreg.dns.visible_view import VisibleView
 from raftreg.http.reads.watch import WatchHub
+from raftreg.mesh.outside import is_listed_instance
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.raft.api import ReplicaAPI
 from raftreg.schema.catalog.checks import CheckKind
@@ -138,11 +139,19 @@ class ServerRegistry:
         replica: The server's replica.
         machine: State machine that holds the catalog.
         server: Writes commands.
+        probes_all: The setting `external_checks.enabled`.
     """
 
     def __init__(
-        self, name: str, replica: ReplicaAPI, machine: RegistryMachine, server: RegistryServer
+        self,
+        name: str,
+        replica: ReplicaAPI,
+        machine: RegistryMachine,
+        server: RegistryServer,
+        *,
+        probes_all: bool,
     ) -> None:
+        self._probes_all = probes_all
         self._name = name
         self._replica = replica
         self._machine = machine
@@ -159,6 +168,10 @@ class ServerRegistry:
         if status.leader_id is None or age_s is None or age_s > _CUT_OFF_S:
             return frozenset()
         return frozenset(server.name for server in status.servers if self._is_alive(server.name))
+
+    def probes(self, node: str, service_id: str) -> bool:
+        """Return whether servers run the checks of an instance; "": those of the host itself."""
+        return self._probes_all or is_listed_instance(self._machine.state.config, node, service_id)
 
     def critical_s(self, node: str, check_id: str) -> float:
         """Return the seconds for which a check has been critical; 0 if that is unknown."""
@@ -178,7 +191,7 @@ class ServerRegistry:
         changed: Callable[[tuple[Topic, ...], tuple[CatalogDelta, ...], int], None],
     ) -> None:
         """Add a listener for changes of the state."""
-        self._machine.on_change(changed)
+        self._machine.on_change(changed, ignores_keys=True)
 
     async def write(self, command: Command) -> bool:
         """Apply a command; return False when one of its conditions did not hold."""

@@ -244,7 +244,9 @@ async def _start(
     agent.problems.add_source(
         partial(host_problems, agent, why_no_leader=lambda: replica.status().why_no_leader)
     )
-    statuses = WrittenStatuses(parts.catalog, servers_probe=settings.external_checks.enabled)
+    probes_all = settings.external_checks.enabled
+    registry = ServerRegistry(settings.node, replica, machine, server, probes_all=probes_all)
+    statuses = WrittenStatuses(parts.catalog, servers_probe=registry.probes)
     replica.on_role_change(lambda role, _: statuses.restart(leads=role is Role.LEADER))
     machine.on_change(statuses.changed)
     # `begin` forms or joins a cluster after all ports are open: a failed start changes no data.
@@ -259,12 +261,10 @@ async def _start(
     await _start_part(stack, metrics.start, metrics.stop)
     await agent.start(tasks)
     stack.push_async_callback(_stop_unless_left, agent)
-    if settings.external_checks.enabled:
-        registry = ServerRegistry(settings.node, replica, machine, server)
-        checks = external_checks(settings, registry, parts.clock, parts.rng)
-        server.metrics.register(ExternalCollector(checks))
-        checking = keep_running("external checks", partial(checks.run, tasks))
-        stack.callback(tasks.create_task(checking).cancel)
+    checks = external_checks(settings, registry, parts.clock, parts.rng)
+    server.metrics.register(ExternalCollector(checks))
+    checking = keep_running("external checks", partial(checks.run, tasks))
+    stack.callback(tasks.create_task(checking).cancel)
     if settings.dns_port >= 0:
         tokens, wall = agent.tokens, parts.clock.wall
         identity = DnsIdentity(server.authorizer, tokens, lambda: int(wall() * 1000))

@@ -18,12 +18,22 @@ from raftreg.config import ExternalCheckSettings
 from raftreg.core.apply import apply
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ALL, Topic
-from raftreg.core.commands import CatalogVerb, CheckOp, Command, Deregister, Register, Txn
+from raftreg.core.commands import (
+    CatalogVerb,
+    CheckOp,
+    Command,
+    ConfigDelete,
+    ConfigSet,
+    Deregister,
+    Register,
+    Txn,
+)
 from raftreg.core.results import Refused, TxnResult
 from raftreg.core.state import State
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.errors import NotProposed, StoreFull
-from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.mesh.outside import is_listed_instance
+from raftreg.model import Check, ConfigEntry, Node, ServiceInstance, Status
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg.schema.catalog.external_checks import HOST_CHECK, external_definition, host_definition
 from raftreg_agent.checks.external import ExternalChecks, owner_of
@@ -49,6 +59,7 @@ class World:
         self.probed: list[tuple[str, str]] = []
         self.written: list[Command] = []
         self.fails = False
+        self.probes_all = True
         self.serving: list[ExternalChecks] = []
 
     def run(self, command: Command) -> Any:
@@ -91,6 +102,11 @@ class Seat:
     def catalog(self) -> Catalog:
         """Return the catalog."""
         return self.world.state.catalog
+
+    def probes(self, node: str, service_id: str) -> bool:
+        """Return whether the checks of an instance run."""
+        entries = self.world.state.config
+        return self.world.probes_all or is_listed_instance(entries, node, service_id)
 
     def critical_s(self, node: str, check_id: str) -> float:
         """Return that no start is stored."""
@@ -410,3 +426,21 @@ async def test_a_failure_is_stored_and_logged_without_room_for_its_output() -> N
             await _ticking(world, lambda: len(world.probed) > probes + 5)
     assert world.status("n1") is Status.CRITICAL
     assert (lines[0]["event"], lines[0]["reason"]) == ("external_check_changed", "no answer")
+
+
+async def test_without_the_setting_only_listed_instances_are_probed() -> None:
+    world = World()
+    world.probes_all = False
+    for node in ("external-web", "external-db"):
+        world.host(node, _check(node), **{"external-probe": "true"})
+    listed = {"Services": [{"Name": "web"}, {"Name": "db"}]}
+    entry = ConfigEntry(kind="terminating-gateway", name="external", body=listed)
+    async with serving(world, "s1") as servers:
+        checks = servers["s1"][1]
+        assert checks.count == 0
+        world.run(ConfigSet(entry=entry))
+        await eventually(lambda: checks.count)
+        await _ticking(world, lambda: world.status("external-web") is Status.PASSING)
+        assert set(world.probed) == {("s1", "external-web\0c")}
+        world.run(ConfigDelete(kind=entry.kind, name=entry.name))
+        await eventually(lambda: not checks.count)
