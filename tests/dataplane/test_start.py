@@ -6,7 +6,7 @@ from random import Random
 
 from raftreg.clock import SystemClock
 from raftreg.dataplane.certificates import ServiceCertificates
-from raftreg.dataplane.sidecar import app
+from raftreg.dataplane.sidecar import app, process
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from tests.envoy.environment import environment
 from tests.support.waiting import until
@@ -28,7 +28,7 @@ async def test_the_start_waits_for_a_late_certificate(monkeypatch) -> None:
         sidecar.stop()
 
     monkeypatch.setattr(ServiceCertificates, "run", follow_late)
-    monkeypatch.setattr(app, "START_S", 200.0)
+    monkeypatch.setattr(process, "START_S", 200.0)
     async with environment() as found:
         settings = SidecarSettings(service="web", http_addr=found.agent.http_address, drain_s=0.1)
         sidecar = app.Sidecar(settings, SystemClock(), Random(1))

@@ -23,8 +23,9 @@ from raftreg.config import is_loopback, join_host_port
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.agent_token import check_token
 from raftreg.dataplane.reporter import REPORT_EVERY_S, Reporter
-from raftreg.dataplane.sidecar.app import NOTICE_S, QUIET_S, START_S
+from raftreg.dataplane.sidecar.app import NOTICE_S, QUIET_S
 from raftreg.dataplane.sidecar.port_advice import ANOTHER_PORT, OwnService
+from raftreg.dataplane.sidecar.process import START_S
 from raftreg.dataplane.sidecar.registration import Registration
 from raftreg.dataplane.sidecar.settings import ADMIN_PORT_FIRST, SidecarSettings
 from raftreg.dataplane.sockets import bound, bound_from, reserve, system_error

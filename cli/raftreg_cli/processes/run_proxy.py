@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from random import SystemRandom
 from typing import TYPE_CHECKING, Final
 
@@ -22,6 +23,7 @@ from raftreg_cli.supervise import child
 
 if TYPE_CHECKING:
     from raftreg.dataplane.sidecar.app import Sidecar
+    from raftreg.dataplane.sidecar.process import ProxyProcess
 
 #: Environment variable of the program with the URL of the HTTP proxy.
 PROXY_VARIABLE: Final = "RAFTREG_MESH_PROXY"
@@ -78,20 +80,28 @@ async def _run(settings: SidecarSettings, command: Sequence[str]) -> int:
             "sidecar_started", service=settings.service, admin=sidecar.admin, proxy=sidecar.proxy
         )
 
-    def refresh() -> None:
-        sd_notify(RELOADING)
-        sidecar.refresh()
-        sd_notify(READY)
-
-    def stop() -> None:
-        sd_notify(STOPPING)
-        sidecar.stop()
-
-    with process.stop_on_signals(refresh, on_stop=stop, is_relayed=bool(settings.owner)):
+    with proxy_signals(sidecar, is_relayed=bool(settings.owner)):
         if not command:
             await sidecar.run(opened)
             return 0
         return await _run_with_program(sidecar, command, opened, files_max)
+
+
+def proxy_signals(
+    running: ProxyProcess, *, is_relayed: bool = False
+) -> AbstractContextManager[object]:
+    """Let signals stop a proxy or refresh its certificates; see `process.stop_on_signals`."""
+
+    def refresh() -> None:
+        sd_notify(RELOADING)
+        running.refresh()
+        sd_notify(READY)
+
+    def stop() -> None:
+        sd_notify(STOPPING)
+        running.stop()
+
+    return process.stop_on_signals(refresh, on_stop=stop, is_relayed=is_relayed)
 
 
 async def _run_with_program(

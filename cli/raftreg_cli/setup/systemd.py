@@ -22,7 +22,9 @@ _USERS: Final = Path("/etc/sysusers.d/raftreg.conf")
 _PROGRAM_IN_UNITS: Final = re.compile(r"(?<=[= ])/usr/local/bin/raftreg(?= )")
 #: The sandbox of the units hides these directories.
 _HIDDEN: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
-_TEMPLATES: Final = ("raftreg-proxy@.service", "raftreg-run@.service", "raftreg-mesh@.service")
+#: Units that are installed, but not enabled.
+_OTHERS: Final = tuple(f"raftreg-{name}.service" for name in ("proxy@", "run@", "mesh@", "edge"))
+_EDGE_USER: Final = "raftreg-edge"
 _NOBODY: Final = 65534
 _FIRST_FREE_PORT: Final = 1024
 _LOW_PORTS: Final = """\
@@ -51,12 +53,12 @@ def unit_path(role: Role) -> Path:
 
 
 def files(layout: Layout, role: Role, ports: Iterable[int]) -> dict[Path, str]:
-    """Return the units of a host's process, which has these ports, and the templates."""
+    """Return the units of a host's process, which has these ports, and the other units."""
     found = {
         _UNITS / name: _PROGRAM_IN_UNITS.sub(
             str(_program()), shipped(f"systemd/{name}").read_text("utf-8")
         )
-        for name in (unit_name(role), *_TEMPLATES)
+        for name in (unit_name(role), *_OTHERS)
     }
     found[layout.config / "proxy.toml"] = shipped("config/proxy.toml").read_text("utf-8")
     if any(0 < port < _FIRST_FREE_PORT for port in ports):
@@ -99,14 +101,16 @@ def check_program() -> None:
 
 
 def create_user(layout: Layout) -> None:
-    """Create the user of the process, unless it exists."""
+    """Create the user of the process and that of the edge, unless they exist."""
     try:
         pwd.getpwnam(USER)
+        pwd.getpwnam(_EDGE_USER)
     except KeyError:
+        source = shipped("systemd/raftreg.sysusers.conf")
         layout.make_directory(_USERS.parent)
         if not _USERS.exists():
-            layout.write(_USERS, shipped("systemd/raftreg.sysusers.conf").read_bytes(), PUBLIC)
-        _run("systemd-sysusers", str(_USERS))
+            layout.write(_USERS, source.read_bytes(), PUBLIC)
+        _run("systemd-sysusers", str(_USERS), str(source))  # an older file lacks a user
 
 
 def give_to_user(directory: Path) -> None:
@@ -122,6 +126,7 @@ def start(layout: Layout, role: Role, ports: Iterable[int]) -> None:
     Raises:
         RaftregError: It did not start.
     """
+    create_user(layout)
     for path, text in files(layout, role, ports).items():
         if not os.path.lexists(path):
             layout.make_directory(path.parent)

@@ -12,8 +12,9 @@ POST /drain     shut down, as SIGTERM does
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol
-from urllib.parse import unquote, urlsplit
+from urllib.parse import parse_qsl, unquote, urlsplit
 
 import h11
 import msgspec
@@ -26,7 +27,8 @@ from raftreg.http.guard import SAFE_METHODS, Guard, host_names
 _JSON: Final = "application/json"
 #: The list above, served at `/`.
 _PAGES: Final = __doc__.partition("\n\n")[2]
-_METHODS: Final = {path: method for method, path, *_ in map(str.split, _PAGES.splitlines())}
+#: A further route: its description, and a function from the query to the response.
+Page = tuple[str, Callable[[Mapping[str, str]], Response]]
 
 
 class AdminSource(Protocol):
@@ -62,10 +64,17 @@ class AdminRoutes:
 
     Args:
         source: The sidecar.
+        extra: Further routes for GET, by path.
     """
 
-    def __init__(self, source: AdminSource) -> None:
+    def __init__(self, source: AdminSource, extra: Mapping[str, Page] | None = None) -> None:
         self._source = source
+        self._extra = extra or {}
+        self._pages = _PAGES + "".join(
+            f"GET  {path:<10} {about}\n" for path, (about, _) in self._extra.items()
+        )
+        lines = map(str.split, self._pages.splitlines())
+        self._methods = {path: method for method, path, *_ in lines}
         self._guard = Guard(host_names())
 
     async def respond(self, request: h11.Request, kind: ConnectionKind) -> Response:
@@ -73,15 +82,18 @@ class AdminRoutes:
         if refusal := self._refusal(request, kind):
             return Response(403, refusal)
         try:
-            path = unquote(urlsplit(request.target.decode()).path)
+            target = urlsplit(request.target.decode())
         except ValueError:
             return Response(400, b"400: Bad Request")
-        if path not in _METHODS:
+        path = unquote(target.path)
+        if path not in self._methods:
             return Response(404, b"404: Not Found")
-        allowed = ("GET", "HEAD") if _METHODS[path] == "GET" else (_METHODS[path],)
+        allowed = ("GET", "HEAD") if self._methods[path] == "GET" else (self._methods[path],)
         if request.method.decode() not in allowed:
             allow = "Allow", ",".join(allowed)
             return Response(405, b"405: Method Not Allowed", headers=(allow,))
+        if path in self._extra:
+            return self._extra[path][1](dict(parse_qsl(target.query)))
         return await self._route(path)
 
     def _refusal(self, request: h11.Request, kind: ConnectionKind) -> bytes:
@@ -119,7 +131,7 @@ class AdminRoutes:
                 self._source.drain()
                 return Response(202, b"draining\n")
             case _:
-                return Response(200, _PAGES.encode())
+                return Response(200, self._pages.encode())
 
 
 def _verdict(problem: str, good: str) -> Response:

@@ -30,16 +30,18 @@ class Use(msgspec.Struct, frozen=True):
         tcp: The port proxies TCP; otherwise HTTP.
         exposed: Name of the upstream that stands for the exposed paths of the service
             (`exposed_at`); "" for other ports.
+        edge: Port of an edge's HTTP listener, where hosts choose the upstream; 0 for other ports.
     """
 
     upstream: str
     tcp: bool
     exposed: str = ""
+    edge: int = 0
 
     @property
     def public(self) -> bool:
         """True for the port for other sidecars, which has mutual TLS."""
-        return not self.upstream and not self.exposed
+        return not (self.upstream or self.exposed or self.edge)
 
 
 def uses_of(config: ProxyConfig, extra: Mapping[Place, str], *, bind: str = "") -> dict[Place, Use]:
@@ -92,7 +94,7 @@ class Ports:
         handler: Callable[[Use], SocketHandler],
         tasks: asyncio.TaskGroup,
         identity: ServiceCertificates,
-        reserved: Callable[[], socket.socket | None],
+        reserved: Callable[[], socket.socket | None] = lambda: None,
         shared: Callable[[], Mapping[Place, str]] | None = None,
     ) -> None:
         self.failed: dict[Place, str] = {}
@@ -193,6 +195,8 @@ class Ports:
 
 
 def _clients(use: Use) -> str:
+    if use.edge:
+        return "for the front proxy"
     return "for exposed paths" if use.exposed else "for other sidecars"
 
 

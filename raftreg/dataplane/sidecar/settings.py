@@ -18,6 +18,40 @@ PUBLIC_PORT_FIRST: Final = 20_000
 ADMIN_PORT_FIRST: Final = 19_000
 PROXY_PORT_FIRST: Final = 18_000
 
+# Settings that an edge has too.
+AgentAddress = Annotated[
+    str,
+    Flag(help="Address of this host's agent.", metavar="HOST:PORT", default="127.0.0.1:8500"),
+]
+# On a command line every user of the host can read the token.
+Token = Annotated[str, Flag(help="Token for the agent.", name="--token", hidden=True)]
+TokenFile = Annotated[
+    str,
+    Flag(
+        help="File that holds the token for the agent; read again when it changes.",
+        metavar="FILE",
+        name="--token-file",
+        alias="--http-token-file",
+    ),
+]
+AccessLog = Annotated[
+    str,
+    Flag(
+        help="Log each call: stdout, stderr or a file.",
+        metavar="PLACE",
+        default="as configured in the registry",
+    ),
+]
+Traces = Annotated[str, Flag(help="OpenTelemetry collector for spans.", metavar="URL")]
+TraceShare = Annotated[
+    float,
+    msgspec.Meta(ge=0, le=1),
+    Flag(
+        help="Sampling rate: share of the untraced requests that start a trace.",
+        metavar="SHARE",
+    ),
+]
+
 
 class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of `raftreg proxy`. A port of 0 is the lowest free one from a fixed number on.
@@ -54,21 +88,9 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
             name="--upstream",
         ),
     ] = ()
-    http_addr: Annotated[
-        str,
-        Flag(help="Address of this host's agent.", metavar="HOST:PORT", default="127.0.0.1:8500"),
-    ] = "127.0.0.1"
-    # On a command line every user of the host can read the token.
-    http_token: Annotated[str, Flag(help="Token for the agent.", name="--token", hidden=True)] = ""
-    http_token_file: Annotated[
-        str,
-        Flag(
-            help="File that holds the token for the agent; read again when it changes.",
-            metavar="FILE",
-            name="--token-file",
-            alias="--http-token-file",
-        ),
-    ] = ""
+    http_addr: AgentAddress = "127.0.0.1"
+    http_token: Token = ""
+    http_token_file: TokenFile = ""
     bind: Annotated[
         str,
         Flag(
@@ -111,23 +133,9 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
     drain_s: Annotated[
         Seconds, Flag(help="Time for which open requests may drain after SIGTERM.", default="30s")
     ] = 30.0
-    access_log: Annotated[
-        str,
-        Flag(
-            help="Log each call: stdout, stderr or a file.",
-            metavar="PLACE",
-            default="as configured in the registry",
-        ),
-    ] = ""
-    traces: Annotated[str, Flag(help="OpenTelemetry collector for spans.", metavar="URL")] = ""
-    trace_share: Annotated[
-        float,
-        msgspec.Meta(ge=0, le=1),
-        Flag(
-            help="Sampling rate: share of the untraced requests that start a trace.",
-            metavar="SHARE",
-        ),
-    ] = 0.01
+    access_log: AccessLog = ""
+    traces: Traces = ""
+    trace_share: TraceShare = 0.01
     log_format: LogFormat = "text"
     log_level: LogLevel = "info"
 

@@ -1,0 +1,1 @@
+"""`raftreg edge`: puts services online for customers."""
