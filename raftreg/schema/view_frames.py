@@ -46,9 +46,10 @@ def frame(fields: Mapping[str, Any]) -> bytes:
     return len(payload).to_bytes(4, "big") + payload
 
 
-def reset_frame(index: int, epoch: str) -> bytes:
-    """Encode the frame before the whole content."""
-    return frame({"kind": "reset", "index": index, "epoch": epoch, "config": True, "acl": True})
+def reset_frame(index: int, epoch: str, *, gateways: bool = True) -> bytes:
+    """Encode the frame before the whole content. `gateways`: it has the entries of gateways."""
+    parts = {"config": True, "acl": True, "gateways": gateways}
+    return frame({"kind": "reset", "index": index, "epoch": epoch, **parts})
 
 
 def deltas_frame(index: int, deltas: Iterable[CatalogDelta]) -> bytes:

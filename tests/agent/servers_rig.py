@@ -244,7 +244,8 @@ class Server:
         if index is None:
             index, frames = feed.index, whole_content(state, feed.epoch())
         else:
-            frames = [frame({"kind": "resume", "index": index, "epoch": feed.epoch()})]
+            head = {"kind": "resume", "index": index, "epoch": feed.epoch()}
+            frames = [frame(head | {"gateways": not self.earlier})]
         while True:
             for data in _without_config(frames) if self.earlier else frames:
                 await response.write(data)

@@ -76,6 +76,7 @@ class Frame(msgspec.Struct):
     entries: msgspec.Raw = msgspec.Raw(b"\x90")
     config: bool = False
     acl: bool = False
+    gateways: bool = False
     leader: bool = True
     last_contact_ms: int | None = None
     servers: tuple[ListedServer, ...] = ()
@@ -104,6 +105,7 @@ class _Content:
         self.epoch = head.epoch
         self.has_config = head.config
         self.has_acl = head.acl
+        self.has_gateways = head.gateways
 
 
 class CatalogView:
@@ -150,6 +152,8 @@ class CatalogView:
         self._rng = rng
         self._epoch = ""
         self._is_complete = False
+        #: False if a part of the content came from a server that sends no entries of gateways.
+        self.has_gateways = False
         #: New content until it is complete. Clients still read the old one.
         self._building: _Content | None = None
         #: The frames of one log entry, until a later frame shows that they are complete.
@@ -316,7 +320,8 @@ class CatalogView:
         """Apply a frame.
 
         Raises:
-            ConnectionLost: The server is behind this view; see `_refuse_older`.
+            ConnectionLost: The server is behind this view; see `_refuse_older`. Or it has entries
+                that this view has missed.
         """
         match frame.kind:
             case "reset":
@@ -324,6 +329,10 @@ class CatalogView:
                 self._building = _Content(frame, self._new_catalog(frame.index))
                 self._entry.clear()
             case "resume":
+                if frame.gateways and not self.has_gateways:
+                    self._is_complete = False
+                    raise ConnectionLost(f"{address}: the view lacks the entries of gateways")
+                self.has_gateways = frame.gateways
                 self.address = address
                 self._behind_since_s = None
                 self._entry.clear()
@@ -417,6 +426,7 @@ class CatalogView:
         if content.has_acl:  # an earlier version must not switch access control off
             self.acl = content.acl
         self._epoch, self._is_complete = content.epoch, content.has_config and content.has_acl
+        self.has_gateways = content.has_gateways
         self._behind_since_s = None
         self.resets_total += 1
         self._access_changed()

@@ -149,7 +149,9 @@ class SavedView:
                 rows = packed_frames(catalog)
             else:
                 rows = catalog_frames(index, catalog)
-            parts = chain([reset_frame(index, view.epoch)], frames, rows)
+            parts = chain(
+                [reset_frame(index, view.epoch, gateways=view.has_gateways)], frames, rows
+            )
             self._size_bytes = await finish_in_thread(write_file, self._path, time, parts)
             self._saved, self._problem = version, ""
         except (OSError, ValueError) as error:

@@ -4,7 +4,8 @@ GET /v1/internal/view?acl=R&index=N&epoch=E returns frames (big-endian u32 lengt
 
 * `{"kind": "reset", "index": i, "epoch": e, "config": true, "acl": true}`, then the whole content
   as `deltas`, `config` and `acl` frames; or `{"kind": "resume", "index": i, "epoch": e}` if the
-  client has the content up to N already;
+  client has the content up to N already. Both have `"gateways": true` unless the server is too old
+  to send the entries of edges and outside services;
 * `{"kind": "deltas", "index": i, "deltas": [...]}` for each log entry that changed the catalog;
 * `{"kind": "config", "index": i, "entries": [...]}` for each log entry that changed configuration
   entries for proxies. Agents of older versions ignore these frames;

@@ -56,7 +56,7 @@ class CatchUp:
             self.waiting[stream] = None
             return
         stream.index, stream.epoch = index, self._feed.epoch()
-        resume = frame({"kind": "resume", "index": index, "epoch": stream.epoch})
+        resume = frame({"kind": "resume", "index": index, "epoch": stream.epoch, "gateways": True})
         stream.pending = iter((Piece((resume,)),))
         self.behind[stream] = None
 
