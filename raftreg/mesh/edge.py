@@ -19,6 +19,8 @@ from raftreg.core.config.entries.gateways import IngressGateway, IngressListener
 EDGE: Final = "edge"
 EDGE_PORT: Final = 8480
 EDGE_ADMIN_PORT: Final = 8481
+#: Key in the `Meta` of an entry that `edge add` wrote: it is a problem if its edge does not run.
+EDGE_MARK: Final = "raftreg-edge"
 #: An edge responds to this path itself, under any host.
 READY_PATH: Final = "/.raftreg/ready"
 #: A service without `Hosts` has Consul's default: `web.ingress.*`.

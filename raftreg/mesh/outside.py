@@ -15,7 +15,6 @@ Requests to an HTTPS API carry secrets, and four rules keep these from any other
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
@@ -37,10 +36,12 @@ NODE_PREFIX: Final = "external-"
 #: Key in the metadata of an instance that may only be called with verified TLS.
 TLS_MARK: Final = "raftreg-tls"
 #: Request headers that describe the mesh or its customers. They are not sent to the outside.
-_INNER_HEADER: Final = re.compile(
-    r"x-(raftreg|envoy|forwarded|b3)-.*|b3|baggage|forwarded|grpc-timeout|traceparent|tracestate"
-    r"|x-real-ip"
-)
+INNER_PREFIXES: Final = ("x-raftreg-", "x-envoy-", "x-forwarded-", "x-b3-")
+INNER_NAMES: Final = (
+    "b3", "baggage", "forwarded", "grpc-timeout", "traceparent", "tracestate", "x-real-ip",
+)  # fmt: skip
+#: Older connections get no further request: the outside name may have a new address.
+CONNECTION_AGE_S: Final = 60.0
 _TLS_FIELDS: Final = ("SNI", "CAFile", "CertFile")
 _ELSEWHERE: Final = ("Datacenter", "Datacenters", "Peer", "SamenessGroup")
 
@@ -88,7 +89,7 @@ class Outside(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_d
 
 def stays_inside(header: str) -> bool:
     """Return whether a request header, named in lower case, is kept from outside services."""
-    return _INNER_HEADER.fullmatch(header) is not None
+    return header in INNER_NAMES or header.startswith(INNER_PREFIXES)
 
 
 def listed_services(entries: ConfigTable) -> dict[str, LinkedService]:

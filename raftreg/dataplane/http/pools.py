@@ -10,18 +10,19 @@ from raftreg.caches import Memo
 from raftreg.config import join_host_port
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.connections import cause_of, connect
+from raftreg.dataplane.engine import SWEEP_S
 from raftreg.dataplane.http.limits import Limits
 from raftreg.dataplane.http.response_head import ResponseHead
 from raftreg.dataplane.http.upstream_connection import Pool, UpstreamConnection
 from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.telemetry.families import PoolUse
 from raftreg.errors import RaftregError
-from raftreg.mesh.outside import OutsideTls
+from raftreg.mesh.outside import CONNECTION_AGE_S, OutsideTls
 from raftreg.mesh.route import Target
 from raftreg.mesh.types import Cause, Instance
 
-#: The pool of an outside service is replaced after this time: its name may have a new address.
-OUTSIDE_AGE_S: Final = 58.0
+#: Age at which the pool of an outside service is replaced. A sweep may see both its ends late.
+OUTSIDE_AGE_S: Final = CONNECTION_AGE_S - 2 * SWEEP_S
 #: Address, port, the service that the certificate must name ("" without TLS), `Target.peer`, and
 #: the TLS of an outside service.
 PoolKey = tuple[str, int, str, str, OutsideTls | None]
