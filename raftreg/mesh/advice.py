@@ -31,7 +31,7 @@ def missing(targets: Sequence[Target]) -> str:
         targets: Targets without instances, in the order in which they were tried.
 
     Returns:
-        Names separated by commas; a whole sentence if a target is strict or remote.
+        Names separated by commas; a whole sentence if a target is strict, remote or outside.
     """
     refusals = list(dict.fromkeys(each.refusal for each in targets if each.refusal))[:NAMED_MAX]
     targets = [each for each in targets if not each.refusal][:NAMED_MAX]
@@ -45,6 +45,11 @@ def missing(targets: Sequence[Target]) -> str:
         return (
             f"there is no healthy instance of {' or '.join(near)} with a sidecar, and "
             f"{STRICT_TEXT}; `raftreg status` names cause and remedy"
+        )
+    if not far and any(each.outside for each in targets):
+        return (
+            f"there is no usable instance of {' or '.join(near)}; `raftreg external list` shows "
+            "the outside services"
         )
     if not far:
         return ",".join(near)

@@ -391,7 +391,9 @@ class RegistryServer:
             Rule(
                 "external checks",
                 lambda now: idle_checks(
-                    now.state.catalog, enabled=self.settings.external_checks.enabled
+                    now.state.catalog,
+                    now.state.config,
+                    enabled=self.settings.external_checks.enabled,
                 ),
             ),
             Rule("host tokens", lost_tokens),

@@ -21,6 +21,7 @@ from raftreg.core.state import State
 from raftreg.durations import format_duration
 from raftreg.mesh.by_call import passed_as_tcp
 from raftreg.mesh.chaos.gates import chaos_settings, service_of
+from raftreg.mesh.outside import listed_services
 from raftreg.mesh.remedies import command, write_command
 from raftreg.mesh.settings import DEFAULTS
 from raftreg.mesh.settings_reader import service_settings
@@ -73,11 +74,15 @@ class Undated(Exception):
 
 
 class Service(NamedTuple):
-    """A service with its instances. `in_mesh`: some instance has a sidecar."""
+    """A service with its instances. `in_mesh`: some instance has a sidecar.
+
+    `is_outside`: its provider runs the instances, behind one name.
+    """
 
     name: str
     entries: Sequence[ServiceEntry]
     in_mesh: bool
+    is_outside: bool
 
 
 def findings(
@@ -135,13 +140,15 @@ def _services(state: State, only: str) -> Generator[None, None, list[Service]]:
         if (name := service_of(row)) and name != SERVER_SERVICE:
             names[fold(name)] = name
         yield
-    found = []
+    found, outside = [], listed_services(state.config)
     for folded in sorted(names.keys() & {fold(only)} if only else names):
         name = names[folded]
         proxies = mesh_reads.health_connected(catalog, name).value
         # A service may have registered only its sidecars.
         entries = reads.health_service(catalog, name).value or proxies
-        found.append(Service(name, entries, bool(proxies)))
+        found.append(
+            Service(name, entries, bool(proxies) and folded not in outside, folded in outside)
+        )
         yield
     return found
 
@@ -189,7 +196,9 @@ def _without_checks(state: State, services: Sequence[Service], now_ms: int) -> _
                 service.name,
                 f"{service.name} has no health checks.",
                 "Instances that fail keep getting calls.",
-                "Add a check to its definition, then: raftreg services register FILE",
+                command("external add", service.name, "URL")
+                if service.is_outside
+                else "Add a check to its definition, then: raftreg services register FILE",
             )
 
 
@@ -199,7 +208,7 @@ def _single(state: State, services: Sequence[Service], now_ms: int) -> _Rows:
     for service in services:
         yield None
         healthy = [each for each in service.entries if each.status is not Status.CRITICAL]
-        if len(healthy) <= 1:
+        if len(healthy) <= 1 and not service.is_outside:
             yield _of_service(
                 "one-instance",
                 service.name,

@@ -1,7 +1,8 @@
 """Finds the calls that the state cuts off: by entries, instances, intentions and grants. Pure.
 
-The callers of a service are the running sidecars that have it as an upstream, and the services
-with recent calls. The list of problems and the warnings of writes both use `Reach.cuts`.
+The callers of a service are the running sidecars that have it as an upstream, the running edges
+that list it, and the services with recent calls. The list of problems and the warnings of writes
+both use `Reach.cuts`.
 """
 
 from __future__ import annotations
@@ -16,22 +17,27 @@ from raftreg.core.catalog.sidecars import is_sidecar
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.core.config import intentions
-from raftreg.core.config.entries import SERVICE_INTENTIONS
+from raftreg.core.config.entries import INGRESS_GATEWAY, SERVICE_INTENTIONS
 from raftreg.core.datacenters.directory import is_granted
 from raftreg.core.mesh.reads import topics_health_connected
 from raftreg.core.state import State
+from raftreg.mesh import outside
+from raftreg.mesh.edge import EdgeListener, listeners_of
 from raftreg.mesh.reach.endpoints import Instances, topics_endpoints
 from raftreg.mesh.reach.paths import PATHS_MAX, Path, Place, Routing
 from raftreg.mesh.reach.supply import Cause, Supply, supply_of
 from raftreg.mesh.reach.upstreams import Upstream, registered_upstreams
 from raftreg.mesh.stats.callers import Called
-from raftreg.model import Check, Status
+from raftreg.model import Check, ServiceInstance, Status
 
 #: Results that are kept, of entries and of catalogs each. Then all are computed anew.
 KEPT_MAX: Final = 50_000
 DENIALS: Final = (Cause.INTENTION, Cause.JWT)
 #: Causes in the settings for other datacenters, rather than in their instances.
 OF_DATACENTERS: Final = (Cause.NOT_JOINED, Cause.NOT_GRANTED, Cause.NO_EFFECT, Cause.OWN_NAME)
+#: Keys of `of_entries`.
+_DIVERTED: Final = object()
+_ROUTED: Final = object()
 
 
 class Other(NamedTuple):
@@ -42,7 +48,7 @@ class Other(NamedTuple):
 
 
 class Caller(msgspec.Struct, frozen=True):
-    """A calling service. `is_declared`: a sidecar has the upstream. See also `Called`."""
+    """A calling service. `is_declared`: a sidecar or edge has the upstream. See also `Called`."""
 
     name: str
     is_declared: bool = False
@@ -91,6 +97,7 @@ class Kept:
         self.of_entries: dict[object, Any] = {}
         self.of_catalogs: dict[object, tuple[object, Any]] = {}
         self._version: object = None
+        self._leaking: tuple[str, ...] = ()
 
     def use(self, state: State) -> None:
         """Drop the results of other entries."""
@@ -101,12 +108,19 @@ class Kept:
         if len(self.of_catalogs) > KEPT_MAX:
             self.of_catalogs = {}
 
+    def without(self, leaking: tuple[str, ...]) -> dict[object, Any]:
+        """Return `of_entries`, emptied if the routing entries of other services were ignored."""
+        if leaking != self._leaking:
+            self._leaking, self.of_entries = leaking, {}
+        return self.of_entries
+
 
 class Reach:
     """The calls of one frozen state.
 
     Attributes:
         of_entries: Results that depend only on the entries.
+        leaking: Services that need TLS, and whose routing entries agents therefore ignore.
         departed: By the name of a service in lower case, the host with which it was removed.
     """
 
@@ -122,7 +136,43 @@ class Reach:
         self.departed = departed or {}
         self.state, self.datacenter, self.others = state, datacenter, others
         self.routing = Routing(state.config, datacenter)
-        self.of_entries, self._of_catalogs = kept.of_entries, kept.of_catalogs
+        self.leaking = self._leaking(kept.of_entries)
+        # Paths also depend on the marks of instances, through `leaking`.
+        self.of_entries: dict[object, Any] = kept.without(self.leaking)
+        self._of_catalogs = kept.of_catalogs
+        if self.leaking:
+            if _ROUTED not in self.of_entries:
+                self.of_entries[_ROUTED] = outside.without_routing(state.config, self.leaking)
+            self.routing = Routing(self.of_entries[_ROUTED], datacenter)
+
+    def needs_tls(self, service: str) -> bool:
+        """Return whether a service may only be called with the TLS of an outside service."""
+        return outside.needs_tls(self.routing.listed, self.state.catalog, service)
+
+    def edges(self, name: str) -> list[ServiceInstance]:
+        """Return the registered instances of an edge."""
+        return [row for row in self.state.catalog.instances(name) if row.kind == INGRESS_GATEWAY]
+
+    def runs(self, row: ServiceInstance) -> bool:
+        """Return whether a proxy makes calls. Its service may fail because an upstream does."""
+        checks = self.state.catalog.health_checks(row)
+        return all(each.status is not Status.CRITICAL or each.type == "alias" for each in checks)
+
+    def listeners(self, name: str) -> tuple[EdgeListener, ...]:
+        """Return the open listeners in the entry of an edge."""
+        found: tuple[EdgeListener, ...] | None = self.of_entries.get((name,))
+        if found is None:
+            entry = self.state.config.body(INGRESS_GATEWAY, name)
+            found = self.of_entries[name,] = listeners_of(entry) if entry else ()
+        return found
+
+    def _leaking(self, of_entries: dict[object, Any]) -> tuple[str, ...]:
+        entries = self.state.config
+        if _DIVERTED not in of_entries:
+            if not any(map(self.needs_tls, entries.chained())):
+                return ()
+            of_entries[_DIVERTED] = outside.diversions(entries)
+        return tuple(outside.leaking(of_entries[_DIVERTED], self.needs_tls))
 
     def cuts(
         self, calls: Iterable[Called], also: Iterable[str]
@@ -185,7 +235,8 @@ class Reach:
                 gaps.append(Gap(place, supply.cause, supply.check))
             elif not is_served:
                 is_served = True
-                if supply.has_sidecar and not place.datacenter:
+                is_listed = fold(place.service) in self.routing.listed
+                if (supply.has_sidecar or is_listed) and not place.datacenter:
                     cause, denied = yield from self._denied(place.service, callers)
                     found += [Cut(upstream, path, (Gap(place, cause),), denied)] if denied else []
         cut = Cut(upstream, path, tuple(gaps), callers)
@@ -207,9 +258,18 @@ class Reach:
                 given = yield from self._declared(name, index)
                 resolved = [(each.key, self.routing.resolved(name, each)) for each in given]
                 known = self.of_entries[name] = index, resolved
-            caller, declared[name] = Caller(name, is_declared=True), known[1]
+            caller, declared[name] = Caller(name, is_declared=True), [*known[1]]
             for _, upstream in known[1]:
                 found.setdefault(upstream, {})[name] = caller
+            yield
+        for name in self.state.config.names(INGRESS_GATEWAY):
+            listeners = self.listeners(name) if any(map(self.runs, self.edges(name))) else ()
+            caller = Caller(name, is_declared=True)
+            for service in dict.fromkeys(it for each in listeners for it in each.hosts.values()):
+                upstream = self.routing.resolved(name, Upstream(key="", service=service))
+                declared.setdefault(name, []).append((service, upstream))
+                found.setdefault(upstream, {})[name] = caller
+                yield
             yield
         for call in calls:
             name = call.caller
@@ -231,7 +291,7 @@ class Reach:
         found: dict[Upstream, None] = {}
         for row in catalog.connected(service):
             given = row.proxy.get("Upstreams")
-            if given and given != read and is_sidecar(row) and _runs(catalog.health_checks(row)):
+            if given and given != read and is_sidecar(row) and self.runs(row):
                 read = given
                 found |= dict.fromkeys(registered_upstreams(row))
             yield
@@ -249,6 +309,8 @@ class Reach:
             if peer is None:
                 return Supply(Cause.NOT_JOINED)
             catalog = self.others.get(place.datacenter, Other()).catalog
+        elif outside.unverifiable(self.routing.listed, self.state.catalog, place.service):
+            return Supply(Cause.NO_SNI)
         if catalog is None:
             return Supply()
         version = peer and peer.id, catalog.last_change(topics_endpoints(place.service))
@@ -262,7 +324,7 @@ class Reach:
     def _denied(
         self, service: str, callers: tuple[Caller, ...]
     ) -> Generator[None, None, tuple[Cause, tuple[Caller, ...]]]:
-        """Return the callers of which the sidecars of a service deny all calls, and the cause."""
+        """Return the callers whose calls to a service are all denied, and the cause."""
         entries = self.state.config
         if (entries.body(SERVICE_INTENTIONS, service) or {}).get("JWT"):
             return Cause.JWT, callers
@@ -275,8 +337,3 @@ class Reach:
             if action == "deny":
                 denied.append(each)
         return Cause.INTENTION, tuple(denied)
-
-
-def _runs(checks: Iterable[Check]) -> bool:
-    """Return whether a sidecar makes calls. Its service may fail just because an upstream does."""
-    return all(each.status is not Status.CRITICAL or each.type == "alias" for each in checks)

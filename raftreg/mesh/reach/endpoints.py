@@ -15,6 +15,7 @@ This module decides for all proxies which instances get calls (ADR 44):
   drain its connections.
 * An instance with failing checks has weight 0: it gets no calls, keeps its connections, and counts
   for the health of its zone. Under a panic threshold that a user wrote, it keeps its weight.
+  So does an outside service by default: callers may reach it although the servers don't.
 * Instances of hosts whose lease has ended are left out, as they stay registered for days. If no
   live host has an instance, they count as failing: callers may reach hosts that the servers don't.
 """
@@ -31,11 +32,11 @@ from raftreg.core.catalog import sidecars
 from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.catalog.rows import mesh_service
 from raftreg.core.catalog.table import Catalog
-from raftreg.core.changes import Topic
+from raftreg.core.changes import Topic, fold
 from raftreg.core.config.chain_graph import ChainTarget
 from raftreg.core.config.entries.gateways import LinkedService
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.mesh.outside import wants_tls
+from raftreg.mesh.outside import listed_services, needs_tls, wants_tls
 from raftreg.mesh.proxy_config import Endpoint, Health
 from raftreg.mesh.settings_reader import merged
 from raftreg.model import (
@@ -111,7 +112,7 @@ def instances_of(
         only_passing=target["Subset"].get("OnlyPassing", False),
         strict=linked is None and entries.mutual_tls(target["Service"]) == STRICT,
         outside_tls=linked is not None and wants_tls(linked),
-        panics=bool(merged(blocks).get("Balance", {}).get("PanicThreshold")),
+        panics=bool(merged(blocks).get("Balance", {}).get("PanicThreshold", linked is not None)),
     )
 
 
@@ -334,13 +335,17 @@ class CoverageJson(TypedDict):
 def coverage(catalog: Catalog, entries: ConfigTable) -> Iterator[CoverageJson | None]:
     """Yield the TLS coverage of each service, sorted by name, without the servers' own service.
 
-    The catalog is `frozen`. None marks a step without a result.
+    Outside services are left out, too: they get no sidecar, and `strict` exempts them. The catalog
+    is `frozen`. None marks a step without a result.
     """
+    listed = listed_services(entries)
     for name in sorted({*catalog.service_names(), *catalog.connected_names()} - {SERVER_SERVICE}):
         rows = yield from catalog.scan_instances(name)
         rows += yield from catalog.scan_instances(name, connected=True)
         yield None
         if name not in (mesh_service(row) or ("" if row.kind else row.name) for row in rows):
+            continue
+        if fold(name) in listed or needs_tls(listed, catalog, name):
             continue
         called = []
         for pair in callable_instances(catalog, Instances(name)):

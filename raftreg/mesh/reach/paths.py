@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import cached_property
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -11,8 +12,10 @@ from msgspec.structs import replace
 from raftreg.core.changes import fold
 from raftreg.core.config.chain import failover_places
 from raftreg.core.config.chain_graph import Chain, ChainError, ChainTarget
+from raftreg.core.config.entries.gateways import LinkedService
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.datacenters.directory import directory_of
+from raftreg.mesh.outside import listed_services
 from raftreg.mesh.reach import upstreams
 from raftreg.mesh.reach.endpoints import Instances, instances_of
 from raftreg.mesh.reach.upstreams import Upstream
@@ -54,6 +57,11 @@ class Routing:
     def __init__(self, entries: ConfigTable, datacenter: str) -> None:
         self.entries, self.directory = entries, directory_of(entries)
         self._datacenter = datacenter
+
+    @cached_property
+    def listed(self) -> dict[str, LinkedService]:
+        """The outside services, by their folded names."""
+        return listed_services(self.entries)
 
     def resolved(self, caller: str, given: Upstream) -> Upstream:
         """Return an upstream with the subset and datacenter in its name, and with its protocol."""
@@ -109,11 +117,14 @@ class Routing:
 
     def _place(self, target: ChainTarget) -> Place:
         service, datacenter = target["Service"], target["Datacenter"]
+        is_local = datacenter == self._datacenter
+        blocks = upstreams.settings_blocks(self.entries, service)
+        linked = self.listed.get(fold(service)) if is_local else None
         return Place(
             service,
             target.get("ServiceSubset", ""),
-            "" if datacenter == self._datacenter else datacenter,
-            instances_of(target, self.entries, upstreams.settings_blocks(self.entries, service)),
+            "" if is_local else datacenter,
+            instances_of(target, self.entries, blocks, linked),
         )
 
 

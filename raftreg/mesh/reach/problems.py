@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from raftreg.core.changes import fold
 from raftreg.core.config import intentions
 from raftreg.core.config.entries import (
+    INGRESS_GATEWAY,
     PROXY_DEFAULTS,
     SERVICE_DEFAULTS,
     SERVICE_INTENTIONS,
@@ -23,6 +24,7 @@ from raftreg.core.state import State
 from raftreg.mesh.reach import texts
 from raftreg.mesh.reach.cuts import OF_DATACENTERS, Caller, Cut, Reach
 from raftreg.mesh.reach.endpoints import topics_endpoints
+from raftreg.mesh.reach.gateways import gateway_problems
 from raftreg.mesh.reach.paths import Routing
 from raftreg.mesh.reach.supply import Cause
 from raftreg.mesh.remedies import command
@@ -38,7 +40,7 @@ _OF_ENTRIES: Final = (Cause.UNREGISTERED, Cause.FILTER, Cause.NOT_JOINED)
 
 
 def reach_problems(reach: Reach, calls: Iterable[Called]) -> Found:
-    """Yield the worst cut of each kind for each service.
+    """Yield the worst cut of each kind for each service, then the problems of gateway entries.
 
     A caller that does not declare its upstream counts only while its calls fail.
     """
@@ -53,6 +55,7 @@ def reach_problems(reach: Reach, calls: Iterable[Called]) -> Found:
     for at, cut in enumerate(worst.values()):
         undo = (yield from _undo(reach, cut)) if at < _UNDOS_MAX else ""
         yield _problem(reach, cut, undo)
+    yield from gateway_problems(reach)
 
 
 def write_warnings(
@@ -117,7 +120,7 @@ def _harmful(reach: Reach, cut: Cut) -> Cut | None:
 def _is_expected(reach: Reach, cut: Cut, caller: Caller) -> bool:
     """Return whether a denied caller is no stranger to the service."""
     if caller.is_declared:
-        return caller.is_failing or not cut.path.is_routed
+        return caller.is_failing or not cut.path.is_routed or _is_edge(reach, caller)
     entries, service = reach.state.config, cut.gaps[0].place.service
     found = intentions.deciding(entries, caller.name, service)
     if caller.was_allowed or found is None:
@@ -128,6 +131,11 @@ def _is_expected(reach: Reach, cut: Cut, caller: Caller) -> bool:
     return found.source == intentions.WILDCARD and (is_registered or has_none)
 
 
+def _is_edge(reach: Reach, caller: Caller) -> bool:
+    """Return whether a caller is an edge. Its customers may take any route, at any time."""
+    return caller.is_declared and (INGRESS_GATEWAY, caller.name) in reach.state.config
+
+
 def _fails(cut: Cut) -> bool:
     return any(each.is_failing for each in cut.callers)
 
@@ -136,6 +144,7 @@ def _may_be_unused(reach: Reach, cut: Cut) -> bool:
     """Return whether no call has failed, and the callers may have stopped on purpose."""
     gap = cut.gaps[0]
     is_retired = gap.cause is Cause.UNREGISTERED and gap.place.service == cut.upstream.service
+    is_retired = is_retired and not any(_is_edge(reach, each) for each in cut.callers)
     rules = (
         intentions.deciding(reach.state.config, it.name, gap.place.service) for it in cut.callers
     )
@@ -173,7 +182,7 @@ def _is_lasting(reach: Reach, cut: Cut) -> bool:
     if not any(each.is_declared for each in cut.callers):
         return False
     if gap.cause not in (Cause.FILTER, Cause.NO_SIDECAR) or gap.place.datacenter:
-        return cut.is_denial or gap.cause in OF_DATACENTERS
+        return cut.is_denial or gap.cause in (*OF_DATACENTERS, Cause.NO_SNI)
     keys = (*_entries(state, cut), (SERVICE_DEFAULTS, gap.place.service), (PROXY_DEFAULTS, GLOBAL))
     changed = state.catalog.last_change(topics_endpoints(gap.place.service))
     return any(state.config[key].modify_index > changed for key in keys if key in state.config)

@@ -33,6 +33,7 @@ class Cause(enum.Enum):
     UNHEALTHY = enum.auto()
     NO_WEIGHT = enum.auto()
     NO_ADDRESS = enum.auto()
+    NO_SNI = enum.auto()
     NO_EFFECT = enum.auto()
     OWN_NAME = enum.auto()
     NOT_JOINED = enum.auto()

@@ -11,6 +11,7 @@ from raftreg.core.changes import fold
 from raftreg.core.config import intentions
 from raftreg.core.config.entries import SERVICE_DEFAULTS, SERVICE_INTENTIONS, SERVICE_RESOLVER
 from raftreg.mesh.advice import STRICT_TEXT
+from raftreg.mesh.outside import EXTERNAL
 from raftreg.mesh.reach.cuts import DENIALS, OF_DATACENTERS, Cut, Gap, Reach
 from raftreg.mesh.reach.endpoints import STRICT
 from raftreg.mesh.reach.supply import Cause
@@ -29,6 +30,7 @@ _FACTS: Final = {
     Cause.UNHEALTHY: "{target} has no healthy instance",
     Cause.NO_WEIGHT: "all instances of {target} have the weight 0",
     Cause.NO_ADDRESS: "no instance of {target} has a sidecar with an IP address",
+    Cause.NO_SNI: "{service} needs TLS, but is not listed with a name to verify (SNI)",
     Cause.NOT_JOINED: "no datacenter {other} is joined",
     Cause.NOT_GRANTED: "{other} does not grant {service} to {own}",
     Cause.INTENTION: "an intention denies calls to {service}",
@@ -89,13 +91,29 @@ def reads(cut: Cut) -> Iterator[Read]:
         yield "service", gap.place.service
         if gap.cause not in OF_DATACENTERS:
             yield ("intention", gap.place.service) if gap.cause in DENIALS else ("node", "")
+        if gap.cause is Cause.NO_SNI:
+            yield "service", EXTERNAL
 
 
 def remedy_reads(reach: Reach, cut: Cut) -> Iterator[Read]:
     """Yield the further permissions for `remedy`."""
     for gap in cut.gaps:
+        if _is_of_listing(reach, gap):
+            yield "service", EXTERNAL
         for name in _granted(reach, gap) if gap.cause is Cause.NOT_GRANTED else ():
             yield "service", "" if name.endswith("*") else name
+
+
+def outside_remedy(service: str) -> str:
+    """Return the next step for an outside service that lacks its instance or its entry."""
+    add, remove = command("external add", service, "URL"), command("external remove", service)
+    return f"Run `{add}` again, or `{remove}` if it is no longer used."
+
+
+def _is_of_listing(reach: Reach, gap: Gap) -> bool:
+    """Return whether `raftreg external add` closes a gap by completing an outside service."""
+    is_listed = fold(gap.place.service) in reach.routing.listed and not gap.place.datacenter
+    return gap.cause is Cause.NO_SNI or (is_listed and gap.cause is Cause.UNREGISTERED)
 
 
 def _callers(cut: Cut) -> list[str]:
@@ -177,6 +195,8 @@ def _step(reach: Reach, cut: Cut, gap: Gap) -> str:
         sources = (_allowing_source(reach, name, service) for name in _callers(cut))
         allow = (command("intention create --replace", each, service) for each in sources)
         return f"To allow them: `{' && '.join(allow)}`." if cut.callers else ""
+    if _is_of_listing(reach, gap):
+        return outside_remedy(service)
     if gap.cause is Cause.NOT_GRANTED:
         grants = (*_granted(reach, gap), service)
         update = command("datacenter update", reach.routing.directory.name, service=grants)
@@ -188,6 +208,10 @@ def _step(reach: Reach, cut: Cut, gap: Gap) -> str:
     text = _REMEDIES[gap.cause].format_map(_words(reach, gap))
     text = f"Start the agent of {host}, or {service} on another host." if host else text
     if gap.cause is Cause.NO_SIDECAR and not other:
+        row = next(reach.state.catalog.iter_instances(service), None)
+        if row is not None and reach.state.catalog.check(row.node, SERF_HEALTH) is None:
+            add = command("external add", service, "URL")
+            text += f" If it is an outside service, run `{add}`: strict exempts those."
         return f"{text} To allow plaintext calls instead: `{_not_strict(reach, service)}`."
     return text
 

@@ -5,6 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from raftreg.core.catalog.table import Catalog
+from raftreg.core.config.entry_table import ConfigTable
+from raftreg.mesh.outside import NODE_PREFIX, listed_services
+from raftreg.mesh.remedies import command
 from raftreg.model import SERF_HEALTH, Check, Node
 from raftreg.problems import SETTLE_S, Found, Problem
 from raftreg.schema.catalog.checks import CheckKind
@@ -20,7 +23,7 @@ _ENABLE: Final = (
 )
 
 
-def idle_checks(catalog: Catalog, *, enabled: bool) -> Found:
+def idle_checks(catalog: Catalog, entries: ConfigTable, *, enabled: bool) -> Found:
     """Yield a problem for each service or host with such a check.
 
     Whoever runs a check writes its first output. So a check without any also shows that the setting
@@ -28,10 +31,11 @@ def idle_checks(catalog: Catalog, *, enabled: bool) -> Found:
 
     Args:
         catalog: A frozen catalog.
+        entries: The entries. Servers run the checks of outside services without the setting.
         enabled: `external_checks.enabled` of the leader.
     """
     is_off = not enabled and not catalog.instances(MONITOR)
-    found, parsed = set(), 0
+    found, parsed, listed = set(), 0, listed_services(entries)
     for node in catalog.nodes.values():
         yield None
         if catalog.check(node.name, SERF_HEALTH) is not None:
@@ -39,21 +43,28 @@ def idle_checks(catalog: Catalog, *, enabled: bool) -> Found:
         is_certain = is_off and is_external(node)
         for row in catalog.checks_of(node.name):
             subject = row.service_name or (node.name,)
-            if row.definition and (is_certain or not row.output) and subject not in found:
-                if problem := _problem(node, row, is_off=is_off):
-                    found.add(subject)
-                yield problem
-                if (parsed := parsed + 1) >= PARSED_MAX:
-                    return
+            if not row.definition or (row.output and not is_certain) or subject in found:
+                continue
+            is_listed = node.name == NODE_PREFIX + row.service_id and row.service_id in listed
+            if is_listed and row.output:
+                continue
+            if problem := _problem(node, row, is_off=is_off and not is_listed, is_listed=is_listed):
+                found.add(subject)
+            yield problem
+            if (parsed := parsed + 1) >= PARSED_MAX:
+                return
 
 
-def _problem(node: Node, row: Check, *, is_off: bool) -> Problem | None:
+def _problem(node: Node, row: Check, *, is_off: bool, is_listed: bool) -> Problem | None:
     definition = external_definition(row, node.address)
     is_certain = is_off and is_external(node)
     if definition is None or (definition.kind is CheckKind.TTL and not is_certain):
         return None
     if is_certain:
         why, remedy = "external_checks.enabled is off", _ENABLE
+    elif is_listed and is_external(node):
+        why = "a server is too old for outside services, or has reached external_checks.checks_max"
+        remedy = "Upgrade the servers, or raise that limit in their settings."
     elif is_external(node):
         why = "a server lacks external_checks.enabled, or has reached external_checks.checks_max"
         remedy = _ENABLE
@@ -62,6 +73,10 @@ def _problem(node: Node, row: Check, *, is_off: bool) -> Problem | None:
         remedy = f'Register the host with "NodeMeta": {{"{NODE_META}": "true"}}.'
         remedy += f" {_ENABLE}" if is_off else ""
     service = row.service_name
+    if service and not is_listed:
+        remedy += (
+            f" Or replace it by an outside service: `{command('external add', service, 'URL')}`."
+        )
     return Problem(
         "check_not_run",
         f"Nobody runs the check {row.check_id} of {service + ' on ' if service else ''}{node.name}"

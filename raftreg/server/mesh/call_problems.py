@@ -8,10 +8,12 @@ from typing import Final
 
 from raftreg.config import join_host_port
 from raftreg.core.changes import fold
+from raftreg.core.config.entries.gateways import LinkedService
 from raftreg.core.config.entries.mesh_settings import Bandwidth
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.state import State
 from raftreg.mesh.chaos.gates import unfinished
+from raftreg.mesh.outside import EXTERNAL, listed_services, wants_tls
 from raftreg.mesh.settings_reader import stored_settings
 from raftreg.mesh.stats.failing_calls import Failing
 from raftreg.mesh.types import Cause
@@ -75,6 +77,38 @@ _TEXTS: Final[Mapping[Cause | None, tuple[str, str]]] = {
     Cause.DENIED: ("An intention denies them.", "`raftreg intention list` shows the intentions."),
     Cause.FAULT: ("A fault is injected for a test.", "Remove it from Faults{entry}."),
 }
+#: Replace those for an outside service, which has no sidecar, and no log that users could read.
+_OF_OUTSIDE: Final[Mapping[Cause | None, tuple[str, str]]] = {
+    None: ("They get status 5xx or no response.", f"Ask its provider. {_TOP}"),
+    Cause.STATUS: ("The outside service responds with status 5xx.", f"Ask its provider. {_TOP}"),
+    Cause.CONNECT: (
+        "Callers can't connect to {at}: it is down, their hosts can't resolve its name, or a "
+        "firewall blocks them.",
+        "Try that address from a caller's host. `raftreg why {name}` shows the URL and its check.",
+    ),
+    Cause.PROTOCOL: (
+        "Callers send HTTP to {at}, which responds with something else.",
+        "Correct the scheme or port: `raftreg external add {name} URL`.",
+    ),
+    Cause.RESET: (
+        "Connections to {at} are closed without a response.",
+        "If it expects TLS, add it again with an https URL. Otherwise ask its provider.",
+    ),
+}
+_OF_OUTSIDE_TLS: Final[Mapping[Cause | None, tuple[str, str]]] = {
+    Cause.TLS: (
+        "The TLS handshake with {at} fails, so no request is sent: its certificate has another "
+        "name, has expired or is not trusted, or that port has no TLS.",
+        "The caller's response names the cause. For a private CA, put its file on each caller's "
+        "host, and run `raftreg external add {name} URL --trust FILE`.",
+    ),
+    Cause.STALLED: (
+        "Callers connect to {at}, but the TLS handshake stalls: that port has no TLS, or the "
+        "network drops large packets (MTU).",
+        "Try its URL from a caller's host: `raftreg why {name}` shows it.",
+    ),
+    Cause.RESET: ("Connections to {at} are closed without a response.", "Ask its provider."),
+}
 #: Problems of the state that explain a cause. Proxies may report none for lack of an instance.
 _EFFECT_OF: Final[Mapping[Cause | None, str]] = {
     None: "no_usable_instance",
@@ -107,8 +141,10 @@ def failing_calls(failing: Iterable[Failing], state: State, wall_s: float) -> Fo
         for number, each in (unfinished(state.config) if by_service else {}).items()
         if each.is_open and each.began_ms
     }
+    outside = listed_services(state.config) if by_service else {}
     for service in sorted(by_service):
-        yield _problem(_widest(by_service[service]), state, wall_s, experiments.get(fold(service)))
+        widest, name = _widest(by_service[service]), fold(service)
+        yield _problem(widest, state, wall_s, experiments.get(name), outside.get(name))
 
 
 def _service(state: State, upstream: str) -> str:
@@ -134,19 +170,24 @@ def _is_minor(failing: Failing) -> bool:
 
 
 def _problem(
-    failing: Sequence[Failing], state: State, wall_s: float, experiment: str | None
+    failing: Sequence[Failing],
+    state: State,
+    wall_s: float,
+    experiment: str | None,
+    linked: LinkedService | None,
 ) -> Problem:
     first, scopes = failing[0], [each.scope for each in failing]
     service = first.scope.service
     cause = _cause(first, state.config, wall_s)
     row = _healthy(state, first.instance) if first.instance else _only_instance(state, service)
-    fact, remedy = _TEXTS[cause]
+    fact, remedy = _texts(cause, linked)
     reads = {("service", name) for each in scopes for name in (service, each.caller)}
     reads |= {("node", each.host or each.instance.partition("/")[0]) for each in scopes}
+    reads |= {("service", EXTERNAL)} if linked else set()
     at = "an instance"
     if row is not None and "{at}" in fact + remedy:
         address = row.address or state.catalog.nodes[row.node].address
-        at = f"{join_host_port(address, row.port)} on {row.node}"
+        at = join_host_port(address, row.port) + ("" if linked else f" on {row.node}")
         reads.add(("node", row.node))
     timeout, entry = _setting(cause, state.config, service)
     words = {"name": quote(service), "at": at, "timeout": timeout, "entry": entry}
@@ -167,6 +208,13 @@ def _problem(
         reads=tuple(sorted(each for each in reads if each[1])),
         effect_of=_EFFECT_OF.get(cause, ""),
     )
+
+
+def _texts(cause: Cause | None, linked: LinkedService | None) -> tuple[str, str]:
+    """Return fact and remedy. `linked` is the entry of an outside service."""
+    if linked is None:
+        return _TEXTS[cause]
+    return {**_TEXTS, **_OF_OUTSIDE, **(_OF_OUTSIDE_TLS if wants_tls(linked) else {})}[cause]
 
 
 def _which(failing: Sequence[Failing]) -> str:

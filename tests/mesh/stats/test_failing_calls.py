@@ -166,3 +166,14 @@ def test_an_agent_reports_no_causes_for_other_hosts_services():
     own, other = (CauseRow(caller, "api", "", "tls", 1) for caller in ("web", "shop"))
     report, state = replace(Proxy().report(), causes=(own, other)), State()
     assert at_once(own_rows(report, "web".__eq__, state.catalog, state.config)).causes == (own,)
+
+
+def test_a_failing_handshake_with_an_outside_service_does_not_blame_the_mesh():
+    fleet = Fleet()
+    body = {"Services": [{"Name": "api", "SNI": "api.example"}]}
+    key = "terminating-gateway", "external"
+    fleet.state.config[key] = ConfigEntry(kind=key[0], name=key[1], body=body)
+    (found,) = fleet.run(30, lambda *_: replace(REFUSED, cause=Cause.TLS))
+    assert "--trust FILE" in found.remedy
+    assert "sidecar" not in str(found)
+    assert "doctor" not in str(found)

@@ -13,7 +13,8 @@ CHECK = {"Name": "port", "ServiceID": "db", "Status": "passing", "Definition": {
 
 
 def found(api, *, enabled):
-    return list(filter(None, idle_checks(api.machine.state.catalog, enabled=enabled)))
+    state = api.machine.state
+    return list(filter(None, idle_checks(state.catalog, state.config, enabled=enabled)))
 
 
 async def test_the_printed_setting_ends_the_problem(api):
@@ -31,6 +32,17 @@ async def test_a_check_without_output_is_listed_after_its_interval(api, meta, wo
     await api.register("rds", "db", NodeMeta=meta, Check=CHECK)
     (problem,) = found(api, enabled=True)
     assert (words in str(problem), problem.after_s) == (True, 50)
+
+
+async def test_the_check_of_an_outside_service_needs_no_setting(api):
+    await api.register("external-db", "db", NodeMeta=EXTERNAL, Check=CHECK | {"Output": "open"})
+    assert "`raftreg external add db URL`" in found(api, enabled=False)[0].remedy
+    entry = {"Kind": "terminating-gateway", "Name": "external", "Services": [{"Name": "db"}]}
+    await api.json("PUT", "/v1/config", json=entry)
+    assert found(api, enabled=False) == []
+    await api.register("external-db", "db", NodeMeta=EXTERNAL, Check=CHECK)
+    (problem,) = found(api, enabled=False)
+    assert ("a server is too old" in problem.fact, problem.after_s) == (True, 50)
 
 
 async def test_a_status_that_a_client_writes_needs_no_runner(api):
