@@ -39,6 +39,8 @@ GROUPS: Final = {
     "Connect services through the mesh": {
         "proxy": "Run the sidecar proxy of a service",
         "envoy": "Run Envoy as the sidecar proxy of a service",
+        "edge": "Put services online, behind a front proxy",
+        "external": "Call databases and APIs without an agent",
         "mesh": "Inspect and control traffic between services",
         "intention": "Allow or deny calls between services",
         "config": "Manage configuration entries, such as routes and splits",

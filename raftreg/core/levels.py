@@ -98,3 +98,5 @@ OWN_IDENTITY: Final = 4
 NAMED_REPLACEMENTS: Final = 4
 #: The source of an intention can name a datacenter.
 SOURCE_PEERS: Final = 4
+#: Servers send the entries of gateways to agents. Only commands test it; `apply` is the same.
+GATEWAYS: Final = 4

@@ -25,6 +25,8 @@ from raftreg.model import Check, Node, ServiceInstance
 DECIDES = "acl"
 #: Query parameter of agents that report which tokens of logins are in use.
 REPORTS_USES = "uses"
+#: Query parameter of agents that apply the entries of gateways.
+KNOWS_GATEWAYS = "gateways"
 #: Rows in a frame of the whole content.
 ROWS_PER_FRAME = 256
 #: A frame of entries, of ACL rows or of the whole content ends with the row that reaches this size.

@@ -35,7 +35,7 @@ from raftreg.http.reads.source_age import AGING_S, CURRENT_S
 from raftreg.http.reads.watch import WatchHub
 from raftreg.remote.view.packed_frames import restore_frame
 from raftreg.schema.servers import IDENTITY_PATH, Identity, ListedServer
-from raftreg.schema.view_frames import DECIDES, REPORTS_USES, acl_rows
+from raftreg.schema.view_frames import DECIDES, KNOWS_GATEWAYS, REPORTS_USES, acl_rows
 
 VIEW_PATH = "/v1/internal/view"
 #: Topics of which one is published with every change of the catalog.
@@ -298,7 +298,7 @@ class CatalogView:
             raise ConnectionLost(f"{stream.address}: the view stream ended")
 
     def _query(self) -> dict[str, ParamValue]:
-        return {DECIDES: acl_rows(self.acl), REPORTS_USES: ""}
+        return {DECIDES: acl_rows(self.acl), REPORTS_USES: "", KNOWS_GATEWAYS: ""}
 
     async def _receive(self, data: bytes, address: str) -> Frame:
         self._take(frame := _frames.decode(data), address)

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from heapq import nlargest
 from typing import Final
 
@@ -56,6 +56,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         old_agents: Nodes of agents without access control that follow the feed of this server.
         server: Id of the server; "" for an agent.
         cleared_ms: Time at which an operator has cleared the list at this server; -1: never.
+        without_gateways: Nodes of agents at this server that apply no entries of gateways.
     """
 
     node: str
@@ -63,6 +64,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     old_agents: tuple[str, ...] = ()
     server: str = ""
     cleared_ms: int = -1
+    without_gateways: tuple[str, ...] = ()
 
 
 class Known(msgspec.Struct, frozen=True):
@@ -70,7 +72,7 @@ class Known(msgspec.Struct, frozen=True):
 
     Attributes:
         denials: Denials with the names of their nodes: lasting ones, then the newest first.
-        old_agents: See `Report`.
+        old_agents, without_gateways: See `Report`.
         silent: Names of servers without a recent report.
         denied_agents: Nodes of agents with lasting denials.
     """
@@ -79,6 +81,7 @@ class Known(msgspec.Struct, frozen=True):
     old_agents: tuple[str, ...]
     silent: tuple[str, ...]
     denied_agents: tuple[str, ...] = ()
+    without_gateways: tuple[str, ...] = ()
 
 
 _REPORT: Final = LeaderRequest(b"access-report\n", Report, bool)
@@ -92,7 +95,7 @@ class AccessReports:
         replica: Knows the servers.
         leader: Carries the reports.
         denials: Denials of this server.
-        machine: Tells whether access control is on. Otherwise nothing is reported.
+        machine: Tells whether access control is on. Otherwise only old agents are reported.
         clock: Source of time.
         node: Name of this server's node.
 
@@ -119,6 +122,7 @@ class AccessReports:
         self._node = node
         #: Streams of old agents at this server, by node.
         self._old_agents: Counter[str] = Counter()
+        self._without_gateways: Counter[str] = Counter()
         #: Reports by node, with the time of their arrival; the oldest first.
         self._reports: OrderedDict[str, tuple[float, Report]] = OrderedDict()
         self._cleared_ms = -1
@@ -131,21 +135,28 @@ class AccessReports:
         if ACCESS_SETTINGS in topics:
             self._wake.set()
 
-    @contextmanager
-    def followed_by_old_agent(self, node: str) -> Iterator[None]:
+    def followed_by_old_agent(self, node: str) -> AbstractContextManager[None]:
         """Note that an agent without access control follows the feed, until the block ends.
 
         Args:
             node: Its node, or its address if the node is unknown.
         """
-        self._old_agents[node] += 1
+        return self._counted(self._old_agents, node)
+
+    def followed_without_gateways(self, node: str) -> AbstractContextManager[None]:
+        """Note an agent that applies no entries of gateways, as `followed_by_old_agent`."""
+        return self._counted(self._without_gateways, node)
+
+    @contextmanager
+    def _counted(self, streams: Counter[str], node: str) -> Iterator[None]:
+        streams[node] += 1
         self._wake.set()
         try:
             yield
         finally:
-            self._old_agents[node] -= 1
-            if not self._old_agents[node]:
-                del self._old_agents[node]
+            streams[node] -= 1
+            if not streams[node]:
+                del streams[node]
             self._wake.set()
 
     @contextmanager
@@ -219,10 +230,12 @@ class AccessReports:
 
     async def run(self) -> None:
         """Report regularly, and soon after old agents have come or gone, until cancelled."""
+        had_old = False
         while True:
             self._wake.clear()
             self._forget_old()
-            if self._machine.state.acl.is_on:
+            if self._machine.state.acl.is_on or self._without_gateways or had_old:
+                had_old = bool(self._without_gateways)
                 try:
                     await self.send(self._own())
                 except RaftregError as error:
@@ -239,6 +252,7 @@ class AccessReports:
             old_agents=tuple(sorted(self._old_agents)),
             server=self._replica.status().id,
             cleared_ms=self._cleared_ms,
+            without_gateways=tuple(sorted(self._without_gateways)),
         )
 
     # -- on the leader ---------------------------------------------------------------------------
@@ -281,7 +295,9 @@ class AccessReports:
         lasting = self._lasting(self._reports[key][1] for key in recent)
         newest = nlargest(SHOWN_MAX, counted, key=lambda row: row[1].last_ms)
         old = {name for key in recent for name in self._reports[key][1].old_agents}
+        without = {name for key in recent for name in self._reports[key][1].without_gateways}
         return Known(
+            without_gateways=tuple(sorted(without)),
             denials=tuple([*lasting, *newest][:SHOWN_MAX]),
             old_agents=tuple(sorted(old)),
             silent=tuple(sorted(server.name for server in servers if server.id not in recent)),

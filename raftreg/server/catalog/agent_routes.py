@@ -34,7 +34,7 @@ from raftreg.model import Node
 from raftreg.schema.catalog.node_sync import FAILURE, NodeSyncReply, NodeSyncRequest
 from raftreg.schema.json import dumps
 from raftreg.schema.servers import IDENTITY_PATH
-from raftreg.schema.view_frames import DECIDES, REPORTS_USES
+from raftreg.schema.view_frames import DECIDES, KNOWS_GATEWAYS, REPORTS_USES
 from raftreg.server.access.absent_hosts import wait_for_return
 from raftreg.server.access.sync_permissions import FindDenial, permitted, without_hidden_checks
 from raftreg.server.expiry.routes import MSGPACK
@@ -136,6 +136,8 @@ class Internal(Endpoints):
         with contextlib.ExitStack() as stack:
             if DECIDES not in params:
                 stack.enter_context(reports.followed_by_old_agent(node))
+            if KNOWS_GATEWAYS not in params:
+                stack.enter_context(reports.followed_without_gateways(node))
             if REPORTS_USES not in params:
                 stack.enter_context(reports.followed_without_uses())
             return await self._views.respond(request, self._context.reads.hub, check, resumes_at)

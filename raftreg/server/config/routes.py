@@ -9,11 +9,11 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from raftreg.core import reads
-from raftreg.core.access.rights import Level
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import ConfigDelete, ConfigSet
 from raftreg.core.config.entries import KINDS
-from raftreg.http.access.permissions import BY_HANDLER, authorization_of
-from raftreg.http.operation import DATACENTER, AnyOf, Param, Unsigned, operation
+from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
+from raftreg.http.operation import DATACENTER, AnyOf, Param, Unsigned, operation, undocumented
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.http.request_options import query_of
@@ -22,6 +22,7 @@ from raftreg.model import ConfigEntry
 from raftreg.schema import json
 from raftreg.schema.config.body import config_entry, entry_filter, known_kind
 from raftreg.schema.config.ignored_limits import in_entry, refuse_ignored
+from raftreg.schema.config.versions import VERSIONS_PATH, Versions
 from raftreg.schema.config.warnings import config_warnings
 from raftreg.schema.filter import selected
 from raftreg.server.access.permissions import (
@@ -70,6 +71,7 @@ class ConfigEntries(Endpoints):
             web.get("/v1/config/{kind}", self.list),
             web.get("/v1/config/{kind}/{name:(?s:.+)}", self.read),
             web.delete("/v1/config/{kind}/{name:(?s:.+)}", self.delete),
+            web.get(VERSIONS_PATH, self.versions),
         ]
 
     @operation(
@@ -162,6 +164,13 @@ class ConfigEntries(Endpoints):
         outcome = await self._context.writes.run(request, command)
         answer = b"{}" if cas is None else TRUE if outcome.result else FALSE
         return Reply(answer, head=write_head(outcome))
+
+    @undocumented(needs=Need(Resource.MESH, Level.WRITE))
+    async def versions(self, request: web.Request) -> Reply:
+        """Return the feature level, and the agents that apply no entries of gateways."""
+        del request
+        known = await self._context.access_reports.known()
+        return Reply(json.dumps(Versions(self._context.reads.state.level, known.without_gateways)))
 
     def _spelling(self, kind: str, name: str) -> str:
         """Return the stored name that equals a name in any letter case; else the name itself."""

@@ -1,0 +1,84 @@
+"""Reads entries into a `Draft`, and writes it; again, if another writer came first."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from random import SystemRandom
+from typing import Final
+
+import click
+
+from raftreg.client.options import Read, segment
+from raftreg.core import levels
+from raftreg.core.config.entries import PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_INTENTIONS
+from raftreg.core.config.entry_table import GLOBAL, Key
+from raftreg.core.config.intentions import WILDCARD
+from raftreg.errors import Conflict
+from raftreg.schema.config.versions import VERSIONS_PATH, Versions
+from raftreg_cli.call import Call
+from raftreg_cli.config.batch import send
+from raftreg_cli.config.cut_calls import warn_of_write
+from raftreg_cli.config.draft import Draft, Json
+from raftreg_cli.output import printable
+
+_ATTEMPTS_MAX: Final = 20
+_PAUSE_S: Final = 0.05
+
+
+async def entry_of(call: Call, kind: str, name: str, read: Read | None = None) -> Json:
+    """Return a configuration entry; empty when it does not exist."""
+    path, params = f"/v1/config/{kind}/{segment(name)}", read.params() if read else {}
+    response = await call.client.request("GET", path, params=params, accept=(200, 404))
+    found: Json = response.json() if response.status == 200 else {}
+    return found
+
+
+async def entries_of(call: Call, *keys: Key) -> dict[Key, Json]:
+    """Return entries, as `entry_of`."""
+    return {key: await entry_of(call, *key) for key in dict.fromkeys(keys)}
+
+
+def keys_of(service: str) -> tuple[Key, ...]:
+    """Return the keys of the entries that decide on protocol and callers of a service."""
+    own = (SERVICE_DEFAULTS, service), (SERVICE_INTENTIONS, service)
+    return *own, (PROXY_DEFAULTS, GLOBAL), (SERVICE_INTENTIONS, WILDCARD)
+
+
+async def require_new_servers(call: Call) -> Versions:
+    """Raise `Conflict` unless all servers send the entries of gateways to agents."""
+    response = await call.client.request("GET", VERSIONS_PATH, accept=(200, 404))
+    found = response.json(Versions) if response.status == 200 else Versions(levels.FIRST)
+    if found.feature_level < levels.GATEWAYS:
+        raise Conflict(
+            "this needs raftreg 0.5 on all servers: upgrade them, and remove feature_level_max "
+            "from their settings"
+        )
+    return found
+
+
+async def write_draft(
+    call: Call, plan: Callable[[], Awaitable[Draft]], author_headers: Mapping[str, str]
+) -> Draft:
+    """Write the draft that `plan` makes of the present entries, and return it."""
+    attempt = 0
+    while True:
+        draft = await plan()
+        if not (operations := draft.operations()):
+            return draft
+        try:
+            response = await send(call, operations, author_headers)
+        except Conflict:
+            if (attempt := attempt + 1) == _ATTEMPTS_MAX:
+                raise
+            await asyncio.sleep(SystemRandom().uniform(0, attempt * _PAUSE_S))
+        else:
+            await warn_of_write(call, response)
+            return draft
+
+
+def show_draft(call: Call, draft: Draft, data: Json, result: str) -> None:
+    """Print the result with the edits, and then the warnings."""
+    call.show({**data, "Changes": draft.done}, printable(" ".join([result, *draft.done]).lstrip()))
+    for line in draft.warnings:
+        click.echo(printable(f"Warning: {line}"), err=True)

@@ -1,0 +1,1 @@
+"""`raftreg external`: databases and APIs without an agent."""

@@ -1,0 +1,228 @@
+"""`raftreg external add`, `list` and `remove`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+
+import click
+
+from raftreg.client.options import Read, segment
+from raftreg.core.changes import fold
+from raftreg.core.config.chain import is_http
+from raftreg.core.config.common_rules import WILDCARD
+from raftreg.core.config.entries import SERVICE_INTENTIONS
+from raftreg.errors import Conflict, Forbidden, RaftregError
+from raftreg.mesh.outside import NODE_PREFIX
+from raftreg.wording import listed
+from raftreg_cli.author import with_author
+from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.config import editing
+from raftreg_cli.config.batch import send
+from raftreg_cli.config.draft import Draft, Json
+from raftreg_cli.config.names import service_name
+from raftreg_cli.external import plan, trust
+from raftreg_cli.lazy import LazyGroup
+from raftreg_cli.output import columns
+
+_EXAMPLES = """\b
+Examples:
+  raftreg external add db tcp://db.example.net:5432 --allow api
+  raftreg external add pay https://api.pay.example --allow api
+"""
+_STATUSES = ("critical", "warning", "passing")
+
+
+@click.group(cls=LazyGroup)
+def external() -> None:
+    """Call databases and APIs without an agent through the mesh (docs/guides/external.md)."""
+
+
+@external.command(epilog=_EXAMPLES)
+@click.argument("name")
+@click.argument("url")
+@click.option("--allow", multiple=True, metavar="SERVICE", help="Allow a caller. Repeatable.")
+@click.option(
+    "--trust",
+    "trust_file",
+    metavar="FILE",
+    help="CA certificates for https, on the callers' hosts.  [default: the system's]",
+)
+@click.option("--check-http", metavar="URL", help="Check with a GET request, not a TCP connection.")
+@click.option("--no-check", is_flag=True, help="Do not check the service.")
+@with_author
+@with_client
+async def add(
+    call: Call,
+    name: str,
+    url: str,
+    allow: tuple[str, ...],
+    trust_file: str | None,
+    check_http: str | None,
+    no_check: bool,
+    author_headers: Mapping[str, str],
+) -> None:
+    """Register the outside service NAME at a tcp://, http:// or https:// URL.
+
+    Callers send plain HTTP to their sidecar, which adds verified TLS for https. Repeat the command
+    to complete an interrupted run, to allow more callers, or to change the URL. While the URL is
+    the same, options that are left out keep their values.
+    """
+    if no_check and check_http is not None:
+        raise click.UsageError("--check-http and --no-check exclude each other")
+    check = "" if check_http is None else plan.check_url(check_http)
+    wanted = plan.Wanted(
+        name=fold(service_name(name, "NAME")),
+        target=plan.target_of(url),
+        callers=tuple(c if c == WILDCARD else service_name(c, "--allow") for c in allow),
+        trust=trust_file or "",
+        check=None if no_check else check,
+    )
+    name = wanted.name
+    if trust_file is not None and wanted.target.scheme != "https":
+        raise click.UsageError("--trust needs an https:// URL")
+    warnings = [] if trust_file is None else trust.examine(trust_file)
+    if trust_file and check.startswith("https:"):
+        warnings.append("Servers verify --check-http with their system's roots, not with --trust.")
+    await _require_possible(call, wanted)
+
+    async def planned() -> Draft:
+        draft = Draft(await editing.entries_of(call, plan.ENTRY, *editing.keys_of(name)))
+        plan.add(draft, wanted, await _rows(call, name))
+        return draft
+
+    draft = await editing.write_draft(call, planned, author_headers)
+    try:
+        await _register(call, wanted)
+    except RaftregError:
+        click.echo(f"{name} is listed, but may lack its instance: repeat the command.", err=True)
+        raise
+    draft.warnings += warnings
+    data = {"Name": name, "URL": str(wanted.target), "Callers": plan.callers_of(draft, name)}
+    editing.show_draft(call, draft, data, f"{name} goes to {wanted.target}.")
+
+
+@external.command()
+@click.argument("name")
+@with_author
+@with_client
+async def remove(call: Call, name: str, author_headers: Mapping[str, str]) -> None:
+    """Remove an outside service, and the intentions that `add` has created.
+
+    Its service-defaults stay. It is no error if there is no such service, and repeating the command
+    completes an interrupted run.
+    """
+    name = fold(service_name(name, "NAME"))
+
+    async def planned() -> Draft:
+        draft = Draft(await editing.entries_of(call, plan.ENTRY, (SERVICE_INTENTIONS, name)))
+        plan.remove(draft, name, await _rows(call, name))
+        return draft
+
+    if operations := (await planned()).operations():
+        with suppress(Conflict):  # permissions are checked first
+            await send(call, operations, author_headers, dry_run=True)
+    was_registered = await _deregister(call, name)
+    draft = await editing.write_draft(call, planned, author_headers)
+    removed = was_registered or bool(operations)
+    text = f"Removed {name}." if removed else f"Nothing to remove: {name} is no outside service."
+    editing.show_draft(call, draft, {"Name": name, "Removed": removed}, text)
+
+
+@external.command("list")
+@reads
+@with_client
+async def list_(call: Call, read: Read) -> None:
+    """List the outside services, with their health and the services that may call them."""
+    entry = await editing.entry_of(call, *plan.ENTRY, read)
+    services = [each for each in entry.get("Services", ()) if each["Name"] != WILDCARD]
+    found = [await _described(call, each, read) for each in services]
+    rows = [
+        (
+            each["Name"],
+            ",".join(each["URLs"]) or "-",
+            each["Status"],
+            ",".join(each["Callers"]) or "-",
+            each["Trust"] or "-",
+        )
+        for each in found
+    ]
+    empty = "There are no outside services. `raftreg external add NAME URL` adds one."
+    call.show(found, columns(("NAME", "URL", "STATUS", "CALLERS", "TRUST"), rows, empty))
+
+
+async def _described(call: Call, linked: Json, read: Read) -> Json:
+    name = linked["Name"]
+    draft = Draft({key: await editing.entry_of(call, *key, read) for key in editing.keys_of(name)})
+    rows = await call.get(f"/v1/health/service/{segment(name)}", **read.params())
+    scheme = "http" if is_http(draft.table().protocol(name)) else "tcp"
+    scheme = "https" if linked.get("SNI") else scheme
+    places = [(r["Service"]["Address"] or r["Node"]["Address"], r["Service"]["Port"]) for r in rows]
+    seen = {check["Status"] for row in rows for check in row["Checks"]}
+    return {
+        "Name": name,
+        "URLs": [str(plan.Target(scheme, *place)) for place in places],
+        "Status": next((s for s in _STATUSES if s in seen), "unchecked" if rows else "no instance"),
+        "Callers": plan.callers_of(draft, name),
+        "Trust": linked.get("CAFile", ""),
+    }
+
+
+async def _rows(call: Call, name: str) -> list[Json]:
+    found: list[Json] = await call.get(f"/v1/health/service/{segment(name)}")
+    return found
+
+
+async def _require_possible(call: Call, wanted: plan.Wanted) -> None:
+    """Raise the errors that would otherwise follow the first write, or that no write has."""
+    old = (await editing.require_new_servers(call)).old_agents
+    if old and wanted.target.scheme == "https":
+        raise Conflict(f"https needs raftreg 0.5 on all agents: upgrade {listed(old)}")
+    await _require_catalog_write(call, wanted.name)
+    node = NODE_PREFIX + wanted.name
+    found = await call.get(f"/v1/catalog/node/{segment(node)}")
+    if found and plan.has_agent(found["Node"]):
+        raise Conflict(f"the node {node} is a host of the cluster: use another NAME")
+
+
+async def _require_catalog_write(call: Call, name: str) -> None:
+    needs = [
+        {"Resource": resource, "Segment": named, "Access": "write"}
+        for resource, named in (("node", NODE_PREFIX + name), ("service", name))
+    ]
+    # 401: access control is off.
+    asked = await call.client.request(
+        "POST", "/v1/internal/acl/authorize", json=needs, accept=(200, 401)
+    )
+    for each in asked.json() if asked.status == 200 else ():
+        if not each["Allow"] and not await _only_audits(call):
+            lack = f'{each["Resource"]}:write on "{each["Segment"]}"'
+            raise Forbidden(f"Permission denied: the token lacks {lack}; nothing was written")
+
+
+async def _only_audits(call: Call) -> bool:
+    response = await call.client.request("GET", "/v1/acl/mode", accept=(200, 403))
+    return response.status == 200 and response.json()["Mode"] == "audit"
+
+
+async def _register(call: Call, wanted: plan.Wanted) -> None:
+    name = wanted.name
+    present = next((row for row in await _rows(call, name) if plan.is_own(name, row)), None)
+    if wanted.check is None and present:
+        await call.client.catalog.deregister(NODE_PREFIX + name, check_id=plan.check_id(name))
+    await call.client.request(
+        "PUT", "/v1/catalog/register", json=plan.registration(wanted, present)
+    )
+
+
+async def _deregister(call: Call, name: str) -> bool:
+    """Remove the instance, and its node unless that has others. False if there is no such node."""
+    node = NODE_PREFIX + name
+    # Hidden rows would look like missing ones, and the instance would outlast its entry.
+    await _require_catalog_write(call, name)
+    found = await call.get(f"/v1/catalog/node/{segment(node)}")
+    if not found or plan.has_agent(found["Node"]):
+        return False
+    is_shared = bool(found["Services"].keys() - {name})
+    await call.client.catalog.deregister(node, service_id=name if is_shared else "")
+    return not is_shared or name in found["Services"]

@@ -1,0 +1,230 @@
+"""Entries and catalog rows of an outside service. Pure.
+
+`add` writes the entries before the instance, and `remove` deletes them after it. So an instance
+never exists without its intentions and its TLS settings, wherever a command is interrupted.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from typing import Any, Final, cast
+from urllib.parse import SplitResult, urlsplit
+
+import msgspec
+
+from raftreg.config.addresses import bracketed, is_address, join_host_port
+from raftreg.core.changes import fold
+from raftreg.core.config.chain import is_http
+from raftreg.core.config.common_rules import WILDCARD
+from raftreg.core.config.entries import TERMINATING_GATEWAY
+from raftreg.core.config.intentions import matching_destination
+from raftreg.errors import Conflict, InvalidRequest
+from raftreg.mesh.outside import EXTERNAL, NODE_PREFIX, TLS_MARK, wants_tls
+from raftreg.schema.catalog.external_checks import NODE_META
+from raftreg_cli.config.draft import Draft, Json
+from raftreg_cli.config.names import dns_name
+
+ENTRY: Final = (TERMINATING_GATEWAY, EXTERNAL)
+_PORTS: Final = {"tcp": 0, "http": 80, "https": 443}
+_MARK: Final = "Created by raftreg external add"
+_CHECK_TIMES: Final = {"Interval": "10s", "Timeout": "5s"}
+
+
+class Target(msgspec.Struct, frozen=True):
+    """The URL of an outside service."""
+
+    scheme: str
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        port = "" if self.port == _PORTS.get(self.scheme) else f":{self.port}"
+        return f"{self.scheme}://{bracketed(self.host)}{port}"
+
+
+class Wanted(msgspec.Struct, frozen=True, kw_only=True):
+    """The arguments of `add`.
+
+    Attributes:
+        name: Name of the service, in lower case.
+        trust: Path of the trusted certificates; "": not given.
+        check: URL of an HTTP check; "": not given; None: no check.
+    """
+
+    name: str
+    target: Target
+    callers: tuple[str, ...] = ()
+    trust: str = ""
+    check: str | None = ""
+
+
+def target_of(url: str) -> Target:
+    """Parse the URL of a service. The text of an `InvalidRequest` never repeats it."""
+    parts, target = _parsed(url, "URL", tuple(_PORTS))
+    if parts.path not in ("", "/") or parts.query or parts.fragment:
+        raise InvalidRequest("URL has only scheme, host and port: callers send path and query")
+    if not target.port:
+        raise InvalidRequest("a tcp:// URL needs a port, as in tcp://db.example.net:5432")
+    return target
+
+
+def check_url(url: str) -> str:
+    """Return the URL of an HTTP check with its host as `dns_name`."""
+    parts, target = _parsed(url, "--check-http", ("http", "https"))
+    return f"{target}{parts.path or '/'}{parts.query and '?'}{parts.query}"
+
+
+def _parsed(url: str, what: str, schemes: Sequence[str]) -> tuple[SplitResult, Target]:
+    # Anywhere, as a password with "/" or "?" ends the host early.
+    if "@" in url:
+        raise InvalidRequest(
+            f"{what} must not contain a user or password ('@'): the catalog does not keep secrets"
+        )
+    try:
+        parts = urlsplit(url)
+        port = parts.port
+    except ValueError:
+        raise InvalidRequest(f"{what} has an invalid host or port") from None
+    if parts.scheme not in schemes or not parts.hostname:
+        choices = " or ".join(f"{each}://HOST" for each in schemes)
+        raise InvalidRequest(f"{what} must begin with {choices}")
+    if port == 0 or not url.isprintable() or " " in url:
+        raise InvalidRequest(f"{what} has the port 0, a space or a control character")
+    host = parts.hostname if is_address(parts.hostname) else dns_name(parts.hostname)
+    return parts, Target(parts.scheme, host, port or _PORTS[parts.scheme])
+
+
+def is_own(name: str, row: Json) -> bool:
+    """Return whether a health entry is the instance that `add` registers."""
+    return (fold(row["Node"]["Node"]), row["Service"]["ID"]) == (NODE_PREFIX + name, name)
+
+
+def has_agent(node: Json) -> bool:
+    """Return whether a node is not marked as external."""
+    return (node.get("Meta") or {}).get(NODE_META) != "true"
+
+
+def add(draft: Draft, wanted: Wanted, rows: Sequence[Json]) -> None:
+    """List a service, and write its protocol and intentions.
+
+    Args:
+        draft: Has `ENTRY`, and `keys_of` the service.
+        wanted: The service.
+        rows: Its health entries.
+
+    Raises:
+        Conflict: The name is in use, or the service would lose its TLS.
+    """
+    name, target = wanted.name, wanted.target
+    for row in rows:
+        node = row["Node"]["Node"]
+        if has_agent(row["Node"]):
+            raise Conflict(f"{name} is a service with an instance on {node}: use another NAME")
+        if not is_own(name, row):
+            draft.warnings.append(f"{name} has another instance, on {node}. It also gets calls.")
+    _list(draft, wanted, any(TLS_MARK in (row["Service"].get("Meta") or {}) for row in rows))
+    own = draft.table().own_protocol(name)
+    if not own or is_http(own) == (target.scheme == "tcp"):
+        draft.set_protocol(name, "tcp" if target.scheme == "tcp" else "http")
+    for caller in wanted.callers:
+        draft.allow(caller, name, _MARK)
+    allowed = callers_of(draft, name)
+    if WILDCARD in allowed and WILDCARD not in wanted.callers:
+        draft.warnings.append(
+            f"Every service may call {name}. To admit only those of --allow: "
+            f"`raftreg intention create --deny --replace '*' {name}`."
+        )
+    elif not allowed:
+        draft.warnings.append(f"No service may call {name} yet: repeat this with --allow SERVICE.")
+
+
+def _list(draft: Draft, wanted: Wanted, is_marked: bool) -> None:
+    name, target = wanted.name, wanted.target
+    services: list[Json] = draft.body(*ENTRY).setdefault("Services", [])
+    spellings = [each for each in services if fold(each["Name"]) == name]
+    if not spellings:
+        services.append({"Name": name})
+    for linked in spellings or services[-1:]:
+        if target.scheme == "https":
+            if linked.get("SNI", target.host) != target.host:
+                linked.pop("CAFile", None)
+            linked["SNI"] = target.host
+            if wanted.trust:
+                linked["CAFile"] = wanted.trust
+        elif is_marked or wants_tls(cast("Any", linked)):
+            raise Conflict(
+                f"{name} is called with TLS, and its callers may send secrets. To call it without, "
+                f"run `raftreg external remove {name}` first"
+            )
+
+
+def callers_of(draft: Draft, name: str) -> list[str]:
+    """Return the services that may send at least some requests; `*` for all others."""
+    table = draft.table()
+    named = {each.source for each in matching_destination(table, name)} | {WILDCARD}
+    deciding = {caller: draft.covering(caller, name)[:1] for caller in sorted(named)}
+    return [
+        caller
+        for caller, first in deciding.items()
+        if not any(each.action == "deny" for each in first)
+    ]
+
+
+def registration(wanted: Wanted, present: Json | None) -> Json:
+    """Return the body for the catalog. `present` is the health entry of the instance, if any.
+
+    An instance with the same address keeps its check, unless the command names another one.
+    """
+    name, target = wanted.name, wanted.target
+    service: Json = {"ID": name, "Service": name, "Address": target.host, "Port": target.port}
+    old = present["Service"] if present else {}
+    is_same = all(old.get(field) == service[field] for field in ("Address", "Port"))
+    if target.scheme == "https":
+        service |= {"Meta": {TLS_MARK: "true"}, "Connect": {"Native": True}}
+    body = {
+        "Node": NODE_PREFIX + name,
+        "Address": target.host,
+        "NodeMeta": {NODE_META: "true"},
+        "Service": service,
+    }
+    if wanted.check is None or (is_same and not wanted.check):
+        return body
+    probe = {"HTTP": wanted.check}
+    if is_same and present and any(probe.items() <= _probe(c).items() for c in present["Checks"]):
+        return body
+    probe = probe if wanted.check else {"TCP": join_host_port(target.host, target.port)}
+    check = {"CheckID": check_id(name), "Name": f"{name} is reachable", "ServiceID": name}
+    return body | {"Check": check | {"Status": "passing", "Definition": probe | _CHECK_TIMES}}
+
+
+def _probe(check: Json) -> Json:
+    return check.get("Definition") or {}
+
+
+def check_id(name: str) -> str:
+    """Return the id of the check of a service."""
+    return f"service:{name}"
+
+
+def remove(draft: Draft, name: str, rows: Sequence[Json]) -> None:
+    """Unlist a service, and delete the intentions that `add` has created.
+
+    Raises:
+        Conflict: Another instance would then be called without TLS and intentions.
+    """
+    entry = draft.body(*ENTRY)
+    kept = [each for each in entry.get("Services", ()) if fold(each["Name"]) != name]
+    if len(kept) == len(entry.get("Services", ())):
+        return
+    for row in rows:
+        if not is_own(name, row) and not has_agent(row["Node"]):
+            command = shlex.join(["--node", row["Node"]["Node"], row["Service"]["ID"]])
+            raise Conflict(
+                f"{name} has another instance, which would then be called without TLS and "
+                f"intentions: run `raftreg services deregister {command}` first"
+            )
+    entry["Services"] = kept
+    if entry == {"Services": []}:
+        entry.clear()
+    draft.revoke(name, _MARK)
