@@ -6,6 +6,7 @@
 | PAGE     | if it is written       | likewise        | counts          | counts            |
 | DEADLINE |                        | counts          |                 | counts            |
 | UPLOAD   |                        |                 |                 | counts            |
+| CUSTOMER |                        |                 |                 | counts            |
 | REQUEST  |                        |                 |                 |                   |
 
 Outlier detection may count doubtful failures, as it never ejects all instances. Envoy's
@@ -79,6 +80,15 @@ def blamed(outcome: Outcome, call: Call, *, short_s: float | None, uploading: bo
     else:  # A program that runs out of time in a call of its own may return any gateway status.
         blame = Blame.SERVICE if short_s is None else Blame.DEADLINE
     return msgspec.structs.replace(outcome, blame=blame)
+
+
+def of_customer(outcome: Outcome) -> Outcome:
+    """Keep the failure of a customer's request from all breakers, unless no instance began it."""
+    if outcome.unbegun or outcome.failure in NOT_BEGUN:
+        return outcome
+    if outcome.failed and outcome.blame in (Blame.SERVICE, Blame.PAGE):
+        return msgspec.structs.replace(outcome, blame=Blame.CUSTOMER)
+    return outcome
 
 
 def may_break_off(headers: Mapping[str, str]) -> bool:

@@ -47,6 +47,7 @@ from raftreg.mesh.resilience.bulkhead import Ticket
 from raftreg.mesh.resilience.fallback import upstream_name
 from raftreg.mesh.resilience.fault import Injection
 from raftreg.mesh.resilience.last_good import Answer, LastGood
+from raftreg.mesh.resilience.rate_limit import RateLimit
 from raftreg.mesh.resilience.retry import Again, GiveUp, Settled, Tries
 from raftreg.mesh.resilience.retry_on import NOT_BEGUN
 from raftreg.mesh.route import Routed
@@ -364,7 +365,7 @@ class CallMachine:
             if not verdict.allowed:
                 return self._refuse(Reason.DENIED, now_s, detail=verdict.why)
         if upstream.rate_limit is not None:
-            wait_s = upstream.rate_limit.take(call, now_s)
+            wait_s = self._rate_wait_s(upstream.rate_limit, now_s)
             if wait_s > 0.0:
                 return self._refuse(Reason.RATE_LIMIT, now_s, retry_after_s=wait_s)
         refused = self._route(now_s)
@@ -375,6 +376,9 @@ class CallMachine:
             return self._attempt(now_s)
         self._injection = injection
         return self._start_fault(now_s, injection)
+
+    def _rate_wait_s(self, limit: RateLimit, now_s: float) -> float:
+        return limit.take(self._call, now_s)
 
     def _route(self, now_s: float) -> Step | None:
         """Choose the route and compute the deadline.

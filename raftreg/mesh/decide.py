@@ -20,7 +20,9 @@ import math
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 from raftreg.mesh.call_machine import CallMachine
+from raftreg.mesh.edge_call import EdgeCall, by_caller
 from raftreg.mesh.events import Event
+from raftreg.mesh.resilience.rate_limit import RateLimit
 from raftreg.mesh.target import TargetState
 from raftreg.mesh.types import Call, Instance, Randomness
 from raftreg.mesh.upstream import (
@@ -61,6 +63,7 @@ class Mesh:
         #: Last arguments of `update` by target id: the instances and the keys of the critical ones.
         self._instances: dict[str, tuple[Sequence[Instance], Collection[str]]] = {}
         self._revision = ""
+        self._new_call: Callable[..., CallMachine] = CallMachine
         self._upstreams: dict[str, Upstream] = {}
         self._generations: dict[str, Generation] = {}
         #: Replaced generations that still have open calls.
@@ -95,6 +98,17 @@ class Mesh:
         self._generations = {
             name: Generation(self._environment, each, upstreams) for name, each in upstreams.items()
         }
+        self._new_call = EdgeCall if table.at_edge else by_caller(table.edges)
+        self._limit_customers(table)
+
+    def _limit_customers(self, table: MeshTable) -> None:
+        """Replace the rate limits of customers. Unchanged limits keep their buckets."""
+        limits = self._environment.customer_limits
+        before = dict(limits)
+        limits.clear()
+        for service, settings in table.customer_limits.items():
+            kept = service in before and before[service].settings == settings
+            limits[service] = before[service] if kept else RateLimit(settings)
 
     def _called(self) -> list[Generation]:
         """Return the generations with open calls."""
@@ -180,7 +194,7 @@ class Mesh:
             raise UnknownUpstream(upstream)
         generation.calls += 1
         found = generation.upstream
-        return CallMachine(
+        return self._new_call(
             found, call, request_target, generation, wake, now_s, deadline_s, inherited_s
         )
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftreg.core.config.entries.mesh_settings import TimeoutSettings
+from raftreg.core.config.entries.mesh_settings import By, TimeoutSettings
 from raftreg.core.config.entries.routing import UpstreamConfig as UpstreamOverrides
 from raftreg.core.config.entries.settings import adjusted
 from raftreg.core.config.intentions import Intention
@@ -24,7 +24,7 @@ from raftreg.mesh.edge import EdgeListener
 from raftreg.mesh.intention import Intentions
 from raftreg.mesh.outside import Outside
 from raftreg.mesh.route import CONNECT_S, compile_routes, direct_routes, exposed_routes
-from raftreg.mesh.settings import ServiceSettings
+from raftreg.mesh.settings import ServiceSettings, for_customers
 from raftreg.mesh.settings_reader import service_settings, with_upstream_config
 from raftreg.mesh.types import Instance
 from raftreg.mesh.upstream import MeshTable, UpstreamConfig
@@ -287,9 +287,17 @@ def outbound_table(config: ProxyConfig) -> Generator[None, None, MeshTable]:
         MeshConfigError: The configuration is invalid; the text names the place.
     """
     secured = _with_sidecars(config)
-    settings, upstreams = {}, {}
+    settings, upstreams, customer_limits = {}, {}, {}
     for name in config.settings:
-        settings[name] = _settings(config, name, secured=name in secured)
+        found = _settings(config, name)
+        if config.edge is not None:
+            found = for_customers(found)
+            if found.rate_limit and found.rate_limit.by is By.ADDRESS:
+                customer_limits[name] = found.rate_limit
+        # The sidecar of a service counts the calls of all sources.
+        settings[name] = (
+            msgspec.structs.replace(found, rate_limit=None) if name in secured else found
+        )
         yield
     for name, each in config.upstreams.items():
         sticky = _of(settings, each.chain.get("ServiceName", name)).sticky
@@ -308,7 +316,12 @@ def outbound_table(config: ProxyConfig) -> Generator[None, None, MeshTable]:
         upstreams[name] = UpstreamConfig(routes=routes, outside_intentions=intentions)
         yield
     return MeshTable(
-        upstreams=upstreams, settings=settings, zone=config.zone, revision=config.revision
+        upstreams=upstreams,
+        settings=settings,
+        zone=config.zone,
+        revision=config.revision,
+        at_edge=config.edge is not None,
+        customer_limits=customer_limits,
     )
 
 
@@ -316,17 +329,12 @@ def _of(settings: Mapping[str, ServiceSettings], name: str) -> ServiceSettings:
     return settings.get(name, ServiceSettings())
 
 
-def _settings(config: ProxyConfig, service: str, *, secured: bool) -> ServiceSettings:
-    """Return the settings of a service for its callers.
-
-    Rate limits are left out if the service has a sidecar, which counts the calls of all sources.
-    """
+def _settings(config: ProxyConfig, service: str) -> ServiceSettings:
+    """Return the settings of a service for its callers."""
     body = config.settings[service]
     found = service_settings(*body.blocks)
     for overrides in body.overrides:
         found = with_upstream_config(found, overrides)
-    if secured:
-        found = msgspec.structs.replace(found, rate_limit=None)
     return found
 
 
@@ -409,6 +417,7 @@ def inbound_table(config: ProxyConfig) -> MeshTable:
             **dict.fromkeys(exposed, msgspec.structs.replace(settings, rate_limit=None)),
         },
         revision=config.revision,
+        edges=frozenset(inbound.edges),
     )
 
 

@@ -11,6 +11,7 @@ from raftreg.core.config.entries.mesh_settings import (
     BudgetSettings,
     BulkheadSettings,
     Condition,
+    LastGoodSettings,
     LearnSettings,
     OutlierSettings,
     RateLimitSettings,
@@ -32,6 +33,8 @@ from raftreg.mesh.route import RouteRetry
 #: Default and greatest sizes of a hash ring from a service-resolver, which can name any size.
 RING_MIN: Final = 1024
 RING_MAX: Final = 131_072
+#: Greatest `trials_max` of a breaker.
+_TRIALS_MAX: Final = 1000
 
 
 class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -80,6 +83,34 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 DEFAULTS = ServiceSettings()
+
+
+def for_customers(settings: ServiceSettings) -> ServiceSettings:
+    """Return the settings of a service at an edge, where no customer may affect the others.
+
+    Slow readers hold no place in the bulkhead. Slow pages open no breaker, and don't use up its
+    trials. The last good response of one host is not served under another one.
+    """
+    replace = msgspec.structs.replace
+    breaker, instance_breaker = (
+        each and replace(each, slow_rate_max=0.0, trials_max=_TRIALS_MAX)
+        for each in (settings.breaker, settings.instance_breaker)
+    )
+    if fallback := settings.fallback:
+        steps = (
+            replace(each, vary_by=("host", *each.vary_by))
+            if isinstance(each, LastGoodSettings)
+            else each
+            for each in fallback.steps
+        )
+        fallback = replace(fallback, steps=tuple(steps))
+    return replace(
+        settings,
+        breaker=breaker,
+        instance_breaker=instance_breaker,
+        fallback=fallback,
+        limits_streams=False,
+    )
 
 
 def timeouts_of_route(

@@ -100,6 +100,7 @@ class Blame(enum.Enum):
     PAGE = "page"  #: an error of the program, such as 500, that other requests need not get
     DEADLINE = "deadline"  #: the caller left much less time than the configuration
     UPLOAD = "upload"  #: the caller had not sent its whole body
+    CUSTOMER = "customer"  #: an instance began a request that a customer of an edge chose
     REQUEST = "request"  #: a healthy instance would have refused it, too
 
 

@@ -8,7 +8,11 @@ from typing import Any
 import msgspec
 
 from raftreg.core.config.chain import is_http
-from raftreg.core.config.entries.mesh_settings import OtherService, TimeoutSettings
+from raftreg.core.config.entries.mesh_settings import (
+    OtherService,
+    RateLimitSettings,
+    TimeoutSettings,
+)
 from raftreg.mesh.events import Event
 from raftreg.mesh.intention import Intentions
 from raftreg.mesh.resilience.budget import RetryBudget
@@ -57,12 +61,18 @@ class MeshTable(msgspec.Struct, frozen=True, kw_only=True):
         settings: Settings by service; defaults for missing ones.
         zone: Zone of the caller; "": unknown.
         revision: Revision, for display.
+        at_edge: Whether all calls come from customers (`edge_call`).
+        customer_limits: At an edge, the rate limits by address, by service.
+        edges: Folded names of the local callers whose calls come from customers.
     """
 
     upstreams: Mapping[str, UpstreamConfig] = {}
     settings: Mapping[str, ServiceSettings] = {}
     zone: str = ""
     revision: str = ""
+    at_edge: bool = False
+    customer_limits: Mapping[str, RateLimitSettings] = {}
+    edges: frozenset[str] = frozenset()
 
 
 class Moment(msgspec.Struct, frozen=True):
@@ -83,10 +93,12 @@ class Environment(msgspec.Struct, frozen=True):
     Attributes:
         rng: Source of random numbers.
         sink: Called with each event.
+        customer_limits: Buckets for `MeshTable.customer_limits`; changed with the configuration.
     """
 
     rng: Randomness
     sink: Callable[[Event], None]
+    customer_limits: dict[str, RateLimit] = {}
 
 
 class Generation:

@@ -82,6 +82,12 @@ class ActiveRequest(Protocol):
         ...
 
 
+class FieldParser(Protocol):
+    """Parses header fields, from the CRLF before them to the empty line."""
+
+    def __getitem__(self, block: bytes, /) -> RequestFields: ...
+
+
 class ProxyContext(Protocol):
     """Part of `HttpProxy` that its client connections use.
 
@@ -206,7 +212,7 @@ class DownstreamConnection(asyncio.Protocol):
     def __init__(self, proxy: ProxyContext, policy: ListenerPolicy) -> None:
         self._proxy = proxy
         self._parse_line = proxy.request_lines
-        self._parse_fields = proxy.request_fields
+        self._parse_fields: FieldParser = proxy.request_fields
         self.policy = policy
         self.now = proxy.now
         self.unix_s = proxy.unix_s
@@ -300,6 +306,10 @@ class DownstreamConnection(asyncio.Protocol):
     def date(self) -> bytes:
         """Return the `Date` line for the current time."""
         return self._proxy.dates.at(self.now())
+
+    def rejection(self, error: ProtocolError) -> tuple[bytes, bytes]:
+        """Return head and body of the response to an invalid request."""
+        return bad_request(error, self.date())
 
     def await_upstream(self, name: str) -> bool:
         """Wait for an upstream that is being discovered, at most `Limits.upstream_wait_s`.
@@ -577,7 +587,7 @@ class DownstreamConnection(asyncio.Protocol):
 
     def _reject(self, error: ProtocolError) -> None:
         """Send an error response, and close: the start of the next request is unknown."""
-        head, body = bad_request(error, self.date())
+        head, body = self.rejection(error)
         self.transport.write(head + _LAST_HEAD_END + body)
         self._end()
 
@@ -631,5 +641,5 @@ def _checked(line: RequestLine, fields: RequestFields, policy: ListenerPolicy) -
     if line.authority:
         return with_host(fields, line.authority)
     if fields.control.host is None:  # the request is forwarded as HTTP/1.1, which needs a Host
-        return with_host(fields, policy.upstream(""))
+        return with_host(fields, "" if policy.is_edge else policy.upstream(""))
     return fields

@@ -16,11 +16,13 @@ from raftreg.caches import KIB, memo
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.http.fields import CODEC
+from raftreg.dataplane.http.local_responses import unknown_upstream
 from raftreg.dataplane.http.names import FORWARDED_FOR
 from raftreg.dataplane.http.request_fields import RequestFields
 from raftreg.dataplane.observe import Observer
 from raftreg.mesh.decide import Mesh
 from raftreg.mesh.intention import SOURCE_DATACENTER_HEADER, SOURCE_HEADER
+from raftreg.mesh.steps import Refusal
 
 
 class ListenerPolicy(ABC):
@@ -36,12 +38,14 @@ class ListenerPolicy(ABC):
         allows_connect: The listener accepts CONNECT.
         discovers: The last call of `upstream` returned a service that the agent is asked for if
             it is unknown, so that the request may wait for it.
+        is_edge: Requests come from customers (`edge_policy`).
         has_served: The listener has received a valid request.
     """
 
     direction: str
     allows_connect = False
     discovers = False
+    is_edge = False
 
     def __init__(self, engine: MeshEngine, mesh: Mesh, observer: Observer) -> None:
         self._engine = engine
@@ -56,6 +60,11 @@ class ListenerPolicy(ABC):
         Args:
             authority: Host and port of the request.
         """
+
+    def missing(self, name: str, authority: str) -> Refusal:
+        """Return the refusal of a request for which `upstream` gave an unknown name."""
+        del authority
+        return unknown_upstream(name, inbound=self.direction == "inbound")
 
     @abstractmethod
     def source(self, transport: asyncio.BaseTransport) -> str:
@@ -80,7 +89,7 @@ class ListenerPolicy(ABC):
         """
 
 
-class _OutboundPolicy(ListenerPolicy):
+class OutboundPolicy(ListenerPolicy):
     """Common part of outbound policies: the caller is the service of this sidecar."""
 
     direction = "outbound"
@@ -103,7 +112,7 @@ class _OutboundPolicy(ListenerPolicy):
         return _line(FORWARDED_FOR, forwarded_for) if forwarded_for else b""
 
 
-class UpstreamPolicy(_OutboundPolicy):
+class UpstreamPolicy(OutboundPolicy):
     """Policy of a listener that sends all requests to one upstream.
 
     Args:
@@ -127,7 +136,7 @@ _PORT: Final = re.compile(r":[0-9]*\Z")
 _SERVICE: Final = re.compile(r"(?![0-9.]*\Z)[a-z0-9][a-z0-9._-]{0,255}")
 
 
-class ForwardProxyPolicy(_OutboundPolicy):
+class ForwardProxyPolicy(OutboundPolicy):
     """Policy of the forward proxy: the host of a request names its upstream.
 
     `api`, `v2.api` (a subset) and `api.service.consul` are valid hosts.

@@ -90,6 +90,11 @@ def fallback(answer: Answer, reason: Reason, date: bytes) -> tuple[bytes, bytes]
     return _head(answer.status, headers, len(answer.body), date), answer.body
 
 
+def empty_head(status: int, date: bytes) -> bytes:
+    """Build the head of a response that has nothing but a status."""
+    return _head(status, (), 0, date)
+
+
 def header_line(name: str, text: str) -> bytes:
     """Encode a header line. Line breaks in a configured value become spaces."""
     return " ".join(f"{name}: {text}".splitlines()).replace("\0", "").encode(*CODEC) + b"\r\n"

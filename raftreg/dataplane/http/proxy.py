@@ -13,6 +13,7 @@ from raftreg.client.transport.dead_peers import is_dead
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.http.downstream import DownstreamConnection
+from raftreg.dataplane.http.edge_policy import EdgeConnection, EdgePolicy, EdgeRelay, Front
 from raftreg.dataplane.http.fields import head_memo
 from raftreg.dataplane.http.limits import Limits
 from raftreg.dataplane.http.listener_policy import (
@@ -117,6 +118,16 @@ class HttpProxy:
         """
         return self._factory(ExposedPathPolicy(self._engine, self._observer, name))
 
+    def edge(self, port: int, front: Front) -> Callable[[], asyncio.Protocol]:
+        """Return the protocol factory of an edge's listener for requests of customers.
+
+        Args:
+            port: Port of the listener in the edge's entry.
+            front: The front proxies.
+        """
+        policy = EdgePolicy(self._engine, self._observer, port, front)
+        return lambda: EdgeConnection(self, policy)
+
     def _factory(self, policy: ListenerPolicy) -> Callable[[], asyncio.Protocol]:
         return lambda: DownstreamConnection(self, policy)
 
@@ -181,6 +192,12 @@ class HttpProxy:
         self._draining = True
         for connection in self._connections:
             connection.closing = True
+
+    def end_tunnels(self) -> None:
+        """Abort all tunnels, such as WebSockets, which `drain` would wait for."""
+        for connection in list(self._connections):
+            if connection.transport.get_protocol() is not connection:
+                connection.abort()
 
     async def drain(self, timeout_s: float) -> None:
         """Finish all requests under way, then close all connections.
@@ -250,8 +267,14 @@ class HttpProxy:
         upload: Upload | None,
     ) -> None:
         """Start to forward a request; see `ProxyContext`."""
-        connection.policy.has_served = True
-        connection.active = relay = RequestRelay(connection, line, fields, body, upload)
+        policy = connection.policy
+        policy.has_served = True
+        if policy.is_edge:
+            connection.address = fields.forwarded_for
+            relay: RequestRelay = EdgeRelay(connection, line, fields, body, upload)
+        else:
+            relay = RequestRelay(connection, line, fields, body, upload)
+        connection.active = relay
         relay.begin()
 
     def await_upstream(self, name: str, connection: DownstreamConnection) -> bool:

@@ -20,12 +20,7 @@ from raftreg.config import join_host_port
 from raftreg.dataplane.http.downstream import DownstreamConnection
 from raftreg.dataplane.http.errors import ProtocolError, TooSlow
 from raftreg.dataplane.http.fields import upgrade_lines
-from raftreg.dataplane.http.local_responses import (
-    bad_request,
-    fallback,
-    refusal_response,
-    unknown_upstream,
-)
+from raftreg.dataplane.http.local_responses import fallback, refusal_response
 from raftreg.dataplane.http.outgoing import deadline_lines, request_head, response_lines
 from raftreg.dataplane.http.outside import outside_head
 from raftreg.dataplane.http.request import RequestLine
@@ -159,7 +154,7 @@ class RequestRelay:
             )
         except UnknownUpstream:
             if discovered or not downstream.await_upstream(name):
-                self._refuse(unknown_upstream(name, inbound=policy.direction == "inbound"))
+                self._refuse(policy.missing(name, self._fields.control.host or ""))
             return
         at_once = machine.is_alone or self._upload is not None
         self._soon: Callable[..., object] = operator.call if at_once else downstream.soon
@@ -185,7 +180,7 @@ class RequestRelay:
             self._refuse(step)
         elif isinstance(step, Substitute):
             head, body = fallback(step.answer, step.reason, self._downstream.date())
-            self._write_local(step.answer.status, step.reason, "", head, body)
+            self._write_local(step.answer.status, step.reason.value, "", head, body)
 
     def _refuse(self, step: Refusal) -> None:
         """Send an error response; for status 0, close the connection without one."""
@@ -196,14 +191,16 @@ class RequestRelay:
                 step, self._downstream.date(), self._rejected, self._failure if outbound else ""
             )
             detail = f"{step.detail}: {self._failure}" if self._failure else step.detail
-            self._write_local(step.status, step.reason, detail, head, body)
+            self._write_error(step.status, step.reason.value, detail, head, body)
         else:
             self._end(0, step.reason.value, step.detail)
             self._downstream.abort_request()
 
-    def _write_local(
-        self, status: int, reason: Reason, detail: str, head: bytes, body: bytes
-    ) -> None:
+    def _write_error(self, status: int, reason: str, detail: str, head: bytes, body: bytes) -> None:
+        """Write an error of the mesh; see `_write_local`."""
+        self._write_local(status, reason, detail, head, body)
+
+    def _write_local(self, status: int, reason: str, detail: str, head: bytes, body: bytes) -> None:
         """Write a response that the proxy generated, and end the request.
 
         Args:
@@ -223,7 +220,7 @@ class RequestRelay:
         if self.method == "HEAD" or status in WITHOUT_BODY:
             body = b""
         downstream.transport.write(b"%b%b\r\n%b" % (head, lines, body))
-        self._end(status, reason.value, detail, len(body))
+        self._end(status, reason, detail, len(body))
         downstream.request_finished(downstream.now(), close=close)
 
     def _is_last(self) -> bool:
@@ -403,8 +400,8 @@ class RequestRelay:
     def upload_failed(self, error: ProtocolError) -> None:
         """Abandon the call and send an error response."""
         self._abandon()
-        head, body = bad_request(error, self._downstream.date())
-        self._write_local(error.http_status, Reason.BAD_REQUEST, error.message, head, body)
+        head, body = self._downstream.rejection(error)
+        self._write_local(error.http_status, Reason.BAD_REQUEST.value, error.message, head, body)
 
     def set_sending(self, *, on: bool) -> None:
         """Pause or resume reading the request body, as the instance reads more slowly."""
@@ -459,9 +456,13 @@ class RequestRelay:
             self._release_upstream(now_s, complete=trailers is not None)
             self._carry_out(step, now_s)
         else:
-            lines = response_lines(head, step.routed)
-            self._join(b"%b%b\r\n%b" % (lines, upgrade_lines(head.upgrade), content), head.status)
+            self._switch(step, head, content)
         return None
+
+    def _switch(self, step: Done, head: ResponseHead, content: bytes) -> None:
+        """Forward a response with status 101, and all bytes after it."""
+        lines = response_lines(head, step.routed)
+        self._join(b"%b%b\r\n%b" % (lines, upgrade_lines(head.upgrade), content), head.status)
 
     def _write_response(
         self,
@@ -506,7 +507,8 @@ class RequestRelay:
         """Hand both connections over to a relay of the response body."""
         upstream, self._upstream = self._upstream, None
         assert upstream is not None
-        deadline_s = machine.deadline_s + self._upload_s
+        assert self._send is not None
+        deadline_s = self._send.deadline_s + self._upload_s
         self._downstream.active = relay = ResponseRelay(
             self._downstream, machine, self._upload, upstream, self._pool, deadline_s, self._end
         )
