@@ -71,7 +71,7 @@ def test_files_name_only_each_other() -> None:
         f"views/{view}.js" for view in re.findall(r'from\("(\w+)", ', files["app.js"].body.decode())
     }
     assert named == set(files)
-    assert sum(len(file.packed) for file in files.values()) < 115_000
+    assert sum(len(file.packed) for file in files.values()) < 118_000
 
 
 def test_the_first_screen_needs_few_files() -> None:

@@ -5,10 +5,11 @@ import { path } from "../api.js";
 import { sum, troubleOf } from "../calls.js";
 import { named } from "../cutoff.js";
 import { rate } from "../figures.js";
+import { useGateways } from "../gateways.js";
 import { BOX, graph, keyOf, labelPlaces, namesOf, neighbours, pathOf } from "../layout.js";
 import { Mark, Page, Search, Some, Verdict, count, useLive } from "../parts.js";
 import { ALL, WORDS, statusOf, versionsOf } from "./services.js";
-import { CallTable, Loss, NoCalls, Rate, isOthers, nameOf } from "./traffic.js";
+import { CallTable, Loss, NoCalls, Rate, ServiceLink, isOthers, nameOf } from "./traffic.js";
 
 const FREE = { min: 100, max: 260 }; // px between two layers
 const FRAME = 44; // px of border and padding on both sides
@@ -16,54 +17,84 @@ const ZOOM_MIN = 0.8; // a wider map scrolls
 const WIDTH_MAX = 8; // px of an edge
 const FADE_MS = 60_000; // an edge without calls stays so long
 const LEVELS = ["under 1 % fail or are denied", "1 to 5 %", "over 5 %"];
+const ROLES = { ingress: "ingress", outside: "outside" };
 const TABLE = "calls";
 
 /** Servers of version 0.2 don't count sidecars. */
 const mayHaveSidecars = (service) => service && service.Sidecars !== 0;
 
-/** Follow the health of all services and their calls. `edges` have the fields of their `sum`. */
+/**
+ * Follow the health of all services and their calls. `edges` have the fields of their `sum`.
+ * `ways` also has an idle edge for each site without calls.
+ */
 function useCalls(target) {
   const live = useLive(ALL, target);
   const [all, traffic] = live.answers ?? [];
   const edges = (traffic?.data?.Edges ?? []).map((edge) => ({ ...edge, ...sum([edge]) }));
-  return { live, edges, services: new Map(all?.data?.map((service) => [service.Name, service])) };
+  const services = new Map(all?.data?.map((service) => [service.Name, service]));
+  const gateways = useGateways(services);
+  const idle = gateways.sites.map(({ edge, service }) => ({ Source: edge, Destination: service, ...sum([]), isIdle: true }));
+  const ways = [...new Map([...idle, ...edges].map((edge) => [keyOf(edge), edge])).values()];
+  // The first drawing stays, so it waits for the sites.
+  return { live: gateways.isKnown ? live : { ...live, answers: undefined }, edges, ways, services, gateways };
 }
 
 /** The map of one service: who calls it, and which services it calls. */
 export function Neighbours({ name }) {
-  const { live, edges: all, services } = useCalls(path`mesh/traffic?service=${name}`);
-  const edges = all.filter((edge) => edge.Source === name || edge.Destination === name);
+  const { live, edges, ways, services, gateways } = useCalls(path`mesh/traffic?service=${name}`);
+  const isNear = (edge) => edge.Source === name || edge.Destination === name;
   const sides = { Source: edges.filter((edge) => edge.Destination === name), Destination: edges.filter((edge) => edge.Source === name) };
   return html`
     <p class="path"><a href="#/map">Map</a></p>
     <${Page} what="Calls" live=${live} title=${html`<div><h1 tabindex="-1">${name}</h1><a href=${path`#/services/${name}`}>Instances and checks</a></div>`}>
       ${() => html`
-        <${Drawing} edges=${edges} draw=${(now) => neighbours(now, name)} live=${live} services=${services} centre=${name}
+        <${Drawing} edges=${ways.filter(isNear)} draw=${(now) => neighbours(now, name)} live=${live} services=${services} gateways=${gateways} centre=${name}
           empty=${html`<${NoCalls} name=${name} hasSidecars=${mayHaveSidecars(services.get(name))} />`} />
         <section class="columns" id=${TABLE} tabindex="-1">${Object.entries({ Source: "Called by", Destination: "Calls" }).map(([end, title]) => sides[end].length > 0 && html`
           <div key=${end}><h2>${title}</h2>
             <${Some} rows=${sides[end]}>${(rows) => html`<${CallTable} edges=${rows} ends=${{ [end]: "Service" }} view="#/map" />`}<//></div>`)}
-        </section>`}
+        </section>
+        <${Gateways} ...${gateways} shows=${(each) => each === name} />`}
     <//>`;
 }
 
 /** The map of all services. A search leaves the services with the word in their name, and their neighbours. */
 export function Graph() {
-  const { live, edges: all, services } = useCalls("mesh/traffic");
+  const { live, edges: all, ways, services, gateways } = useCalls("mesh/traffic");
   const [text, setText] = useState("");
-  const edges = all.filter((edge) => `${edge.Source}\n${edge.Destination}`.toLowerCase().includes(text.toLowerCase()));
+  const shows = (name) => name.toLowerCase().includes(text.toLowerCase());
+  const isFound = (edge) => shows(edge.Source) || shows(edge.Destination);
+  const edges = all.filter(isFound);
   const title = all.length ? html`<${Verdict} ...${verdictOf(all, services)} />` : html`<h1 tabindex="-1">Which services call each other?</h1>`;
-  const empty = all.length
+  const empty = ways.length
     ? html`<p class="empty">No calls match this search.</p>`
     : html`<${NoCalls} hasSidecars=${[...services.values()].some(mayHaveSidecars)} />`;
   return html`<${Page} what="Calls" live=${live} title=${title}>
     ${() => html`
-      ${all.length > 0 && html`<div class="tools"><${Search} text=${text} change=${setText} what="the map" hint="Name of a service" /></div>`}
-      <${Drawing} key=${text} edges=${edges.filter((edge) => !isOthers(edge.Source))} draw=${graph} live=${live} services=${services} empty=${empty} />
+      ${ways.length > 0 && html`<div class="tools"><${Search} text=${text} change=${setText} what="the map" hint="Name of a service" /></div>`}
+      <${Drawing} key=${text} edges=${ways.filter((edge) => isFound(edge) && !isOthers(edge.Source))} draw=${graph} live=${live} services=${services}
+        gateways=${gateways} empty=${empty} />
       ${edges.length > 0 && html`<section id=${TABLE} tabindex="-1"><h2>All calls</h2>
         <${Some} rows=${edges}>${(rows) => html`<${CallTable} edges=${rows} ends=${{ Source: "Caller", Destination: "Called service" }} view="#/map" />`}<//>
-      </section>`}`}
+      </section>`}
+      <${Gateways} ...${gateways} shows=${shows} />`}
   <//>`;
+}
+
+/** Tables of the sites and outside services whose names pass `shows`, with or without calls. */
+function Gateways({ sites, outside, shows }) {
+  const link = (name) => html`<${ServiceLink} view="#/map" name=${name} />`;
+  const tables = [
+    ["Sites", ["Host", "Edge", "Service"], sites.filter(({ edge, service }) => shows(edge) || shows(service))
+      .flatMap(({ edge, service, hosts }) => hosts.map((host) => [host, link(edge), link(service)]))],
+    ["Outside services", ["Service", "TLS of the sidecar"], [...outside.values()].filter(({ Name }) => shows(Name))
+      .map(({ Name, SNI }) => [link(Name), SNI ? `verifies ${SNI}` : "none"])],
+  ].filter(([, , rows]) => rows.length);
+  return tables.length > 0 && html`<section class="columns" id="gateways">${tables.map(([title, heads, all]) => html`
+    <div key=${title}><h2>${title}</h2><${Some} rows=${all}>${(rows) => html`<table>
+      <thead><tr>${heads.map((head) => html`<th>${head}</th>`)}</tr></thead>
+      <tbody>${rows.map(([first, ...rest]) => html`<tr><th scope="row">${first}</th>${rest.map((cell) => html`<td>${cell}</td>`)}</tr>`)}</tbody>
+    </table>`}<//></div>`)}</section>`;
 }
 
 /** Name the worst: calls that are not served, then services with failing checks. */
@@ -87,7 +118,7 @@ function verdictOf(edges, services) {
  * `draw` makes places from edges. `centre` is the service in the middle of its neighbours, if the map has one.
  * `empty` stands in place of a map without edges.
  */
-function Drawing({ edges, draw, live, services, centre, empty }) {
+function Drawing({ edges, draw, live, services, gateways, centre, empty }) {
   const frame = useRef();
   const width = useWidth(frame);
   const [drawn, setDrawn] = useState(null);
@@ -98,7 +129,7 @@ function Drawing({ edges, draw, live, services, centre, empty }) {
   const redraw = () => setDrawn(edges.length ? { ...draw(edges), names: new Set(namesOf(edges)), levels: new Map(edges.map((edge) => [keyOf(edge), edge.level])) } : null);
   useEffect(() => {
     if (drawn ? !last.current.size : edges.length) redraw();
-  }, [live.at]);
+  }, [live.at, edges.length]);
   const traffic = live.answers[1];
   if (!drawn) return html`<div ref=${frame}>${traffic.data ? empty : html`<p class="empty">The traffic can't be read: ${traffic.message}</p>`}</div>`;
 
@@ -107,7 +138,7 @@ function Drawing({ edges, draw, live, services, centre, empty }) {
   const size = { width: left(drawn.layers - 1) + BOX.width, height: drawn.height };
   const lines = drawn.edges.filter(({ key }) => last.current.has(key)).map((line) => {
     const { edge, at } = last.current.get(line.key);
-    return { ...line, edge, isSilent: at < live.at, isOff: active !== null && edge.Source !== active && edge.Destination !== active };
+    return { ...line, edge, isSilent: at < live.at || edge.isIdle, isOff: active !== null && edge.Source !== active && edge.Destination !== active };
   });
   const near = new Set(namesOf(lines.filter((line) => !line.isOff).map((line) => line.edge)));
   const places = labelPlaces(lines.filter((line) => !line.isOff && !line.isSilent), left);
@@ -115,7 +146,7 @@ function Drawing({ edges, draw, live, services, centre, empty }) {
   const box = (node) => {
     const isSide = node.edge !== undefined; // only its calls with the centre are known
     const own = (called.get(node.name) ?? []).filter((line) => centre === undefined || line.points[0].layer === node.layer);
-    return html`<${Box} key="${node.layer}/${node.name}" node=${node} left=${left(node.layer)} service=${services.get(node.name)}
+    return html`<${Box} key="${node.layer}/${node.name}" node=${node} left=${left(node.layer)} service=${services.get(node.name)} gateways=${gateways}
       isCentre=${centre !== undefined && !isSide} activate=${centre === undefined ? setActive : () => {}} isOff=${active !== null && !near.has(node.name)}
       calls=${isSide ? null : (callers.get(node.name) ?? [])} isCaller=${own.length > 0} />
       ${own.filter((line) => !line.isSilent).map(({ key, edge }) => html`<${Label} key=${key} edge=${edge} place=${places.get(key)} />`)}`;
@@ -177,17 +208,19 @@ function Label({ edge, place }) {
     <span class="to">calls ${nameOf(edge.Destination)}</span> <span>${rate(edge.PerSecond)}</span> ${edge.level > 0 && html`<${Loss} ...${edge.losses[0]} />`}</p>`;
 }
 
-/** A service with its health, its versions and the `calls` that it gets; null if those are not known. */
-function Box({ node, left, service, isCentre, isCaller, isOff, activate, calls }) {
+/** A service with its health, its versions and the `calls` that it gets; null if those are not known. An edge shows its hosts. */
+function Box({ node, left, service, gateways, isCentre, isCaller, isOff, activate, calls }) {
   const status = service ? statusOf({ ...service, trouble: troubleOf(calls ?? []) }) : "unknown";
-  const versions = service ? versionsOf(service).join(", ") : "";
+  const hosts = gateways.sites.filter(({ edge }) => edge === node.name).flatMap((site) => site.hosts);
+  const role = hosts.length ? "ingress" : gateways.outside.has(node.name.toLowerCase()) ? "outside" : "";
+  const versions = ROLES[role] ?? (service ? versionsOf(service).join(", ") : "");
   const text = html`
     <strong><${Mark} status=${status} />${service && html`<span class="unseen">${WORDS[status]}: </span>`}<span class="name">${nameOf(node.name)}</span>
       <span class="versions">${versions}</span></strong>
     <span class="quiet">${service ? `${service.Passing} of ${service.Passing + service.Warning + service.Critical} healthy` : "no known instance"}</span>
-    ${calls && html`<span class="quiet">${!calls.length && isCaller ? "only calls others" : html`<${Rate} rows=${calls} />`}</span>`}`;
+    ${hosts.length ? html`<span class="hosts"><span>${hosts[0]}</span>${hosts.length > 1 && ` +${hosts.length - 1}`}</span>` : calls && html`<span class="quiet">${!calls.length && isCaller ? "only calls others" : html`<${Rate} rows=${calls} />`}</span>`}`;
   const place = {
-    class: `box ${status} ${isCentre ? "centre" : ""} ${isOff ? "off" : ""}`, title: node.name, style: { left: `${left}px`, top: `${node.y - BOX.height / 2}px` },
+    class: `box ${status} ${role} ${isCentre ? "centre" : ""} ${isOff ? "off" : ""}`, title: node.name, style: { left: `${left}px`, top: `${node.y - BOX.height / 2}px` },
     onMouseEnter: () => activate(node.name), onMouseLeave: () => activate(null), onFocus: () => activate(node.name), onBlur: () => activate(null),
   };
   return isCentre || nameOf(node.name) !== node.name
