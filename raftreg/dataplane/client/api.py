@@ -213,8 +213,7 @@ class MeshClient:
             try:
                 self.engine.sweep()
                 self._outside.mesh.sweep(self.engine.now_s())
-                targets = {state.target.id for state in self.engine.outbound.targets()}
-                await self._pools.retain(targets)
+                await self._pools.retain(each.target for each in self.engine.outbound.targets())
             except Exception:  # noqa: BLE001 (likewise)
                 _log.exception("mesh_not_swept")
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import Collection
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -21,7 +21,9 @@ from raftreg.client.transport.dead_peers import probing
 from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates
 from raftreg.dataplane.http.limits import Limits
 from raftreg.dataplane.http.unread import unread_bytes
+from raftreg.dataplane.outside_tls import outside_context, tls_failure
 from raftreg.errors import ConnectionLost, RaftregError
+from raftreg.mesh.outside import CONNECTION_AGE_S, OutsideTls
 from raftreg.mesh.route import Target
 from raftreg.mesh.steps import Send
 from raftreg.mesh.types import Failure
@@ -29,6 +31,9 @@ from raftreg.mesh.types import Failure
 #: Idle connections are closed before common servers (uvicorn, Node.js) do so after 5 s: a request
 #: that is sent while the server closes is lost, and a POST can't be repeated.
 KEEPALIVE_S: Final = 4.0
+#: A connection to an outside service ends after a response at this age, as its name may have a
+#: new address. So it begins no request after `CONNECTION_AGE_S`.
+OUTSIDE_AGE_S: Final = CONNECTION_AGE_S - KEEPALIVE_S
 #: Part of an attempt's time that connecting may take; see `connect_timeout_s`.
 _CONNECT_SHARE: Final = 0.9
 #: Length of a status line or header line; the sidecar has the same limit.
@@ -52,7 +57,7 @@ class TargetPool:
         uses: Number of calls that use the pool.
     """
 
-    __slots__ = ("_identity", "_target", "session", "uses")
+    __slots__ = ("_identity", "_outside_tls", "_target", "session", "uses")
 
     def __init__(
         self,
@@ -60,6 +65,8 @@ class TargetPool:
         identity: ServiceCertificates | None,
         tls: ssl.SSLContext | bool = True,
     ) -> None:
+        self._outside_tls = target.outside.tls if target.outside else None
+        identity = None if self._outside_tls else identity
         self._identity, self._target = identity, target
         connector = tcp_connector(
             limit=0,
@@ -67,13 +74,15 @@ class TargetPool:
             keepalive_timeout=KEEPALIVE_S,
             ssl=tls if identity is None else _IdentityCheck(identity, target),
         )
-        protocol: Any = partial(_EarlyResponses, asyncio.get_running_loop())
+        protocol: Any = partial(
+            _Aging if target.outside else _EarlyResponses, asyncio.get_running_loop()
+        )
         connector._factory = protocol  # noqa: SLF001  # aiohttp has no argument for it
         self.session = aiohttp.ClientSession(
             connector=connector,
             cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(total=None, sock_connect=target.connect_timeout_s),
-            middlewares=(_without_retry,),
+            middlewares=(_only_once,),
             max_line_size=HEAD_BYTES_MAX,
             max_field_size=HEAD_BYTES_MAX,
         )
@@ -86,7 +95,10 @@ class TargetPool:
 
         Raises:
             NoCertificate: The instance needs mutual TLS, and there is no certificate.
+            ConfigurationError: A file for the TLS of an outside service can't be used.
         """
+        if self._outside_tls is not None:
+            return outside_context(self._outside_tls)
         if not step.instance.secure:
             return True  # the setting of the pool
         identity = self._identity
@@ -105,8 +117,20 @@ class TargetPool:
             not isinstance(cause, ssl.SSLError) or isinstance(cause, aiohttp.ClientError)
         ):
             cause = cause.__cause__
+        is_file = isinstance(error, RaftregError)  # its own text names the file
+        if isinstance(cause, ssl.SSLError) and self._outside_tls is not None and not is_file:
+            return tls_failure(self._outside_tls, cause)
         identity = self._identity
         return "" if cause is None or identity is None else identity.explain(cause, self._target)
+
+
+#: Id of a target, whether it is an outside service, and the TLS of that.
+_Key = tuple[str, bool, OutsideTls | None]
+
+
+def _key(target: Target) -> _Key:
+    outside = target.outside
+    return (target.id, False, None) if outside is None else (target.id, True, outside.tls)
 
 
 class ConnectionPools:
@@ -121,7 +145,7 @@ class ConnectionPools:
     ) -> None:
         self._tls = tls
         self._identity = identity
-        self._pools: dict[str, TargetPool] = {}
+        self._pools: dict[_Key, TargetPool] = {}
         self._closed = False
 
     @property
@@ -137,15 +161,17 @@ class ConnectionPools:
         """
         if self._closed:
             raise ConnectionLost(f"{target.service}: the client was closed during the call")
-        pool = self._pools.get(target.id)
+        key = _key(target)
+        pool = self._pools.get(key)
         if pool is None:
-            pool = self._pools[target.id] = TargetPool(target, self._identity, self._tls)
+            pool = self._pools[key] = TargetPool(target, self._identity, self._tls)
         return pool
 
-    async def retain(self, target_ids: Collection[str]) -> None:
+    async def retain(self, targets: Iterable[Target]) -> None:
         """Close the pools of all other targets, except those in use."""
-        gone = [id_ for id_, pool in self._pools.items() if id_ not in target_ids and not pool.uses]
-        for pool in [self._pools.pop(id_) for id_ in gone]:
+        kept = set(map(_key, targets))
+        gone = [key for key, pool in self._pools.items() if key not in kept and not pool.uses]
+        for pool in [self._pools.pop(key) for key in gone]:
             await pool.session.close()
 
     async def close(self) -> None:
@@ -187,6 +213,18 @@ class _EarlyResponses(ResponseHandler):
                 self.data_received(data)
 
 
+class _Aging(_EarlyResponses):
+    """Protocol of a connection that does not return to its pool after `OUTSIDE_AGE_S`."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(loop)
+        self._began_s = loop.time()
+
+    @property
+    def should_close(self) -> bool:
+        return super().should_close or self._loop.time() - self._began_s >= OUTSIDE_AGE_S
+
+
 class _IdentityCheck(aiohttp.Fingerprint):
     """Checks the identity of an instance.
 
@@ -212,21 +250,28 @@ class _IdentityCheck(aiohttp.Fingerprint):
             raise
 
 
-async def _without_retry(
+async def _only_once(
     request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
 ) -> aiohttp.ClientResponse:
-    """Send a request without aiohttp's own retry, as the mesh decides on retries.
+    """Send a request without aiohttp's own retry or redirect, as the mesh decides where it goes.
 
     aiohttp repeats an idempotent request once after `ClientOSError` or `ServerDisconnectedError`.
-    So both are raised as `ConnectionBroken`.
+    So both are raised as `ConnectionBroken`. It has no option against the redirect of a WebSocket,
+    so that is raised as a refused handshake.
     """
     try:
-        return await send(request)
+        response = await send(request)
     except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
         raise
     except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
         text = getattr(error, "strerror", "") or str(error)
         raise ConnectionBroken(text or "the instance closed the connection") from error
+    if 300 <= response.status < 400 and "sec-websocket-key" in request.headers:
+        response.close()
+        raise aiohttp.WSServerHandshakeError(
+            response.request_info, (), status=response.status, headers=response.headers
+        )
+    return response
 
 
 def connect_timeout_s(step: Send) -> float:

@@ -22,15 +22,17 @@ from raftreg.dataplane.client.connection_pools import (
     connect_timeout_s,
     failure_of,
 )
+from raftreg.dataplane.client.context import inherited
 from raftreg.dataplane.client.failures import NotInMesh, too_large
 from raftreg.dataplane.connections import cause_of
 from raftreg.errors import InvalidRequest, RaftregError, TooLarge
 from raftreg.mesh.call_machine import CallMachine
 from raftreg.mesh.deadline import deadline_headers
 from raftreg.mesh.decide import Mesh
+from raftreg.mesh.outside import Outside, stays_inside
 from raftreg.mesh.resilience.retry_on import NOT_BEGUN
 from raftreg.mesh.steps import Send
-from raftreg.mesh.types import Call, Cause, Failure, Outcome
+from raftreg.mesh.types import Call, Cause, Failure, Instance, Outcome
 from raftreg.tracebacks import without_frames
 
 #: DNS domains of the registry, which are allowed after a service name.
@@ -98,6 +100,14 @@ def call_of(
         source=source,
         upgrade=upgrade,
     )
+
+
+def server_name(step: Send) -> str | None:
+    """Return the server name for the TLS of an attempt; None for plaintext."""
+    outside = step.target.outside
+    if outside is not None and outside.tls is not None:
+        return outside.tls.name
+    return step.target.sni if step.instance.secure else None
 
 
 class Request:
@@ -263,7 +273,7 @@ class Request:
             data=self.upload.for_attempt(self._body_sent),
             allow_redirects=False,
             ssl=await pool.tls(step),
-            server_hostname=step.target.sni if step.instance.secure else None,
+            server_hostname=server_name(step),
             timeout=aiohttp.ClientTimeout(
                 total=None if math.isinf(left_s) else left_s,
                 sock_connect=connect_timeout_s(step),
@@ -278,7 +288,7 @@ class Request:
         instance, rewrite = step.instance, step.routed.rewrite
         path = self.url.raw_path
         return URL.build(
-            scheme="https" if instance.secure else "http",
+            scheme="http" if server_name(step) is None else "https",
             authority=join_host_port(instance.address, instance.port),
             path=path if rewrite is None else rewrite.applied(path),
             query_string=self.url.raw_query_string,
@@ -287,11 +297,11 @@ class Request:
 
     def headers_for(self, step: Send, left_s: float) -> Mapping[str, str]:
         """Return the headers of an attempt: the caller's, the deadline, and the route's changes."""
-        headers = {
-            "host": self.url.raw_host or "",
-            **self.call.headers,
-            **deadline_headers(self.call, left_s, self.machine.timeouts),
-        }
+        headers = {"host": self.url.raw_host or "", **self.call.headers}
+        if step.target.outside is None:
+            headers |= deadline_headers(self.call, left_s, self.machine.timeouts)
+        else:
+            headers = _for_outside(headers, step.target.outside, step.instance)
         changes = step.routed.request
         return CIMultiDict(changes.applied(headers.items())) if changes else headers
 
@@ -308,6 +318,19 @@ class Request:
         if pool is not None:
             pool.uses += 1
         self._pool = pool
+
+
+def _for_outside(headers: dict[str, str], outside: Outside, instance: Instance) -> dict[str, str]:
+    """Return headers with the outside name as `Host`, and without inner and inherited ones."""
+    traced = inherited().headers
+    kept = {
+        name: value
+        for name, value in headers.items()
+        if not stays_inside(name) and traced.get(name) != value
+    }
+    if not outside.keeps_host:
+        kept["host"] = outside.host(instance.address, instance.port)
+    return kept
 
 
 async def _read_body(response: aiohttp.ClientResponse, bytes_max: int) -> bytes:

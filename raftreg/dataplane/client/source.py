@@ -98,7 +98,9 @@ class AgentSource:
 
     def _configured(self, config: ProxyConfig) -> None:
         self.identity.trust(config.peers)
-        if any(each.secure for found in config.endpoints.values() for each in found):
+        own_tls = {id_ for id_, outside in config.outside.items() if outside.tls}
+        inside = (found for id_, found in config.endpoints.items() if id_ not in own_tls)
+        if any(each.secure for found in inside for each in found):
             self._certificate_needed.set()
 
     async def _renew_certificates(self) -> None:

@@ -12,7 +12,7 @@ import aiohttp
 from raftreg.dataplane.client.call import ClientCall
 from raftreg.dataplane.client.connection_pools import TargetPool
 from raftreg.dataplane.client.failures import BadStatus
-from raftreg.dataplane.client.request import Request
+from raftreg.dataplane.client.request import Request, server_name
 from raftreg.dataplane.long_connections import LongConnection, LongConnections
 from raftreg.mesh.steps import Send, Substitute
 from raftreg.mesh.types import SWITCHED
@@ -44,7 +44,7 @@ class WebSocketRequest(Request):
                     self.url_for(step),
                     headers=self.headers_for(step, left_s),
                     ssl=await pool.tls(step),
-                    server_hostname=step.target.sni if step.instance.secure else None,
+                    server_hostname=server_name(step),
                 )
         except aiohttp.WSServerHandshakeError as error:
             self.refused_status, self._refused_headers = error.status, error.headers
