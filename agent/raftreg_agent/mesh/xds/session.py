@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -24,11 +26,14 @@ from raftreg_agent.mesh.proxy_caller import ProxyCaller
 from raftreg_agent.mesh.xds.refusal import refusal_reason
 from raftreg_agent.mesh.xds.resources.build import Resources, resources
 from raftreg_agent.mesh.xds.resources.messages import SOURCE
+from raftreg_agent.mesh.xds.resources.outside import FileVersions, files_of
 from raftreg_agent.mesh.xds.resources.secrets import Certificates
 from raftreg_agent.mesh.xds.update_order import DiscoveryRequest, DiscoveryResponse, UpdateOrder
 
 FOLLOW_S: Final = 60.0
 RETRY_S: Final = 1.0
+#: Interval at which the files for the TLS of outside services are checked for changes.
+FILES_S: Final = 2.0
 #: A session without requests for this time ends: a live Envoy sends one after each response.
 GONE_S: Final = 30.0
 ENVOYS_MAX: Final = 256
@@ -85,6 +90,7 @@ class EnvoySession:
         self._refused: list[str] = []
         self._leaf: LeafJson | None = None
         self._roots: Roots | None = None
+        self._files: FileVersions = {}
         self._resources: Resources | None = None
         self._order = UpdateOrder()
         self._building = asyncio.Lock()
@@ -142,7 +148,7 @@ class EnvoySession:
     async def run(self) -> None:
         """Follow configuration and certificates until Envoy sends no more requests."""
         async with asyncio.TaskGroup() as tasks:
-            turns = (self._next_config, self._next_leaf, self._next_roots)
+            turns = (self._next_config, self._next_leaf, self._next_roots, self._next_files)
             following = [tasks.create_task(self._follow(turn)) for turn in turns]
             await self._wait_for_silence()
             for each in following:
@@ -211,6 +217,10 @@ class EnvoySession:
         self._roots = await self._local.certificates.roots(before, FOLLOW_S)
         return self._roots.index != before
 
+    async def _next_files(self) -> bool:
+        await asyncio.sleep(FILES_S)
+        return await _file_versions(self._config) != self._files
+
     # -- resources -----------------------------------------------------------------------------
 
     async def _build(self) -> None:
@@ -222,9 +232,14 @@ class EnvoySession:
         if self._config is None:
             return
         try:
+            self._files = await _file_versions(self._config)
             config = with_ports(self._config, self._upstreams)
             wall_s = self._local.wall()
-            built = await finish(resources(config, self._secrets(), SOURCE, wall_s, self._log_path))
+            built = await finish(
+                resources(
+                    config, self._secrets(), SOURCE, wall_s, self._log_path, files=self._files
+                )
+            )
             await finish(self._order.update(built, self._local.now()))
         except Exception as error:  # noqa: BLE001 - a fault in one configuration must not end the agent
             known = error.message if isinstance(error, RaftregError) else ""
@@ -256,6 +271,22 @@ class EnvoySession:
         until_s = self._resources.until_unix_s if self._resources is not None else None
         left_s = math.inf if until_s is None else until_s - self._local.wall()
         return min(self._order.due_s(), self._local.now() + left_s)
+
+
+async def _file_versions(config: ProxyConfig | None) -> FileVersions:
+    """Return the versions of the files for outside services, without those that can't be seen."""
+    called = config.outside.values() if config else ()
+    paths = {path for each in called if each.tls for path in files_of(each.tls)}
+
+    def read() -> FileVersions:
+        found = {}
+        for path in paths:
+            with suppress(OSError, ValueError):
+                status = Path(path).stat()
+                found[path] = (status.st_ino, status.st_ctime_ns, status.st_size)
+        return found
+
+    return await asyncio.to_thread(read) if paths else {}
 
 
 def with_ports(config: ProxyConfig, added: Iterable[LocalUpstream]) -> ProxyConfig:

@@ -21,7 +21,7 @@ import msgspec
 
 from raftreg.slices import Steps
 from raftreg_agent.mesh.xds.resources.build import Kind, Resources
-from raftreg_agent.mesh.xds.resources.messages import Json
+from raftreg_agent.mesh.xds.resources.messages import Json, digest
 
 #: Unused clusters stay for this time, as they may have calls in flight.
 KEEP_S: Final = 15.0
@@ -33,8 +33,6 @@ REPEAT_S: Final = 60.0
 WHOLE: Final = frozenset({Kind.CLUSTER, Kind.LISTENER})
 
 _MISSES_MAX: Final = 2
-
-_encode: Final = msgspec.json.Encoder(order="sorted").encode
 
 
 class DiscoveryRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -242,6 +240,8 @@ class UpdateOrder:
         for name in [name for name, until_s in self._removed.items() if until_s <= now_s]:
             del self._removed[name]
             self._with_endpoints.discard(name)
+        for name in self._visible[Kind.SECRET].keys() - wanted[Kind.SECRET].keys():
+            self._sent.pop((Kind.SECRET, (name,)), None)
         self._visible[Kind.SECRET] = dict(wanted[Kind.SECRET])
         for kind in (Kind.CLUSTER, Kind.ENDPOINTS):
             before = self._visible[kind]
@@ -280,8 +280,7 @@ class UpdateOrder:
 
 
 def _item(kind: Kind, name: str, resource: Json, resources: Resources) -> _Item:
-    digest = hashlib.sha256(_encode(resource)).hexdigest()[:16]
-    return _Item(resource, digest, resources.needs.get((kind, name), frozenset()))
+    return _Item(resource, digest(resource), resources.needs.get((kind, name), frozenset()))
 
 
 def _version(items: Iterable[_Item]) -> str:

@@ -22,6 +22,7 @@ from raftreg.core.config.entries.access import HTTPPermission, Permission
 from raftreg.core.config.entries.common import HeaderMatch
 from raftreg.core.config.intentions import WILDCARD, Intention, rank
 from raftreg.mesh.intention import SOURCE_DATACENTER_HEADER, SOURCE_HEADER
+from raftreg.mesh.outside import Outside
 from raftreg.mesh.proxy_config import InboundBody, ProxyConfig, caller_datacenters
 from raftreg_agent.mesh.xds.resources.matching import one_of, path_matcher, value_matcher
 from raftreg_agent.mesh.xds.resources.messages import FILTERS, SPIFFE, Json, typed
@@ -54,17 +55,18 @@ DATACENTER_HEADER: Final[Json] = {
 }
 
 
-def intentions_filters() -> list[Json]:
+def intentions_filters(*, inbound: bool) -> list[Json]:
     """Return the filters of an HTTP listener, in the order in which they run.
 
     Their rules come with the routes (`intentions_of`), since Envoy closes connections when a
     listener changes. The routes also enable the two disabled filters, which only permissions need.
+    An outbound listener needs all three only for outside services.
     """
     config = typed(f"{_LUA}.Lua", default_source_code={"inline_string": _CODE})
     rules = typed(f"{_HTTP}.RBAC")
     return [
         {"name": _PATHS, "disabled": True, "typed_config": config},
-        {"name": NAME, "typed_config": rules},
+        {"name": NAME, "typed_config": rules, **({} if inbound else {"disabled": True})},
         {"name": _READ, "disabled": True, "typed_config": rules},
     ]
 
@@ -91,6 +93,23 @@ def intentions_of(inbound: InboundBody, config: ProxyConfig) -> dict[str, Json]:
         return {NAME: rules(""), _PLAIN: plain}
     on = typed(f"{_LUA}.LuaPerRoute", filter_context={})
     return {_PATHS: on, NAME: rules(PATH_HEADER), _READ: rules(READ_HEADER), _PLAIN: plain}
+
+
+def outside_intentions_of(outside: Outside) -> dict[str, Json]:
+    """Return the rules for calls of the proxy's service to an outside service, by filter."""
+    covering = sorted((each for each in outside.intentions if not each.peer), key=rank)
+
+    def rules(path: str) -> Json:
+        ruling = _rulings(covering, _action(allow=True, name="default policy"), path)
+        return typed(
+            f"{_HTTP}.RBACPerRoute",
+            rbac={"matcher": _tree((), _no_token() if outside.needs_token else ruling)},
+        )
+
+    if not any(each.permissions for each in covering):
+        return {NAME: rules("")}
+    on = typed(f"{_LUA}.LuaPerRoute", filter_context={})
+    return {_PATHS: on, NAME: rules(PATH_HEADER), _READ: rules(READ_HEADER)}
 
 
 def connection_filter(inbound: InboundBody, config: ProxyConfig) -> Json:
@@ -161,10 +180,14 @@ def _rules(inbound: InboundBody, config: ProxyConfig, path: str) -> Json:
 def _unknown(inbound: InboundBody) -> Json:
     """Return the decision about a caller that no intention names, or that has no identity."""
     if inbound.needs_token:
-        return _action(allow=False, name="tokens are not supported")
+        return _no_token()
     if any(each.source == WILDCARD for each in inbound.intentions):  # it names all identities
         return _action(allow=False, name="the source has no identity")
     return _default(inbound)
+
+
+def _no_token() -> Json:
+    return _action(allow=False, name="tokens are not supported")
 
 
 def _default(inbound: InboundBody) -> Json:

@@ -19,6 +19,7 @@ from raftreg_agent.mesh.xds.resources.listeners import (
     outbound_listener,
 )
 from raftreg_agent.mesh.xds.resources.messages import INBOUND, Json, local
+from raftreg_agent.mesh.xds.resources.outside import FileVersions, with_tls
 from raftreg_agent.mesh.xds.resources.routes import inbound_routes, outbound_routes
 from raftreg_agent.mesh.xds.resources.secrets import Certificates, secrets
 
@@ -60,6 +61,8 @@ def resources(
     source: Json,
     unix_s: float,
     log_path: str = "",
+    *,
+    files: FileVersions | None = None,
 ) -> Steps[Resources]:
     """Build the resources of a proxy, an upstream in each step.
 
@@ -69,19 +72,20 @@ def resources(
         source: Source of resources for Envoy (`envoy.config.core.v3.ConfigSource`).
         unix_s: Seconds since the Unix epoch.
         log_path: File for the calls to services in a rollout; "": they are not logged.
+        files: Versions of the files for the TLS of outside services.
 
     Raises:
         MeshConfigError: The configuration contradicts itself; the text names the place.
     """
     table = yield from outbound_table(config)
-    builder = _Builder(config, source, log_path, certified=certificates is not None)
+    builder = _Builder(config, source, log_path, files or {}, certified=certificates is not None)
     for name in sorted(config.upstreams):
         builder.add_upstream(name, table, unix_s)
         yield
     builder.add_inbound()
     yield
     if certificates is not None:
-        builder.by_kind[Kind.SECRET] = secrets(certificates, config)
+        builder.by_kind[Kind.SECRET] |= secrets(certificates, config)
     ends = [
         end_s
         for settings in table.settings.values()
@@ -99,7 +103,13 @@ class _Builder:
     """Collects the resources of a proxy, with the clusters that each needs."""
 
     def __init__(
-        self, config: ProxyConfig, source: Json, log_path: str, *, certified: bool
+        self,
+        config: ProxyConfig,
+        source: Json,
+        log_path: str,
+        files: FileVersions,
+        *,
+        certified: bool,
     ) -> None:
         self.by_kind: dict[Kind, dict[str, Json]] = {kind: {} for kind in Kind}
         self.needs: dict[tuple[Kind, str], frozenset[str]] = {}
@@ -107,6 +117,7 @@ class _Builder:
         self._config = config
         self._source = source
         self._log_path = log_path
+        self._files = files
         self._certified = certified
 
     def add_upstream(self, name: str, table: MeshTable, unix_s: float) -> None:
@@ -116,7 +127,9 @@ class _Builder:
         needs = frozenset(spec.name for spec in found)
         for spec in found:
             made = cluster(spec, config, self._source, certified=self._certified)
+            made, own = with_tls(made, spec, self._source, self._files)
             self._add(Kind.CLUSTER, made)
+            self.by_kind[Kind.SECRET] |= {each["name"]: each for each in own}
             if made["type"] == "EDS":
                 self.by_kind[Kind.ENDPOINTS][spec.name] = assignment(spec)
             if config.awaits_rows([target.id for target, _ in spec.instances]):

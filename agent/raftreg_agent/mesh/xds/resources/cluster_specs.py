@@ -6,10 +6,12 @@ import msgspec
 
 from raftreg.core.config.entries.mesh_settings import BudgetSettings
 from raftreg.mesh.balance.pool import PoolSettings
+from raftreg.mesh.outside import OutsideTls
 from raftreg.mesh.proxy_config import Endpoint, Health, ProxyConfig
 from raftreg.mesh.route import Destination, Target
 from raftreg.mesh.settings import DEFAULTS, ServiceSettings, balanced
-from raftreg.mesh.upstream import MeshTable
+from raftreg.mesh.upstream import MeshTable, UpstreamConfig
+from raftreg_agent.mesh.xds.resources.messages import digest
 
 
 class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,6 +51,11 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
         return any(target.remote for target, _ in self.instances)
 
     @property
+    def has_outside(self) -> bool:
+        """True if a target is an outside service."""
+        return any(target.outside for target, _ in self.instances)
+
+    @property
     def priorities_before_remote(self) -> int:
         """Most priorities that a call tries before another datacenter; 0 if none is up."""
         up = [target for target, _ in self.instances if not target.down]
@@ -66,9 +73,20 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
         return [each for _, members in self.instances for each in members]
 
 
+def outside_tls(target: Target) -> OutsideTls | None:
+    """Return the TLS that replaces the mesh's for a target."""
+    return target.outside.tls if target.outside else None
+
+
 def cluster_name(upstream: str, destination: Destination) -> str:
-    """Return the name of a destination's cluster. Each upstream has clusters of its own."""
-    return f"{upstream}/{destination.targets[0].id}"
+    """Return the name of a destination's cluster. Each upstream has clusters of its own.
+
+    The name changes with the TLS or refusal of an outside service. Envoy would go on using a
+    cluster of the same name until the new one is ready, and for good if it refuses that.
+    """
+    name = f"{upstream}/{destination.targets[0].id}"
+    rules = [outside_tls(each) or each.refusal for each in destination.targets if not each.remote]
+    return f"{name}/{digest(rules)}" if any(rules) else name
 
 
 def cluster_specs(upstream: str, config: ProxyConfig, table: MeshTable) -> list[ClusterSpec]:
@@ -88,16 +106,37 @@ def cluster_specs(upstream: str, config: ProxyConfig, table: MeshTable) -> list[
         if name in found:
             continue
         settings = table.settings.get(destination.targets[0].service, DEFAULTS)
+        denied = _denied(destination, table.upstreams[upstream], config.service)
         found[name] = ClusterSpec(
             name=name,
             settings=settings,
             pool=balanced(settings, destination.load_balancer, table.zone),
             budget=own.budget,
             tcp_idle_s=own.tcp_idle_s,
-            instances=tuple((each, _members(each, config)) for each in destination.targets),
+            instances=tuple(
+                (each, () if each in denied else _members(each, config))
+                for each in destination.targets
+            ),
             protocol=routes.protocol,
         )
     return list(found.values())
+
+
+def _denied(destination: Destination, upstream: UpstreamConfig, caller: str) -> list[Target]:
+    """Return the targets that get no endpoints, as intentions deny some or all of their calls.
+
+    Routes apply the intentions of an HTTP destination's first target. Envoy can't do that for
+    fallback targets. As in our sidecar, a call that the first target denies has no fallback.
+    """
+    rules = upstream.outside_intentions
+    denied = [
+        each
+        for each in destination.targets
+        if each.id in rules and not rules[each.id].decide(caller).allowed
+    ]
+    if destination.targets[0] not in denied:
+        return denied
+    return list(destination.targets) if upstream.routes.protocol == "tcp" else denied[1:]
 
 
 def _members(target: Target, config: ProxyConfig) -> tuple[Endpoint, ...]:

@@ -29,12 +29,13 @@ from raftreg.mesh.balance.maglev import MaglevSettings
 from raftreg.mesh.balance.policy import RandomChoiceSettings, RoundRobinSettings
 from raftreg.mesh.balance.pool import PoolSettings
 from raftreg.mesh.balance.ring_hash import RingHashSettings
+from raftreg.mesh.outside import CONNECTION_AGE_S
 from raftreg.mesh.proxy_config import Endpoint, ExposedPath, Health, InboundBody, ProxyConfig
 from raftreg.mesh.resilience.bulkhead import streams_max
 from raftreg.mesh.route import CONNECT_S, Target
 from raftreg.mesh.settings import ServiceSettings
 from raftreg.schema.catalog.proxies import HTTP2
-from raftreg_agent.mesh.xds.resources.cluster_specs import ClusterSpec
+from raftreg_agent.mesh.xds.resources.cluster_specs import ClusterSpec, outside_tls
 from raftreg_agent.mesh.xds.resources.messages import (
     INBOUND,
     Json,
@@ -43,6 +44,11 @@ from raftreg_agent.mesh.xds.resources.messages import (
     socket,
     span,
     typed,
+)
+from raftreg_agent.mesh.xds.resources.outside import (
+    header_filters,
+    host_of,
+    tls_match,
 )
 from raftreg_agent.mesh.xds.resources.secrets import in_the_clear, roots_of, to_service
 from raftreg_agent.mesh.xds.resources.version_log import NAME, STANDS_IN
@@ -61,7 +67,7 @@ _RETRY_S: Final = 0.3
 
 
 def cluster(spec: ClusterSpec, config: ProxyConfig, source: Json, *, certified: bool) -> Json:
-    """Build a cluster.
+    """Build a cluster, without the TLS of outside services (`outside.with_tls`).
 
     Args:
         spec: Targets and settings of the cluster.
@@ -80,12 +86,15 @@ def cluster(spec: ClusterSpec, config: ProxyConfig, source: Json, *, certified: 
         "circuit_breakers": limits(spec.settings, spec.budget, retries_all=fails_over),
         "upstream_bind_config": {"socket_options": probes("STATE_PREBIND")},
         **load_balancing(spec.pool),
-        **http_options(spec.protocol),
+        **http_options(spec.protocol, outside=spec.has_outside),
     }
-    if all(is_address(each.address) for each in endpoints):
-        made |= {"type": "EDS", "eds_cluster_config": {"eds_config": source}}
-    else:  # EDS accepts no names, but a DNS cluster looks them up
+    has_names = not all(is_address(each.address) for each in endpoints)
+    if has_names:  # EDS accepts no names, but a DNS cluster looks them up
         made |= {**BY_NAME, "load_assignment": assignment(spec)}
+    elif spec.has_outside:  # the instances must not arrive apart from their TLS
+        made |= {"type": "STATIC", "load_assignment": assignment(spec)}
+    else:
+        made |= {"type": "EDS", "eds_cluster_config": {"eds_config": source}}
     outlier = outlier_settings(spec.settings, has_fallback=spec.has_fallback)
     if outlier is not None:
         made["outlier_detection"] = outlier_detection(outlier)
@@ -136,8 +145,8 @@ def local_cluster(
     }
 
 
-def http_options(protocol: str) -> Json:
-    """Return the protocol options of a cluster."""
+def http_options(protocol: str, *, outside: bool = False) -> Json:
+    """Return the protocol options of a cluster; `outside`: it has an outside service."""
     if protocol == "tcp":
         return {}
     version = "http2_protocol_options" if protocol in HTTP2 else "http_protocol_options"
@@ -147,6 +156,9 @@ def http_options(protocol: str) -> Json:
         explicit_http_config={version: {}},
         common_http_protocol_options={"idle_timeout": span(_IDLE_S)},
     )
+    if outside:
+        options["common_http_protocol_options"]["max_connection_duration"] = span(CONNECTION_AGE_S)
+        options["http_filters"] = header_filters()
     return {"typed_extension_protocol_options": {name: options}}
 
 
@@ -197,6 +209,8 @@ def _endpoint(spec: ClusterSpec, target: Target, endpoint: Endpoint) -> Json:
         # Endpoints may arrive before their cluster knows the target. Then they match the TLS of the
         # first target, and not plaintext.
         metadata = {_MATCH: {"service": spec.target.service, "remote": target.id}}
+    if outside_tls(target):
+        metadata = {_MATCH: tls_match(target)}
     if target is not spec.target:
         metadata[NAME] = {STANDS_IN: True}
     made: Json = {
@@ -204,6 +218,8 @@ def _endpoint(spec: ClusterSpec, target: Target, endpoint: Endpoint) -> Json:
         "health_status": "UNHEALTHY" if endpoint.health is Health.CRITICAL else "HEALTHY",
         "load_balancing_weight": endpoint.weight,
     }
+    if spec.has_outside:  # for `auto_host_rewrite`
+        made["endpoint"]["hostname"] = host_of(target, endpoint) or target.service
     if metadata:
         made["metadata"] = {"filter_metadata": metadata}
     return made
@@ -219,7 +235,8 @@ def _transport_sockets(spec: ClusterSpec, config: ProxyConfig, source: Json) -> 
             matches.append(
                 {"name": target.id, "match": {"remote": target.id}, "transport_socket": tls}
             )
-    for target in {each.service: each for each, _ in reversed(spec.instances)}.values():
+    inside = [each for each, _ in reversed(spec.instances) if not outside_tls(each)]
+    for target in {each.service: each for each in inside}.values():
         identity = ServiceIdentity(config.trust_domain, config.datacenter, target.service)
         tls = to_service(identity, target.sni, source)
         matches.append(

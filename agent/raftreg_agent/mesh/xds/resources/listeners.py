@@ -91,7 +91,12 @@ def outbound_listener(
     if upstream.protocol == "tcp":
         filters = [_tcp(specs[0].name, specs[0].tcp_idle_s)]
     else:
-        own = [rate_limit_filter(), *fault_filters(), breaker_filter()]
+        own = [
+            *intentions_filters(inbound=False),
+            rate_limit_filter(),
+            *fault_filters(),
+            breaker_filter(),
+        ]
         log = access_log("outbound", name) if config.access_log else []
         if log_path:
             own.append(version_filter())
@@ -122,7 +127,9 @@ def inbound_listener(
     else:
         own = [peer_filter(), rate_limit_filter()]
         log = access_log("inbound", inbound.service) if config.access_log else []
-        filters = [_http(INBOUND, [*intentions_filters(), *own], [*log, *remote], source)]
+        filters = [
+            _http(INBOUND, [*intentions_filters(inbound=True), *own], [*log, *remote], source)
+        ]
         strange = [_http(INBOUND, [plaintext_filter(), *own], log, source, counted=STRANGERS)]
     chains: list[Json] = [
         {"filters": filters, "transport_socket": from_services(source, config.callers)}

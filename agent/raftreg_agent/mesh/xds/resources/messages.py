@@ -5,8 +5,11 @@ https://www.envoyproxy.io/docs/envoy/latest/api-v3/api
 
 from __future__ import annotations
 
+import hashlib
 from typing import Any, Final
 from urllib.parse import quote
+
+import msgspec
 
 from raftreg.client.transport.dead_peers import probe_options
 from raftreg.mesh.proxy_config import ExposedPath
@@ -16,6 +19,7 @@ Json = dict[str, Any]
 _TYPES: Final = "type.googleapis.com/"
 FILTERS: Final = "envoy.extensions.filters"
 _MILLION: Final = 1_000_000
+_encode: Final = msgspec.json.Encoder(order="sorted").encode
 
 #: Name of the agent's cluster. The bootstrap must define it, as with Consul.
 AGENT: Final = "local_agent"
@@ -55,6 +59,11 @@ def local(exposed: ExposedPath) -> str:
 def typed(name: str, /, **fields: Any) -> Json:
     """Return a message with its type (`google.protobuf.Any`)."""
     return {"@type": _TYPES + name, **fields}
+
+
+def digest(value: object) -> str:
+    """Return a short text that changes with a value."""
+    return hashlib.sha256(_encode(value)).hexdigest()[:16]
 
 
 def span(seconds: float) -> str:

@@ -42,10 +42,24 @@ def rate_limit_filter() -> Json:
 def peer_filter() -> Json:
     """Return the filter that sets `SOURCE_HEADER`. It replaces a value that the caller sends.
 
-    Routes enable it for limits by source.
+    Routes enable it with `with_peer`.
     """
     config = typed(f"{_LUA}.Lua", default_source_code={"inline_string": _PEER_CODE})
     return {"name": _PEER, "disabled": True, "typed_config": config}
+
+
+def with_peer() -> dict[str, Json]:
+    """Return the setting of routes that enables `peer_filter`."""
+    return {_PEER: typed(f"{_LUA}.LuaPerRoute", filter_context={})}
+
+
+def no_rate_limit() -> dict[str, Json]:
+    """Return the setting that exempts a route from the limit of its table."""
+    bucket = {
+        "max_tokens": 1,
+        "fill_interval": "1s",
+    }  # required, but unused without `filter_enabled`
+    return {NAME: typed(_LIMIT, stat_prefix="rate_limit", token_bucket=bucket)}
 
 
 def rate_limit_of(
@@ -78,7 +92,7 @@ def rate_limit_of(
         made["token_bucket"] = _bucket(own)
     filters = {NAME: typed(_LIMIT, **made)}
     if settings.by is By.SOURCE and inbound:
-        filters[_PEER] = typed(f"{_LUA}.LuaPerRoute", filter_context={})
+        filters |= with_peer()
     return filters
 
 

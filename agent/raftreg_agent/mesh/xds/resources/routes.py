@@ -10,8 +10,9 @@ from urllib.parse import quote
 import msgspec
 
 from raftreg.core.changes import fold
-from raftreg.core.config.entries.mesh_settings import RetrySettings, TimeoutSettings
+from raftreg.core.config.entries.mesh_settings import By, RetrySettings, TimeoutSettings
 from raftreg.core.config.entries.routing import RouteHTTPMatch
+from raftreg.core.mesh.spiffe import ServiceIdentity
 from raftreg.mesh.balance.hashing import HashField, HashPolicy
 from raftreg.mesh.balance.policy import hash_policies
 from raftreg.mesh.header_changes import HeaderChanges, Rewrite
@@ -26,6 +27,7 @@ from raftreg_agent.mesh.xds.resources.access import (
     PATH_HEADER,
     READ_HEADER,
     intentions_of,
+    outside_intentions_of,
 )
 from raftreg_agent.mesh.xds.resources.breaker import breaker_of
 from raftreg_agent.mesh.xds.resources.cluster_specs import ClusterSpec
@@ -39,7 +41,13 @@ from raftreg_agent.mesh.xds.resources.messages import (
     raw_path,
     span,
 )
-from raftreg_agent.mesh.xds.resources.rate_limits import SOURCE_HEADER, rate_limit_of
+from raftreg_agent.mesh.xds.resources.outside import hosts_of
+from raftreg_agent.mesh.xds.resources.rate_limits import (
+    SOURCE_HEADER,
+    no_rate_limit,
+    rate_limit_of,
+    with_peer,
+)
 from raftreg_agent.mesh.xds.resources.retries import failing_over, retry_policy, unsafe
 from raftreg_agent.mesh.xds.resources.version_log import version_of
 
@@ -86,7 +94,7 @@ def outbound_routes(
 
 
 def inbound_routes(config: ProxyConfig, table: MeshTable) -> Json:
-    """Build the routes of the proxy's own service: one for all calls that are authorized."""
+    """Build the routes of the proxy's own service: for edges, and for all other callers."""
     inbound = config.inbound
     assert inbound is not None
     settings = table.settings[inbound.service]
@@ -97,12 +105,41 @@ def inbound_routes(config: ProxyConfig, table: MeshTable) -> Json:
     timeouts = table.upstreams[inbound.service].peer_timeouts or settings.timeouts
     action = {"cluster": INBOUND, **_times(timeouts)}
     route = {"match": {"prefix": "/"}, "route": action}
-    made = _route_table(INBOUND, [_for_upgrades(route), route], filters)
+    routes = [_for_upgrades(route), route]
+    by_address = settings.rate_limit is not None and settings.rate_limit.by is By.ADDRESS
+    if inbound.edges and (by_address or timeouts.request_s):
+        filters |= with_peer()  # Envoy chooses the route again after this filter
+        for edge in inbound.edges:
+            uri = ServiceIdentity(config.trust_domain, config.datacenter, edge).uri.lower()
+            route = _for_edge(uri, timeouts, exempt=by_address)
+            routes = [_for_upgrades(route), route, *routes]
+    made = _route_table(INBOUND, routes, filters)
     return {
         **made,
         "request_headers_to_remove": [SOURCE_HEADER, PATH_HEADER, READ_HEADER, *CLAIMS],
         "request_headers_to_add": [DATACENTER_HEADER],  # after the removal
         "response_headers_to_remove": [UNBEGUN_HEADER],  # only the proxy may send it
+    }
+
+
+def _for_edge(uri: str, timeouts: TimeoutSettings, *, exempt: bool) -> Json:
+    """Return the route for the calls of an edge, whose timeout ends at the response head.
+
+    Args:
+        uri: Identity of the edge, in lower case.
+        timeouts: Time limits for other callers.
+        exempt: Whether the rate limit does not apply.
+    """
+    action = {"cluster": INBOUND, **_times(timeouts), "timeout": span(0)}
+    if timeouts.request_s:
+        action["retry_policy"] = {"per_try_timeout": span(timeouts.request_s)}
+    return {
+        "match": {
+            "prefix": "/",
+            "headers": [{"name": SOURCE_HEADER, "string_match": {"exact": uri}}],
+        },
+        "route": action,
+        "typed_per_filter_config": no_rate_limit() if exempt else {},
     }
 
 
@@ -213,18 +250,27 @@ class _Rule:
         }
 
     def _destination(self) -> Json:
-        """Return the cluster, or the clusters of a split with their weights."""
+        """Return the cluster, or the clusters of a split with their weights, and their `Host`."""
+        # Envoy can't set `Host` by instance for only one part of a split.
+        by_instance = any(len(hosts_of(self._spec(leg))) > 1 for leg, _ in self._legs)
+        made: Json = {"auto_host_rewrite": True} if by_instance else {}
+
+        def cluster(leg: Routed, field: str) -> Json:
+            spec = self._spec(leg)
+            host = "" if by_instance else next(iter(hosts_of(spec)), "")
+            return {field: spec.name, **({"host_rewrite_literal": host} if host else {})}
+
         if len(self._legs) == 1:
-            return {"cluster": self._spec(self._first).name}
+            return made | cluster(self._first, "cluster")
         clusters = [
             {
-                "name": self._spec(leg).name,
+                **cluster(leg, "name"),
                 "weight": round(share * _WHOLE),
                 **self._filters_and_headers(leg),
             }
             for leg, share in self._legs
         ]
-        return {"weighted_clusters": {"clusters": clusters, **self._sticky()}}
+        return made | {"weighted_clusters": {"clusters": clusters, **self._sticky()}}
 
     def _sticky(self) -> Json:
         """Choose the cluster of a split by the hash policies of the route, not at random."""
@@ -241,6 +287,8 @@ class _Rule:
             detail = _header("x-raftreg-detail", quote(spec.refusal, safe=" "), "ADD_IF_ABSENT")
             made.setdefault("response_headers_to_add", []).append(detail)
         filters = version_of(leg) if self._logs_versions else {}
+        if spec.target.outside is not None:
+            filters |= outside_intentions_of(spec.target.outside)
         if spec.settings.breaker is not None and not spec.has_fallback:
             filters |= breaker_of(
                 spec.name,
