@@ -1,4 +1,4 @@
-"""The reference of the settings of servers, agents and sidecars, made from their classes.
+"""The reference of the settings of servers, agents and proxies, made from their classes.
 
 The meaning of a setting is the help of its flag, followed by its entry under `Attributes:` in the
 docstring of its class. An entry that begins with "Internal:" keeps a field off the page.
@@ -15,6 +15,7 @@ import msgspec
 from raftreg.config import AgentSettings, DevSettings, ServerSettings, env_name
 from raftreg.config.fields import is_duration, split_flag
 from raftreg.config.processes import ProcessSettings
+from raftreg.dataplane.edge.settings import EdgeSettings
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from tests.docs.reference import markdown as md
 
@@ -22,9 +23,10 @@ PAGE: Final = md.REFERENCE / "settings.md"
 _Kind = type[msgspec.Struct]
 _TYPES: Final = {str: "text", bool: "boolean", int: "integer", float: "number"}
 _INTRODUCTION: Final = """\
-This page lists every setting of servers, agents and sidecars. Each one is a key of the settings
-file and an environment variable, and some also have a flag. `dns.domain` is the key `domain` in
-the table `[dns]`. A duration is a number of seconds, or a text with a unit: `90`, `"1m30s"`.
+This page lists every setting of servers, agents, sidecars and edges. Each one is a key of the
+settings file and an environment variable, and some also have a flag. `dns.domain` is the key
+`domain` in the table `[dns]`.
+A duration is a number of seconds, or a text with a unit: `90`, `"1m30s"`.
 [Configuration](configuration.md) explains the files and which source wins. [Mesh
 settings](mesh-settings.md) has the timeouts, retries and limits of calls between services."""
 
@@ -51,6 +53,10 @@ def page() -> str:
             "Settings of [`raftreg proxy`](../guides/sidecar.md) and "
             "[`raftreg envoy`](../guides/envoy.md).",
             _entries(SidecarSettings, _fields(SidecarSettings)),
+        ],
+        "Edges": [
+            "Settings of [`raftreg edge run`](../guides/edge.md).",
+            _entries(EdgeSettings, _fields(EdgeSettings)),
         ],
     }
     blocks = [md.wrapped(_INTRODUCTION), md.bullets(map(md.link, sections))]
