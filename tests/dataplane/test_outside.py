@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from raftreg.core.commands import ConfigDelete, Register
 from raftreg.dataplane.http.pools import OUTSIDE_AGE_S
 from raftreg.mesh.outside import TLS_MARK
-from raftreg.model import Node, ServiceInstance
+from raftreg.model import Check, Node, ServiceInstance, Status
 from tests.agent.mesh.test_compile import Mesh
 from tests.dataplane.http.rig import Instance, Peer, echo, field, rig, status_of
 from tests.http.tls_rig import Authority
@@ -222,6 +222,14 @@ async def test_strict_exempts_a_listed_service_and_other_entries_list_nothing(tm
         status, body = await shop.call()
         assert (status, field(body, "host")) == (200, f"127.0.0.1:{plain.port}")
         await plain.stop()
+
+
+async def test_the_last_instance_is_called_although_the_servers_cannot_reach_it(tmp_path):
+    async with shop_of(tmp_path) as shop:
+        node = shop.state.catalog.nodes["external-api"]
+        check = Check(node=node.name, check_id="c", name="c", service_id="api")
+        shop.run(Register(node=node, checks=(replace(check, status=Status.CRITICAL),)))
+        assert (await shop.call())[0] == 200
 
 
 async def test_a_busy_connection_is_replaced_after_a_minute(tmp_path):
