@@ -8,19 +8,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from raftreg.core.config.common_rules import WILDCARD
-from raftreg.core.config.entries.gateways import IngressGateway, IngressListener
+from raftreg.core.config.entries.gateway_effects import EDGE_MARK as EDGE_MARK
+from raftreg.core.config.entries.gateway_effects import closed_because as closed_because
+from raftreg.core.config.entries.gateways import IngressGateway
 
 #: Defaults: name of the entry and of the edge's service, port for requests, and admin port.
 EDGE: Final = "edge"
 EDGE_PORT: Final = 8480
 EDGE_ADMIN_PORT: Final = 8481
-#: Key in the `Meta` of an entry that `edge add` wrote: it is a problem if its edge does not run.
-EDGE_MARK: Final = "raftreg-edge"
 #: An edge responds to this path itself, under any host.
 READY_PATH: Final = "/.raftreg/ready"
 #: A service without `Hosts` has Consul's default: `web.ingress.*`.
@@ -85,14 +85,3 @@ def listeners_of(entry: IngressGateway) -> tuple[EdgeListener, ...]:
                 hosts.setdefault(canonical_host(host), name)
         found.append(EdgeListener(port=listener.get("Port", 0), tcp=tcp, hosts=hosts))
     return tuple(found)
-
-
-def closed_because(entry: IngressGateway, listener: IngressListener) -> str:
-    """Return the reason why an edge does not open a listener; "" if it does."""
-    places: list[Mapping[str, Any]] = [entry, listener, *listener.get("Services", ())]
-    settings = [place.get("TLS") or {} for place in places]
-    if any(each.get("Enabled") or any(each.get("SDS", {}).values()) for each in settings):
-        return "it has TLS, and certificates belong to the front proxy"
-    if (protocol := listener.get("Protocol", "tcp")) not in ("http", "tcp"):
-        return f"an edge speaks http and tcp, not {protocol}"
-    return ""

@@ -24,13 +24,12 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entries import TERMINATING_GATEWAY
+from raftreg.core.config.entries.gateway_effects import EXTERNAL as EXTERNAL
 from raftreg.core.config.entries.gateways import LinkedService, TerminatingGateway
 from raftreg.core.config.entry_table import CHAIN_KINDS, ConfigTable, reference_fields
 from raftreg.core.config.intentions import Intention
 from raftreg.mesh.intention import Intentions
 
-#: Name of the entry. Entries with other names have no effect.
-EXTERNAL: Final = "external"
 #: An outside service `db` is the instance `db` of the node `external-db`.
 NODE_PREFIX: Final = "external-"
 #: Key in the metadata of an instance that may only be called with verified TLS.
