@@ -115,12 +115,35 @@ class Mesh:
         self, service: str, *options: str, command: str = "proxy"
     ) -> AsyncIterator[Process]:
         """Run the sidecar of a service while a block runs."""
-        arguments = [
-            *(*self._system.python, "-m", "raftreg_cli.main", command, "--service", service),
-            *("--http-addr", self._agent, "--client", HOST, *options),
-        ]
+        arguments = (command, "--service", service, "--client", HOST, *options)
+        async with self._proxy(service, *arguments) as process:
+            yield process
+
+    @contextlib.asynccontextmanager
+    async def edge(self, hosts: Mapping[str, list[str]]) -> AsyncIterator[Target]:
+        """Run an edge with the hosts of each service. `HOST` must be among them."""
+        address = free_address()
+        services = [{"Name": name, "Hosts": own} for name, own in hosts.items()]
+        listener = {
+            "Port": split_host_port(address, 0)[1],
+            "Protocol": "http",
+            "Services": services,
+        }
+        entry = {"Kind": "ingress-gateway", "Name": "edge", "Listeners": [listener]}
+        await self.put("/v1/config", entry)
+        options = ("--bind", HOST, "--admin-port", free_address().rpartition(":")[2])
+        async with self._proxy("edge", "edge", "run", *options) as process:
+            await until_answers(address, process)
+            yield Target(name="edge", address=address, pid=process.pid)
+
+    @contextlib.asynccontextmanager
+    async def _proxy(self, service: str, *command: str) -> AsyncIterator[Process]:
+        """Run a command that is a proxy at the agent, while a block runs."""
+        arguments = [*self._system.python, "-m", "raftreg_cli.main", *command]
         log = self._directory / f"{service}-sidecar.log"
-        process = Process(f"the sidecar of {service}", arguments, log)
+        process = Process(
+            f"the sidecar of {service}", [*arguments, "--http-addr", self._agent], log
+        )
         try:
             await process.start()
             yield process

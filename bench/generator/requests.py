@@ -31,6 +31,15 @@ LIST_KEYS = 1000
 CONDITIONAL = frozenset({"cas", "lock"})
 #: Stands for the number of a request, in kinds whose requests must not repeat.
 _SERIAL = b"<serial>"
+_OF_BROWSER = (
+    b"GET /products/%d HTTP/1.1\r\nHost: shop.test\r\n"
+    b"User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0\r\n"
+    b"Accept: text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8\r\n"
+    b"Accept-Encoding: gzip, deflate, br, zstd\r\nAccept-Language: en-US,en;q=0.5\r\n"
+    b"Cookie: session=%032x\r\nReferer: https://shop.test/\r\nVia: 2.0 Caddy\r\n"
+    b"X-Forwarded-For: %d.7.%d.%d\r\nX-Forwarded-Host: shop.test\r\n"
+    b"X-Forwarded-Proto: https\r\n\r\n"
+)
 
 
 def put(host: str, path: str, body: bytes) -> bytes:
@@ -309,6 +318,17 @@ def _traced(job: Job, connection: int) -> list[bytes]:
     ]
 
 
+def _customers(job: Job, connection: int) -> list[bytes]:
+    """Return requests as a front proxy sends them, each with its own address and cookie."""
+    del job
+    first = connection * _TRACES_PER_CONNECTION
+    return [
+        _OF_BROWSER
+        % (number % 100, number, 11 + number // 65536, number // 256 % 256, number % 256)
+        for number in range(first, first + _TRACES_PER_CONNECTION)
+    ]
+
+
 _KINDS: dict[str, Callable[[Job, int], list[bytes]]] = {
     "put": lambda job, number: kv_puts(job.address, number, job.value_bytes),
     "overwrite": lambda job, number: kv_overwrites(job.address, number, job.value_bytes),
@@ -325,6 +345,7 @@ _KINDS: dict[str, Callable[[Job, int], list[bytes]]] = {
     "heartbeat": lambda job, number: heartbeats(job.address, number),
     "path": _path,
     "traced": _traced,
+    "customer": _customers,
 }
 _FILLS: dict[str, Callable[[Job], list[bytes]]] = {
     "fill": lambda job: kv_fill(job.address, job.keys, job.value_bytes),

@@ -22,6 +22,7 @@ from bench.scenarios import (
     login,
     mesh_change,
     mesh_cost,
+    mesh_edge,
     mesh_proxy,
     problems,
     rates,
@@ -70,5 +71,6 @@ SCENARIOS: dict[str, Scenario] = {
     "mesh-proxy": mesh_proxy.run,
     "mesh-change": mesh_change.run,
     "mesh-cost": mesh_cost.run,
+    "mesh-edge": mesh_edge.run,
     "rollouts": rollouts.run,
 }

@@ -1,6 +1,6 @@
 """A closed connection is freed at once, without the garbage collector (ADR 55).
 
-Three servers, an agent and three sidecars run in this process, on uvloop as in production.
+Three servers, an agent, three sidecars and an edge run in this process, on uvloop as in production.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ from raftreg.clock import SystemClock
 from raftreg.config import AgentSettings, HttpLimits, ServerSettings
 from raftreg.config.acl import AccessSettings, AclTokens
 from raftreg.config.dns import DnsSettings
+from raftreg.dataplane.edge.app import Edge
+from raftreg.dataplane.edge.settings import EdgeSettings
 from raftreg.dataplane.sidecar.app import Sidecar
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.errors import RaftregError
@@ -244,6 +246,20 @@ async def probes(site: Site) -> None:
     await together(site.ask(f"PUT /v1/agent/check/deregister/c{n}") for n in range(len(checks)))
 
 
+async def start_edge(site: Site) -> int:
+    """Run an edge for the service "api"; return its port."""
+    port, services = free_port(), [{"Name": "api", "Hosts": ["*"]}]
+    listeners = [{"Port": port, "Protocol": "http", "Services": services}]
+    entry = {"Kind": "ingress-gateway", "Name": "edge", "Listeners": listeners}
+    await site.ask("PUT /v1/config", entry)
+    agent = f"{HOST}:{site.agent.http_port}"
+    settings = EdgeSettings(bind=HOST, admin_port=free_port(), http_addr=agent, http_token=TOKEN)
+    opened, edge = asyncio.Event(), Edge(settings, SystemClock(), Random(1))
+    site.run(edge.run(opened.set), edge.stop)
+    await until("edge", opened.wait)
+    return port
+
+
 async def sidecars(site: Site) -> None:
     """HTTP/2 is carried as TCP."""
     port, admin, upstreams = free_port(), free_port(), {"api": free_port(), "db": free_port()}
@@ -254,7 +270,8 @@ async def sidecars(site: Site) -> None:
     site.stack.callback(service.close)
     for name, protocol in (("api", "http"), ("db", "tcp")):
         defaults = {"Kind": "service-defaults", "Protocol": protocol, "Raftreg": rigs.EAGER}
-        allowed = {"Kind": "service-intentions", "Sources": [{"Name": "web", "Action": "allow"}]}
+        sources = [{"Name": each, "Action": "allow"} for each in ("web", "edge")]
+        allowed = {"Kind": "service-intentions", "Sources": sources}
         await together(
             site.ask("PUT /v1/config", {"Name": name, **each}) for each in (defaults, allowed)
         )
@@ -275,11 +292,13 @@ async def sidecars(site: Site) -> None:
         sidecar = Sidecar(settings, SystemClock(), Random(name))
         site.run(sidecar.run(opened.set), sidecar.stop)
         await until(name, opened.wait)
+    upstreams["edge"] = await start_edge(site)
     await together(site.ask("GET /", port=each) for each in upstreams.values())
     calls = [request("GET /"), request("GET /", UPGRADE), request("PUT /", body="unfinished")[:-3]]
     scripts = itertools.cycle(itertools.product([[SWITCHED, b"data"]], ENDS))
-    upgrades = (each_end(upstreams["api"], calls[1], *[b""] * pauses) for pauses in (1, 4))
-    assert b"HTTP/1.1 101" in await together(upgrades)
+    for at in (upstreams["api"], upstreams["edge"]):
+        upgrades = (each_end(at, calls[1], *[b""] * pauses) for pauses in (1, 4))
+        assert b"HTTP/1.1 101" in await together(upgrades)
     scripts = itertools.cycle(itertools.product(([b""], [HALF], [OK], [OK, OK]), ENDS))
     await together(
         each_end(at, call, *[b""] * pauses)

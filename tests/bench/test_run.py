@@ -162,6 +162,13 @@ def test_sidecar_is_measured_beside_installed_proxies(tmp_path: Path, data: Path
         assert f"| {what}, raftreg |" in out
 
 
+def test_the_edge_is_measured_beside_a_sidecar_and_websockets(data: Path) -> None:
+    code, out, err = _bench("--quick", "--only", "mesh-edge", "--markdown", "--dir", str(data))
+    assert code == 0, err
+    for what in ("edge to sidecar", "edge beside 100 open WebSockets"):
+        assert f"| CPU time for a customer's request, {what} |" in out
+
+
 def test_the_footprint_has_ratios_and_a_table_of_idle_processes(data: Path) -> None:
     code, out, err = _bench("--quick", "--only", "footprint", "--markdown", "--dir", str(data))
     assert code == 0, err

@@ -187,6 +187,18 @@ def proxied_request(rig: Rig) -> None:
         expect(body, target.encode())
 
 
+def edge_request(rig: Rig) -> None:
+    """Pass a request through an edge. Its path, address and cookie are its own."""
+    host = rig.world.clients
+    rig.world.spawn(lambda: proxy.serve(host, edge=True))
+    client = rig.connect(host, proxy.PORT)
+    for number in ROUNDS:
+        target, address = f"/orders/{number}", f"X-Forwarded-For: 203.0.113.{number}"
+        headers = ("User-Agent: speed", "Accept: */*", f"Cookie: session={number}", address)
+        body = rig.ask(client, _request("GET", target, b"", *headers), counted=True)
+        expect(body, target.encode())
+
+
 #: Requests go to the leader, or through an agent and a follower. All hosts count.
 OPERATIONS: dict[str, Callable[[Rig], None]] = {
     "write": lambda rig: write(rig, rig.leader()),
@@ -208,6 +220,7 @@ OPERATIONS: dict[str, Callable[[Rig], None]] = {
     "renewal": renewal,
     "idle_second": idle_second,
     "proxied_request": proxied_request,
+    "edge_request": edge_request,
 }
 
 
