@@ -16,6 +16,7 @@ DEPLOY = Path(__file__).parents[2] / "deploy"
 UNITS = sorted((DEPLOY / "systemd").glob("*.service"))
 #: The others run programs of users, whose needs are unknown.
 OWN_UNITS = [unit for unit in UNITS if "$PROGRAM" not in unit.read_text()]
+EDGE = DEPLOY / "systemd/raftreg-edge.service"
 HOST_UNITS = Path("/usr/lib/systemd/system")
 
 #: Directives of the units, for machines without systemd: a misspelt one is found there too.
@@ -29,7 +30,7 @@ KNOWN = {
         "RestrictNamespaces RestrictRealtime LockPersonality MemoryDenyWriteExecute RemoveIPC "
         "ProtectKernelTunables ProtectKernelModules ProtectKernelLogs ProtectControlGroups "
         "ProtectClock ProtectHostname ProtectProc RestrictAddressFamilies "
-        "SystemCallArchitectures SystemCallFilter SystemCallErrorNumber "
+        "SystemCallArchitectures SystemCallFilter SystemCallErrorNumber ExecStartPre "
         "RestartKillSignal ExecStop FileDescriptorStoreMax Environment SuccessExitStatus"
     ),
     "Install": "WantedBy",
@@ -83,7 +84,7 @@ def test_every_directive_is_known(unit: Path) -> None:
         assert set(found) <= set(KNOWN[section].split()), section
 
 
-@pytest.mark.parametrize("unit", OWN_UNITS, ids=lambda unit: unit.stem)
+@pytest.mark.parametrize("unit", sorted({*OWN_UNITS} - {EDGE}), ids=lambda unit: unit.stem)
 def test_the_unit_keeps_its_contract(unit: Path) -> None:
     """The process tells when it is ready, reloads on SIGHUP, writes to its own directory."""
     service = directives(unit)["Service"]
@@ -102,6 +103,16 @@ def test_the_unit_keeps_its_contract(unit: Path) -> None:
     assert service["RestartKillSignal"] == ([] if template else [RESTART_SIGNAL.name])
     assert service["Environment"] == [f"FDSTORE={n}" for n in service["FileDescriptorStoreMax"]]
     assert directives(unit)["Unit"]["StartLimitIntervalSec"] == ["0"]
+
+
+def test_the_edge_has_the_sandbox_of_a_sidecar_and_a_user_of_its_own() -> None:
+    """The user `raftreg` can read the keys of the host."""
+    edge = directives(EDGE)["Service"]
+    sidecar = directives(EDGE.with_name("raftreg-proxy@.service"))["Service"]
+    own = {"User", "Group", "EnvironmentFile", "ExecStart", "TimeoutStopSec"}
+    assert {name for name in sidecar if edge[name] != sidecar[name]} == own
+    assert edge["User"] == ["raftreg-edge"]
+    assert "\nu raftreg-edge " in EDGE.with_name("raftreg.sysusers.conf").read_text()
 
 
 def test_systemd_accepts_the_units(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from typing import Final
 
 import click
 
-from raftreg.mesh.edge import EDGE_ADMIN_PORT, EDGE_PORT
+from raftreg.mesh.edge import EDGE_ADMIN_PORT, EDGE_PORT, READY_PATH
 
 _CADDY: Final = """\
 # Printed by `raftreg edge print caddy`. A further site needs no change here.
@@ -28,9 +28,19 @@ https:// {{
 		on_demand
 	}}
 	reverse_proxy 127.0.0.1:{port} {{
-		# Hold requests while the edge restarts.
+		# Hold requests while the edge restarts. Caddy must know that before it connects:
+		# version 2.6 loses the body of a request whose connection is refused.
+		health_uri {ready_path}
+		health_interval 200ms
 		lb_try_duration 10s
 		lb_try_interval 100ms
+		# Repeat only a GET, or a request that was not sent yet.
+		lb_retry_match {{
+			method GET
+		}}
+		lb_retry_match {{
+			expression `{{http.reverse_proxy.upstream.hostport}} == null`
+		}}
 		transport http {{
 			# Shorter than the edge's notice, so that no request meets a closing connection.
 			keepalive 500ms
@@ -166,7 +176,7 @@ def caddy(email: str | None, acme_url: str | None, acme_ca: str | None, **ports:
         roots = [f'\ttrusted_roots "{acme_ca}"'] if acme_ca else []
         lines += ["cert_issuer acme {", f'\tdir "{acme_url}"', *roots, "}"]
     text = "".join(f"\t{line}\n" for line in lines)
-    click.echo(_CADDY.format(options=text, **_ports(**ports)), nl=False)
+    click.echo(_CADDY.format(options=text, ready_path=READY_PATH, **_ports(**ports)), nl=False)
 
 
 @print_.command()

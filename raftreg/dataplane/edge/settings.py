@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ipaddress import IPv4Network, IPv6Network, ip_network
-from typing import Annotated, Final
+from typing import Annotated
 
 import msgspec
 
@@ -21,9 +21,6 @@ from raftreg.dataplane.sidecar.settings import (
 from raftreg.errors import ConfigurationError
 from raftreg.mesh.edge import EDGE, EDGE_ADMIN_PORT
 
-#: Default of `notice_s`. Front proxies must drop idle connections sooner than this.
-NOTICE_S: Final = 1.0
-
 
 class EdgeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of `raftreg edge run`. Its ports and hosts are in the `ingress-gateway` entry.
@@ -35,7 +32,7 @@ class EdgeSettings(msgspec.Struct, frozen=True, kw_only=True):
         trust: Loopback is always trusted. Other peers are refused.
         admin_port: It listens on 127.0.0.1, whatever `bind` is.
         notice_s: Make it longer than the time in which a load balancer notices a failed check.
-        drain_s: The ports are closed meanwhile, and the printed Caddyfile holds requests for 10 s.
+        drain_s: With `notice_s` and a start, it must fit into the 10 s for which Caddy waits.
     """
 
     name: Annotated[str, Flag(help="Name of the edge and of its entry.", metavar="NAME")] = EDGE
@@ -54,10 +51,10 @@ class EdgeSettings(msgspec.Struct, frozen=True, kw_only=True):
     notice_s: Annotated[
         Seconds,
         Flag(help="Time after SIGTERM for which it serves, but is not ready.", default="1s"),
-    ] = NOTICE_S
+    ] = 1.0
     drain_s: Annotated[
-        Seconds, Flag(help="Time for which open requests may drain after that.", default="5s")
-    ] = 5.0
+        Seconds, Flag(help="Time for which open requests may drain after that.", default="4s")
+    ] = 4.0
     access_log: AccessLog = ""
     traces: Traces = ""
     trace_share: TraceShare = 0.01
