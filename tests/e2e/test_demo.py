@@ -99,6 +99,7 @@ async def test_once_checks_everything_and_cleans_up(demo: Demo) -> None:
     assert report["ok"] is True
     assert [step for step in report["steps"] if not step["ok"]] == []
     assert any("v2" in step["what"] for step in report["steps"]), "calls were moved"
+    assert any("edge" in step["what"] for step in report["steps"]), "a customer was served"
     assert any("chaos" in step["what"] for step in report["steps"]), "instances were killed"
     assert report["figures"]["leader_killed_to_next_write_s"] > 0
     assert demo.processes() == set()

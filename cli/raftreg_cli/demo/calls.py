@@ -14,7 +14,7 @@ import msgspec
 from raftreg.clock import Clock
 from raftreg.dataplane.client import MeshClient
 from raftreg.errors import RaftregError
-from raftreg_cli.demo.plan import AGREEMENT, ENTRIES, WEB, Host, Plan
+from raftreg_cli.demo.plan import AGREEMENT, ENTRIES, WEB, Host, Plan, edge_entry
 from raftreg_cli.demo.probe import Probe
 
 #: Name of this client in the mesh.
@@ -171,8 +171,8 @@ async def calling(
 
 
 async def _configured(probe: Probe, layout: Plan) -> bool:
-    """Write the configuration entries for the sample services."""
-    for entry in ENTRIES:
+    """Write the configuration entries for the sample services and the edge."""
+    for entry in (*ENTRIES, edge_entry(layout.agents[-1])):
         await probe.at(layout.servers[0]).request("PUT", "/v1/config", json=entry)
     return True
 

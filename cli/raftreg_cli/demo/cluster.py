@@ -1,4 +1,4 @@
-"""Processes of the demo: servers, agents, sample services and sidecars."""
+"""Processes of the demo: servers, agents, sample services, sidecars and the edge."""
 
 from __future__ import annotations
 
@@ -131,6 +131,11 @@ class Cluster:
             for host, sample in placed
             if host.sidecars
         }
+        self.edges = {
+            host.name: self._process("edge", plans.edge_command(host))
+            for host in layout.agents
+            if host.edge_port
+        }
         #: Names of processes that were stopped on purpose.
         self.expected_down: set[str] = set()
 
@@ -140,7 +145,7 @@ class Cluster:
     def all(self) -> list[Process]:
         """Return all processes in the order of their start."""
         members = [*self.servers.values(), *self.agents.values()]
-        return [*self.samples.values(), *members, *self.sidecars.values()]
+        return [*self.samples.values(), *members, *self.sidecars.values(), *self.edges.values()]
 
     async def start(self) -> None:
         """Write the files of the processes, and start all processes."""
@@ -149,8 +154,9 @@ class Cluster:
             await process.start()
 
     async def stop(self) -> None:
-        """Stop all processes; sidecars and agents first, so that they can deregister."""
-        await asyncio.gather(*(process.stop(SIDECAR_GRACE_S) for process in self.sidecars.values()))
+        """Stop all processes; proxies and agents first, so that they can deregister."""
+        proxies = [*self.sidecars.values(), *self.edges.values()]
+        await asyncio.gather(*(process.stop(SIDECAR_GRACE_S) for process in proxies))
         await asyncio.gather(*(process.stop(AGENT_GRACE_S) for process in self.agents.values()))
         others = [*self.servers.values(), *self.samples.values()]
         await asyncio.gather(*(process.stop(SERVER_GRACE_S) for process in others))

@@ -45,7 +45,7 @@ _INTERRUPTED = 130
     type=click.IntRange(1300, 65_000),
     default=plans.HTTP_PORT_DEFAULT,
     show_default=True,
-    help="HTTP port. The DNS port is 100 higher, the Raft port 200 lower.",
+    help="HTTP port. The DNS port is 100 higher, the Raft port 200 lower, the edge's 20 lower.",
 )
 @click.option("--mesh/--no-mesh", default=True, help="Start sidecars and calls between services.")
 @click.option(
@@ -59,9 +59,9 @@ def demo(
 ) -> None:
     """Run three servers, three agents and sample services on 127.0.x.y, and show their state.
 
-    The services call each other through sidecars. The demo shows the address of its web page, and
-    commands to try. Ctrl-C stops all processes and removes their data. Where loopback has only
-    127.0.0.1, as on macOS, all hosts share it, and their ports are 10 apart.
+    The services call each other through sidecars, behind an edge. The demo shows the address of its
+    web page, and commands to try. Ctrl-C stops all processes and removes their data. Where loopback
+    has only 127.0.0.1, as on macOS, all hosts share it, and their ports are 10 apart.
     """
     if datacenters and not mesh:
         raise click.UsageError("--datacenters and --no-mesh exclude each other")

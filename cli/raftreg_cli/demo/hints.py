@@ -12,7 +12,7 @@ from typing import Final
 
 from raftreg_cli.demo import experiments, rollouts
 from raftreg_cli.demo.cluster import Cluster
-from raftreg_cli.demo.plan import API, API_V2, EAST, STOCK, WEB, instance_id
+from raftreg_cli.demo.plan import API, API_V2, EAST, SITE, STOCK, WEB, instance_id
 
 KEYS: Final = "Keys:  m {} things to try   r restart dead processes   Ctrl-C stop everything"
 _COMMAND_COLUMNS: Final = 34
@@ -24,13 +24,13 @@ def page(cluster: Cluster) -> str:
 
 
 def first(cluster: Cluster, leader: str) -> list[str]:
-    """Return the address of the page, and three commands to copy into another terminal.
+    """Return the addresses of page and edge, and three commands to copy into another terminal.
 
     Args:
         cluster: The processes.
         leader: Name of the leading server; "" while there is none.
     """
-    agent = cluster.plan.agents[0]
+    agent, *_, last = cluster.plan.agents
     path = _path_variable()
     where = " in this directory" if "$PWD" in path else ""
     server = leader or cluster.plan.servers[0].name
@@ -44,7 +44,9 @@ def first(cluster: Cluster, leader: str) -> list[str]:
     )
     return [
         page(cluster),
-        "",
+        f"As a customer, through the edge: curl -H 'Host: {SITE}' http://{last.edge}/"
+        if last.edge_port
+        else "",
         f"Three things to try, in another terminal{where}:",
         f"  export RAFTREG_HTTP_ADDR={agent.http}{path}",
         *_explained(

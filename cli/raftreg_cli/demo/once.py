@@ -16,6 +16,7 @@ from raftreg.wording import listed
 from raftreg_cli.demo.calls import Caller
 from raftreg_cli.demo.cluster import Cluster, DemoFailure
 from raftreg_cli.demo.datacenters import DatacenterScenario
+from raftreg_cli.demo.edge import check_edge
 from raftreg_cli.demo.experiments import ChaosScenario
 from raftreg_cli.demo.mesh import MeshScenario
 from raftreg_cli.demo.plan import SAMPLES, WEB, Host, sample_counts
@@ -249,8 +250,9 @@ async def run_once(cluster: Cluster, probe: Probe, caller: Caller | None, report
             return report.finish()
         await Scenario(cluster, probe, report).run()
         if caller is not None:
-            looked_at = cluster.sidecars
+            looked_at = cluster.sidecars | cluster.edges
             await MeshScenario(cluster, probe, caller, report).run()
+            await check_edge(cluster, probe, report)
             await ChaosScenario(cluster, probe, caller, report).run()
             await RolloutScenario(cluster, probe, caller, report).run()
     except RaftregError as error:

@@ -14,6 +14,7 @@ import msgspec
 
 from raftreg.config import join_host_port
 from raftreg.errors import ConfigurationError
+from raftreg.mesh.edge import EDGE, EDGE_MARK, EDGE_PORT
 from raftreg_cli.demo import sample_service
 
 HTTP_PORT_DEFAULT = 8500
@@ -28,6 +29,10 @@ _FIRST_AGENT_BYTE = 11
 _EAST_BYTE = 21
 #: Public names of the first and of the second datacenter.
 WEST, EAST = "west", "east"
+#: Host name under which the edge serves `WEB`.
+SITE = "shop.example.com"
+#: An edge's admin port is always on 127.0.0.1, so the number of the block is added.
+_EDGE_ADMIN_PORT = 24_480
 
 
 class Sample(msgspec.Struct, frozen=True):
@@ -80,6 +85,7 @@ class Host(msgspec.Struct, frozen=True):
         samples: Sample services on this host.
         sidecars: The sample services have sidecars.
         port_offset: Added to the ports of the samples, if hosts share an address.
+        edge_port, edge_admin_port: Ports of its edge; 0 without an edge.
     """
 
     name: str
@@ -90,6 +96,13 @@ class Host(msgspec.Struct, frozen=True):
     samples: tuple[Sample, ...] = ()
     sidecars: bool = True
     port_offset: int = 0
+    edge_port: int = 0
+    edge_admin_port: int = 0
+
+    @property
+    def edge(self) -> str:
+        """Address of the edge's listener, as host:port."""
+        return join_host_port(self.address, self.edge_port)
 
     @property
     def http(self) -> str:
@@ -129,7 +142,8 @@ def plan(
 ) -> Plan:
     """Return the layout on 127.0.`block`.y, with DNS 100 ports above HTTP and Raft 200 below.
 
-    In `SHARED_BLOCK` the hosts differ by their ports instead.
+    In `SHARED_BLOCK` the hosts differ by their ports instead. With the mesh, the last agent's host
+    has an edge, 20 ports below `base_port`.
     """
     is_shared = block == SHARED_BLOCK
     offsets = itertools.count(0, _PORTS_PER_HOST if is_shared else 0)
@@ -145,6 +159,10 @@ def plan(
         host(f"agent-{i + 1}", _FIRST_AGENT_BYTE + i, PLACED[i], server=False)
         for i in range(AGENTS)
     )
+    if mesh:
+        port, admin_port = base_port + EDGE_PORT - HTTP_PORT_DEFAULT, _EDGE_ADMIN_PORT + block
+        last = msgspec.structs.replace(agents[-1], edge_port=port, edge_admin_port=admin_port)
+        agents = (*agents[:-1], last)
     east = host(f"{EAST}-1", _EAST_BYTE, (STOCK,), server=True)
     return Plan(servers, agents, directory, (east,) if datacenters else ())
 
@@ -196,15 +214,18 @@ def busy(candidate: Plan) -> str | None:
         for kind, port in [*wanted, (socket.SOCK_DGRAM, host.dns_port)]:
             if (reason := _taken(host.address, port, kind)) is not None:
                 return reason
+        if host.edge_port and (
+            reason := _taken("127.0.0.1", host.edge_admin_port, socket.SOCK_STREAM)
+        ):
+            return reason
     return None
 
 
 def ports(host: Host) -> list[int]:
-    """Return all TCP ports that the demo uses on a host."""
+    """Return all TCP ports that the demo uses at the address of a host."""
     samples = [host.placed(sample) for sample in host.samples]
     found = [host.http_port, host.dns_port, *(sample.port for sample in samples)]
-    if host.raft_port:
-        found.append(host.raft_port)
+    found += filter(None, (host.raft_port, host.edge_port))
     for sample in samples if host.sidecars else ():
         found += [sample.upstream_port, sample.admin_port, sample.public_port]
     return found
@@ -310,6 +331,25 @@ def sidecar_command(host: Host, sample: Sample) -> list[str]:
     if sample.calls:
         command += ["--upstream", f"{sample.calls}:{sample.upstream_port}"]
     return command
+
+
+def edge_command(host: Host) -> list[str]:
+    """Return the command line of a host's edge. It has no front proxy that needs notice."""
+    return [
+        *(sys.executable, "-m", "raftreg_cli.main", "edge", "run", "--http-addr", host.http),
+        *("--bind", host.address, "--admin-port", str(host.edge_admin_port), "--notice-s", "1ms"),
+    ]
+
+
+def edge_entry(host: Host) -> dict[str, Any]:
+    """Return the entry of a host's edge, as `raftreg edge add` writes it."""
+    site = {"Name": WEB.name, "Hosts": [SITE]}
+    return {
+        "Kind": "ingress-gateway",
+        "Name": EDGE,
+        "Meta": {EDGE_MARK: "true"},
+        "Listeners": [{"Port": host.edge_port, "Protocol": "http", "Services": [site]}],
+    }
 
 
 def instance_id(host: Host, sample: Sample) -> str:

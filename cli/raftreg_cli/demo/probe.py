@@ -21,6 +21,7 @@ from raftreg.client.options import Consistency, Read
 from raftreg.client.records import HealthEntry
 from raftreg.clock import Clock
 from raftreg.errors import RaftregError
+from raftreg.mesh.edge import EDGE
 from raftreg.model import Check
 from raftreg.schema.catalog.proxies import SIDECAR_SUFFIX
 from raftreg_cli.demo.cluster import DemoFailure
@@ -126,7 +127,7 @@ class Probe:
         services = {
             name: await client.health.service(name, read=STALE)
             for name in sorted(names)
-            if name != "consul" and not name.endswith(SIDECAR_SUFFIX)
+            if name not in ("consul", EDGE) and not name.endswith(SIDECAR_SUFFIX)
         }
         return View(leader, await _autopilot(client), _leases(checks), services)
 

@@ -26,6 +26,15 @@ def test_a_busy_block_is_skipped(tmp_path: Path) -> None:
     assert {host.address.split(".")[2] for host in found.hosts} == {"212"}
 
 
+def test_the_admin_port_of_the_edge_is_free(tmp_path: Path) -> None:
+    """It is on 127.0.0.1 in every block."""
+    with socket.socket() as taken:
+        taken.bind(("127.0.0.1", plans.plan(tmp_path, 214, 18500).agents[-1].edge_admin_port))
+        taken.listen()
+        found = plans.free_plan(tmp_path, 18500, blocks=(214, 215))
+    assert found.agents[-1].edge == "127.0.215.13:18480"
+
+
 def test_an_error_names_the_port_in_use(tmp_path: Path) -> None:
     """If no block is free, the error also names the option for another port."""
     with socket.socket(type=socket.SOCK_DGRAM) as taken:

@@ -59,6 +59,7 @@ def test_the_page_begins_with_its_address_and_fits(
     assert len(lines) <= 30
     assert max(map(len, lines)) <= 100
     assert lines[0] == "Open http://127.0.250.11:65000/ui/ in a browser."
+    assert lines[1].endswith("'Host: shop.example.com' http://127.0.250.13:64980/") == mesh
     export, *commands = (line for line in lines if line.startswith("  "))
     assert export == '  export RAFTREG_HTTP_ADDR=127.0.250.11:65000 PATH="$PWD"/.venv/bin:"$PATH"'
     assert len(commands) > 3 if more else len(commands) == 3
