@@ -17,7 +17,9 @@ NOBODY = "127.0.0.1:1"
 #: They have work to do while no registry answers.
 PATIENT = frozenset({"kubernetes run", "kubernetes setup", "login", "run", "template", "watch"})
 #: They start processes, or are scripts for a shell.
-WITHOUT_DATA = frozenset({"agent", "dev", "envoy", "proxy", "server"})
+WITHOUT_DATA = frozenset(
+    {"agent", "dev", "edge print caddy", "edge print nginx", "edge run", "envoy", "proxy", "server"}
+)
 #: Their numbers change from moment to moment.
 LIVELY = frozenset({"operator autopilot health", "operator raft peers", "status"})
 
@@ -87,6 +89,8 @@ def test_programs_can_read_every_command(name: str) -> None:
     "words",
     [
         "config list service-defaults",
+        "edge list",
+        "external list",
         "health",
         "intention list",
         "kv list",

@@ -160,7 +160,10 @@ async def _forget_host(call: Call, host: str, *, force: bool, yes: bool) -> None
             raise Conflict(f"{host} has no token from an invitation, and would register again")
         await call.client.catalog.deregister(checks[0]["Node"])
     if lease is None and not revoked:
-        raise NotFound(f"no host {host!r} with an agent is registered; `raftreg nodes` lists hosts")
+        from raftreg_cli.external.advice import removal  # noqa: PLC0415  # heavy
+
+        advice = await removal(call, host) or "`raftreg nodes` lists hosts"
+        raise NotFound(f"no host {host!r} with an agent is registered; {advice}")
     text = f"Removed {host} from the registry{', and revoked its tokens' if revoked else ''}."
     call.show({"node": host, "forgotten": True}, text)
 

@@ -93,7 +93,10 @@ async def check(call: Call, source: str, destination: str, read: Read) -> None:
                     f"{source} may send only some requests to {destination}: `raftreg config "
                     f"read service-intentions {row['DestinationName']}` shows which"
                 )
-        raise Forbidden(f"{source} may not call {destination}")
+        from raftreg_cli.external.advice import unenforced  # noqa: PLC0415  # heavy
+
+        gap = await unenforced(call, destination, read)
+        raise Forbidden(f"{source} may not call {destination}{gap and '. '}{gap}")
     call.show(found, "Allowed")
 
 

@@ -137,7 +137,16 @@ async def deregister(call: Call, service_id: str, node: str | None) -> None:
         found = await call.client.agent.service(service_id) is not None
         await call.client.agent.deregister_service(service_id)
     text = f"Deregistered {service_id}." if found else await _missing(call, service_id, node)
+    text += await _outside_advice(call, node) if found and node else ""
     call.show({"id": service_id, "deregistered": found}, text)
+
+
+async def _outside_advice(call: Call, node: str) -> str:
+    """Return a further line about the node of an outside service; "" for another node."""
+    from raftreg_cli.external.advice import removal  # noqa: PLC0415  # heavy
+
+    advice = await removal(call, node)
+    return advice and f"\n{printable(advice)}"
 
 
 async def _missing(call: Call, service_id: str, node: str | None) -> str:
@@ -149,6 +158,8 @@ async def _missing(call: Call, service_id: str, node: str | None) -> str:
         return text
     if not rows:
         return text
+    if advice := await _outside_advice(call, rows[0]["Node"]):
+        return text + advice
     ids = ", ".join(f"{row['ServiceID']} on {row['Node']}" for row in rows[:_NAMED_MAX])
     return (
         f"{text}\nThe service {service_id!r} has {counted(len(rows), 'instance')}: {printable(ids)}"

@@ -58,23 +58,29 @@ async def require_new_servers(call: Call) -> Versions:
 
 
 async def write_draft(
-    call: Call, plan: Callable[[], Awaitable[Draft]], author_headers: Mapping[str, str]
+    call: Call,
+    plan: Callable[[], Awaitable[Draft]],
+    author_headers: Mapping[str, str],
+    then: Callable[[], Awaitable[None]] | None = None,
 ) -> Draft:
-    """Write the draft that `plan` makes of the present entries, and return it."""
-    attempt = 0
-    while True:
+    """Write the draft that `plan` makes of the present entries, and return it.
+
+    `then` completes the change, before the servers are asked which calls it has cut off.
+    """
+    for attempt in range(1, _ATTEMPTS_MAX + 1):
         draft = await plan()
-        if not (operations := draft.operations()):
-            return draft
+        operations = draft.operations()
         try:
-            response = await send(call, operations, author_headers)
+            response = await send(call, operations, author_headers) if operations else None
         except Conflict:
-            if (attempt := attempt + 1) == _ATTEMPTS_MAX:
-                raise
             await asyncio.sleep(SystemRandom().uniform(0, attempt * _PAUSE_S))
-        else:
+            continue
+        if then is not None:
+            await then()
+        if response is not None:
             await warn_of_write(call, response)
-            return draft
+        return draft
+    raise Conflict("other writers keep changing the entries: repeat the command")
 
 
 def show_draft(call: Call, draft: Draft, data: Json, result: str) -> None:

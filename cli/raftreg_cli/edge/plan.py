@@ -12,8 +12,9 @@ import msgspec
 from raftreg.core.changes import fold
 from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entries import INGRESS_GATEWAY
+from raftreg.core.config.entries.gateway_effects import EDGE_MARK, closed_because
 from raftreg.errors import Conflict, InvalidRequest
-from raftreg.mesh.edge import EDGE_ADMIN_PORT, EDGE_MARK, canonical_host, closed_because
+from raftreg.mesh.edge import EDGE_ADMIN_PORT, canonical_host
 from raftreg.mesh.proxy_config import UPSTREAMS_MAX
 from raftreg.wording import listed
 from raftreg_cli.config.draft import Draft, Json

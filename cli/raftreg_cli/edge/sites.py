@@ -195,6 +195,8 @@ async def _warnings(call: Call, site: plan.Site) -> AsyncIterator[str]:
         close = get_close_matches(fold(site.service), known, n=1)
         meant = f" If you meant {close[0]}, repeat this with it and --replace." if close else ""
         yield f"No instance of {site.service} is registered.{meant}"
+    if any(each.service.kind == "" for each in await call.client.health.service(site.edge)):
+        yield f"A service is also named {site.edge}. It may call whatever the edge may call."
     if not await _running(call, site.edge, Read()):
         start = (
             "`sudo systemctl enable --now raftreg-edge` or `raftreg edge run`"

@@ -91,12 +91,14 @@ async def add(
         plan.add(draft, wanted, await _rows(call, name))
         return draft
 
-    draft = await editing.write_draft(call, planned, author_headers)
-    try:
-        await _register(call, wanted)
-    except RaftregError:
-        click.echo(f"{name} is listed, but may lack its instance: repeat the command.", err=True)
-        raise
+    async def register() -> None:
+        try:
+            await _register(call, wanted)
+        except RaftregError as error:
+            error.message += f". {name} is listed, but may lack its instance: repeat the command"
+            raise
+
+    draft = await editing.write_draft(call, planned, author_headers, register)
     draft.warnings += warnings
     data = {"Name": name, "URL": str(wanted.target), "Callers": plan.callers_of(draft, name)}
     editing.show_draft(call, draft, data, f"{name} goes to {wanted.target}.")
@@ -113,6 +115,8 @@ async def remove(call: Call, name: str, author_headers: Mapping[str, str]) -> No
     completes an interrupted run.
     """
     name = fold(service_name(name, "NAME"))
+    # Hidden rows would look like missing ones, and the instance would outlast its entry.
+    await _require_catalog_write(call, name)
 
     async def planned() -> Draft:
         draft = Draft(await editing.entries_of(call, plan.ENTRY, (SERVICE_INTENTIONS, name)))
@@ -136,7 +140,7 @@ async def list_(call: Call, read: Read) -> None:
     """List the outside services, with their health and the services that may call them."""
     entry = await editing.entry_of(call, *plan.ENTRY, read)
     services = [each for each in entry.get("Services", ()) if each["Name"] != WILDCARD]
-    found = [await _described(call, each, read) for each in services]
+    found = [await described(call, each, read) for each in services]
     rows = [
         (
             each["Name"],
@@ -151,7 +155,8 @@ async def list_(call: Call, read: Read) -> None:
     call.show(found, columns(("NAME", "URL", "STATUS", "CALLERS", "TRUST"), rows, empty))
 
 
-async def _described(call: Call, linked: Json, read: Read) -> Json:
+async def described(call: Call, linked: Json, read: Read) -> Json:
+    """Return URLs, health and callers of a listed service."""
     name = linked["Name"]
     draft = Draft({key: await editing.entry_of(call, *key, read) for key in editing.keys_of(name)})
     rows = await call.get(f"/v1/health/service/{segment(name)}", **read.params())
@@ -218,8 +223,6 @@ async def _register(call: Call, wanted: plan.Wanted) -> None:
 async def _deregister(call: Call, name: str) -> bool:
     """Remove the instance, and its node unless that has others. False if there is no such node."""
     node = NODE_PREFIX + name
-    # Hidden rows would look like missing ones, and the instance would outlast its entry.
-    await _require_catalog_write(call, name)
     found = await call.get(f"/v1/catalog/node/{segment(node)}")
     if not found or plan.has_agent(found["Node"]):
         return False

@@ -214,17 +214,19 @@ def remove(draft: Draft, name: str, rows: Sequence[Json]) -> None:
         Conflict: Another instance would then be called without TLS and intentions.
     """
     entry = draft.body(*ENTRY)
-    kept = [each for each in entry.get("Services", ()) if fold(each["Name"]) != name]
-    if len(kept) == len(entry.get("Services", ())):
-        return
-    for row in rows:
-        if not is_own(name, row) and not has_agent(row["Node"]):
-            command = shlex.join(["--node", row["Node"]["Node"], row["Service"]["ID"]])
+    own = [each for each in entry.get("Services", ()) if fold(each["Name"]) == name]
+    has_tls = any(map(wants_tls, own))
+    for row in rows if own else ():
+        if not is_own(name, row) and (has_tls or not has_agent(row["Node"])):
+            node, id_ = row["Node"]["Node"], row["Service"]["ID"]
+            words = [id_] if has_agent(row["Node"]) else ["--node", node, id_]
             raise Conflict(
-                f"{name} has another instance, which would then be called without TLS and "
-                f"intentions: run `raftreg services deregister {command}` first"
+                f"{name} has another instance, on {node}, which would then get calls unchecked: "
+                f"run `raftreg services deregister {shlex.join(words)}` first"
+                f"{', on that host' if has_agent(row['Node']) else ''}"
             )
-    entry["Services"] = kept
+    if own:
+        entry["Services"] = [each for each in entry["Services"] if each not in own]
     if entry == {"Services": []}:
         entry.clear()
     draft.revoke(name, _MARK)

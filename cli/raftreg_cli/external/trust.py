@@ -2,31 +2,25 @@
 
 from __future__ import annotations
 
-import ssl
+import os
 from pathlib import Path
 
+from raftreg.config.certificates import client_context
 from raftreg.errors import InvalidRequest
 
 
 def examine(path: str) -> list[str]:
-    """Return warnings about a file that callers' hosts need, and this host may have.
+    """Load a file as the proxies of callers do. Return a warning if this host can't read it.
 
     Raises:
-        InvalidRequest: The path is relative, or the file here has no certificate.
+        InvalidRequest: The path is relative, or names no regular file.
+        ConfigurationError: The file has no certificate.
     """
-    file = Path(path)
-    if not file.is_absolute():
+    if not Path(path).is_absolute():
         raise InvalidRequest("--trust needs an absolute path: the proxies of callers read the file")
-    try:
-        if file.exists() and not file.is_file():
-            raise InvalidRequest(f"--trust: {path} is not a file")
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.load_verify_locations(cafile=path)
-    except ssl.SSLError:
-        raise InvalidRequest(
-            f"--trust: {path} has no certificate in PEM form (ASCII, -----BEGIN CERTIFICATE-----). "
-            "`openssl x509 -inform der -in FILE` converts a binary one"
-        ) from None
-    except OSError as error:
-        return [f"{path} can't be read here ({error.strerror}). Each caller's host needs it."]
+    if not os.access(path, os.R_OK):
+        return [f"{path} can't be read on this host. The proxy of each caller needs it."]
+    if not Path(path).is_file():
+        raise InvalidRequest(f"--trust: {path} is not a regular file")
+    client_context(ca_file=path)
     return []

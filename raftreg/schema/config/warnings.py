@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from types import MappingProxyType
 from typing import Any, Final
 
+from raftreg.core.config.entries import INGRESS_GATEWAY, TERMINATING_GATEWAY
+from raftreg.errors import InvalidRequest
+from raftreg.schema.config.body import config_entry
+from raftreg.schema.config.gateway_warnings import of_ingress, of_terminating
 from raftreg.schema.fields import fold
 
-_NO_GATEWAY: Final = "there are no gateways: run a sidecar for the program at the edge"
+_OF_GATEWAYS: Final[Mapping[str, Callable[[str, Any], Iterator[str]]]] = MappingProxyType(
+    {INGRESS_GATEWAY: of_ingress, TERMINATING_GATEWAY: of_terminating}
+)
 #: Kinds that are stored and validated only, with the reason.
 _KINDS: Final[Mapping[str, str]] = MappingProxyType(
     {
-        "ingress-gateway": _NO_GATEWAY,
-        "api-gateway": _NO_GATEWAY,
-        "terminating-gateway": "register external services; sidecars call them without TLS",
+        "api-gateway": "there are no gateways of this kind; use `raftreg edge add`",
         "exported-services": "there are no peers",
         "sameness-group": "there are no peers",
         "jwt-provider": "tokens are not validated; intentions that require one always deny",
@@ -55,6 +60,10 @@ def config_warnings(entry: Mapping[str, Any]) -> Iterator[str]:
     if kind in _KINDS:
         why = f": {_KINDS[kind]}" if _KINDS[kind] else ""
         yield f"{kind} is stored, but has no effect on requests{why}."
+    if kind in _OF_GATEWAYS:
+        with suppress(InvalidRequest):  # a newer server has accepted it
+            read = config_entry(dict(entry), is_new=False)
+            yield from _OF_GATEWAYS[kind](read.name, read.body)
     if kind in _WITH_FIELDS:
         yield from _fields(kind, named)
     spaces = {name for each in named.values() for name in _spaces(each)}

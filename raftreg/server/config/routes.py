@@ -46,7 +46,7 @@ _ENTRY = AnyOf(tuple(KINDS.values()))
 
 def log_ineffective(entry: ConfigEntry) -> None:
     """Log the settings of an entry that have no effect. `raftreg config write` prints them."""
-    for sentence in config_warnings({**entry.body, "Kind": entry.kind}):
+    for sentence in config_warnings({**entry.body, "Kind": entry.kind, "Name": entry.name}):
         _log.warning("config_entry_without_effect", name=entry.name, reason=sentence)
 
 

@@ -8,6 +8,7 @@ from raftreg.http.access.denials import Denial, encode_report
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.server.access import reports as access_reports
 from tests.server.access_rig import MANAGEMENT, by, token, turn_on
+from tests.support.waiting import eventually
 
 
 def denial(name="a", last_ms=1, **fields):
@@ -120,3 +121,15 @@ async def test_audit_mode_does_not_open_the_switch(api, mode):
 async def test_without_access_control_there_is_nothing_to_switch(api):
     assert (await switch(api, "enforce"))[0] == 401
     assert (await api.ask("GET", "/v1/acl/denials"))[0] == 401
+
+
+async def test_agents_without_gateways_are_reported_without_access_control(api, monkeypatch):
+    reports, sent = api.server.access_reports, []
+
+    async def send(report):
+        sent.append(report.without_gateways)
+
+    monkeypatch.setattr(reports, "send", send)
+    with reports.followed_without_gateways("host-7"):
+        await eventually(lambda: sent == [("host-7",)])
+    await eventually(lambda: sent[-1] == ())

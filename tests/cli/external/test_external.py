@@ -1,0 +1,257 @@
+"""`raftreg external add`, `list` and `remove`, and the commands that point to them."""
+
+import itertools
+import socket
+import ssl
+
+import pytest
+
+from raftreg.client.api import RegistryClient
+from raftreg.core.access.records import Mode
+from raftreg.errors import InvalidRequest, NoLeader
+from raftreg.mesh import outside
+from raftreg.schema.view_frames import DECIDES, KNOWS_GATEWAYS
+from raftreg.tls.own_certificates import HTTPS_CA, new_authority
+from raftreg_cli.external import plan
+from tests.cli.access.test_commands import Shell
+from tests.cli.mesh_shell import sh  # noqa: F401
+from tests.server.access_rig import MANAGEMENT, by, token, turn_on
+from tests.support.waiting import eventually
+
+# ruff: noqa: F811
+HTTP = ("external", "add", "pay", "http://api.pay.example", "--allow", "api")
+HTTPS = ("external", "add", "pay", "https://api.pay.example", "--allow", "api")
+REMOVE = ("external", "remove", "pay")
+AGENTLESS = {"external-node": "true"}
+
+
+def instance(sh):
+    return sh.api.machine.state.catalog.service("external-pay", "pay")
+
+
+def check(sh):
+    return sh.api.machine.state.catalog.check("external-pay", "service:pay")
+
+
+def linked(sh):
+    return outside.listed_services(sh.api.machine.state.config).get("pay")
+
+
+@pytest.mark.parametrize(
+    ("url", "target"),
+    [
+        ("HTTPS://API.Pay.example./", ("https", "api.pay.example", 443)),
+        ("http://bücher.example:81", ("http", "xn--bcher-kva.example", 81)),
+        ("tcp://[::1]:5432", ("tcp", "::1", 5432)),
+    ],
+)
+def test_urls(url, target):
+    assert plan.target_of(url) == plan.Target(*target)
+
+
+@pytest.mark.parametrize(
+    ("url", "cause"),
+    [
+        ("postgres://app:SECRET@db.example:5432/shop", "password"),
+        ("https://app:SEC/RET@pay.example", "password"),
+        ("https://app:SECRET", "invalid host or port"),
+        ("https://pay.example/SECRET", "path"),
+        ("https://pay.example?key=SECRET", "query"),
+        ("tcp://db.example", "needs a port"),
+        ("tcp://db.example:65536", "invalid host or port"),
+        ("http://db.example:0", "port 0"),
+        ("db.example:5432", "must begin with tcp://"),
+        ("redis://db.example:6379", "must begin with tcp://"),
+        ("https://", "must begin"),
+        ("https://pay\n.example", "control character"),
+        ("https://*.pay.example", "does not fit"),
+    ],
+)
+def test_wrong_urls_name_their_cause_but_no_secret(url, cause):
+    with pytest.raises(InvalidRequest, match=cause) as raised:
+        plan.target_of(url)
+    assert "SEC" not in raised.value.message
+
+
+async def test_an_https_api(sh):
+    await sh.ok("intention", "create", "--deny", "*", "*")
+    ran = await sh.ok("external", "add", "Pay", *HTTPS[3:])
+    assert (ran.out.startswith("pay goes to https://api.pay.example. "), ran.err) == (True, "")
+    row, entries = instance(sh), sh.api.machine.state.config
+    assert (row.address, row.port, row.meta) == ("api.pay.example", 443, {"raftreg-tls": "true"})
+    assert await sh.api.json("GET", "/v1/health/connect/pay?passing")
+    assert (linked(sh)["SNI"], entries.protocol("pay")) == ("api.pay.example", "http")
+    assert outside.is_listed_instance(entries, check(sh).node, check(sh).service_id)
+    rows = (await sh.ok("external", "list")).out.splitlines()
+    assert rows[1].split() == ["pay", "https://api.pay.example", "passing", "api", "-"]
+    assert (await sh.row(*REMOVE))["Removed"]
+    assert set(sh.entries()) == {("service-intentions", "*"), ("service-defaults", "pay")}
+    assert "external-pay" not in sh.api.machine.state.catalog.nodes
+    assert not (await sh.row(*REMOVE))["Removed"]
+
+
+async def test_other_callers_are_named(sh):
+    assert "Every service may call pay" in (await sh.ok(*HTTPS)).err
+    await sh.ok("intention", "create", "--deny", "*", "*")
+    assert "No service may call db" in (await sh.ok("external", "add", "db", "tcp://db:1")).err
+    await sh.ok("external", "add", "db", "tcp://db:1", "--allow", "*")
+    await sh.ok("intention", "check", "anybody", "db")
+    await sh.ok("intention", "create", "--deny", "web", "pay")
+    assert "web => pay denies" in await sh.refused(*HTTPS, "--allow", "web")
+
+
+@pytest.mark.parametrize(("before", "words"), [((), HTTPS), (HTTP, HTTPS), (HTTPS, REMOVE)])
+async def test_every_interruption_is_safe_and_repeating_completes(sh, monkeypatch, before, words):
+    request, left = RegistryClient.request, [-1]
+
+    async def failing(self, method, *args, **options):
+        left[0] -= method == "PUT"
+        if left[0] == 0 and method == "PUT":
+            raise NoLeader("no leader")
+        return await request(self, method, *args, **options)
+
+    monkeypatch.setattr(RegistryClient, "request", failing)
+    for writes in itertools.count(1):
+        await sh.ok(*REMOVE)
+        if before:
+            await sh.ok(*before)
+        left[0] = writes
+        ran = await sh.run(*words)
+        left[0] = -1
+        if row := instance(sh):
+            assert (linked(sh) is not None, sh.sources("pay")) == (True, {"api": "allow"})
+            assert row.port == 80 or (linked(sh)["SNI"] and row.meta)
+        await sh.ok(*words)
+        if words == REMOVE:
+            assert (instance(sh), linked(sh), sh.sources("pay")) == (None, None, {})
+        else:
+            assert (instance(sh).port, check(sh).definition["TCP"]) == (443, "api.pay.example:443")
+        if ran.code == 0:
+            break
+    assert writes > 2
+
+
+async def test_tls_ends_only_by_remove(sh):
+    await sh.ok(*HTTPS)
+    assert "external remove pay" in await sh.refused(*HTTP)
+    assert "external remove pay" in await sh.refused("external", "add", "pay", "tcp://pay:443")
+    await sh.ok("config", "delete", "terminating-gateway", "external")
+    assert "external remove pay" in await sh.refused(*HTTP)
+    await sh.ok(*REMOVE)
+    await sh.ok("external", "add", "pay", "tcp://pay:443")
+    assert sh.api.machine.state.config.protocol("pay") == "tcp"
+
+
+async def test_names_in_use(sh):
+    await sh.register("Pay")
+    assert "instance on n1" in await sh.refused(*HTTPS)
+    await sh.register("other", "external-db")
+    assert "host of the cluster" in await sh.refused("external", "add", "db", "tcp://db:1")
+    await sh.ok("external", "remove", "db")
+    assert "external-db" in sh.api.machine.state.catalog.nodes
+
+
+@pytest.mark.parametrize("meta", [AGENTLESS, {}])
+async def test_remove_leaves_no_instance_without_tls(sh, meta):
+    await sh.ok(*HTTPS)
+    await sh.register("pay", "second", meta)
+    assert "another instance, on second" in await sh.refused(*REMOVE)
+
+
+async def test_options_keep_their_values_while_the_url_is_the_same(sh, tmp_path):
+    url, file = "https://api.pay.example/health", str(tmp_path / "absent.pem")
+    ran = await sh.ok(*HTTPS, "--trust", file, "--check-http", url)
+    assert "absent.pem can't be read on this host" in ran.err
+    first = check(sh)
+    await sh.ok(*HTTPS, "--allow", "web")
+    assert (linked(sh)["CAFile"], check(sh), first.definition["HTTP"]) == (file, first, url)
+    await sh.ok(*HTTPS, "--no-check")
+    await sh.ok(*HTTPS)
+    assert (await sh.row("external", "list"))[0]["Status"] == "unchecked"
+    await sh.ok("external", "add", "pay", "https://new.pay.example")
+    assert linked(sh) == {"Name": "pay", "SNI": "new.pay.example"}
+    assert check(sh).definition["TCP"] == "new.pay.example:443"
+
+
+async def test_trusted_files(sh, tmp_path):
+    pem = new_authority()[HTTPS_CA].decode()
+    file = tmp_path / "ca.pem"
+    trust = (*HTTPS, "--trust", str(file))
+    for content in (b"", b"text", ssl.PEM_cert_to_DER_cert(pem)):
+        file.write_bytes(content)
+        assert "can't use the CA certificate" in await sh.refused(*trust)
+    assert "absolute path" in await sh.refused(*HTTPS, "--trust", "ca.pem")
+    assert "not a regular file" in await sh.refused(*HTTPS, "--trust", str(tmp_path))
+    assert "needs an https" in await sh.refused(*HTTP, "--trust", str(file))
+    for encoding in ("ascii", "utf-8-sig", "utf-16"):
+        file.write_bytes(pem.replace("\n", "\r\n").encode(encoding))
+        assert "ca.pem" not in (await sh.ok(*trust)).err
+
+
+async def test_https_waits_for_old_agents(sh):
+    async with RegistryClient([sh.api.url]) as client:
+        view, new = "/v1/internal/view", {DECIDES: "0", KNOWS_GATEWAYS: ""}
+        async with client.stream(view, params=new):
+            async with client.stream(view, params={DECIDES: "0"}):
+                assert "0.5 on all agents: upgrade 127.0.0.1" in await sh.refused(*HTTPS)
+                await sh.ok(*HTTP)
+
+            async def is_gone():
+                return not (await sh.api.json("GET", "/v1/internal/config/versions"))["OldAgents"]
+
+            await eventually(is_gone)
+            await sh.ok(*HTTPS)
+
+
+async def test_missing_permissions_are_found_before_the_first_write(sh):
+    await turn_on(sh.api)
+    rules = {
+        "mesh": 'mesh = "write"',
+        "node": 'node_prefix "" { policy = "write" }',
+        "service": 'service_prefix "" { policy = "write" intentions = "write" }',
+    }
+    reads = 'service_prefix "" { policy = "read" intentions = "read" }'
+    tokens = {}
+    for lack in (*rules, ""):
+        own = rules | {lack: reads if lack == "service" else ""}
+        tokens[lack] = await token(sh.api, "\n".join(own.values()), f"without-{lack}")
+    for words in (HTTPS, REMOVE):
+        for lack in rules:
+            sh.env["CONSUL_HTTP_TOKEN"] = tokens[lack]
+            assert f"{lack}:write" in await sh.refused(*words)
+        sh.env["CONSUL_HTTP_TOKEN"] = tokens[""]
+        await sh.ok(*words)
+    await sh.api.json("PUT", "/v1/acl/mode", json={"Mode": Mode.AUDIT.value}, **by(MANAGEMENT))
+    sh.env["CONSUL_HTTP_TOKEN"] = tokens["node"]
+    await sh.ok(*HTTPS)
+
+
+async def test_other_commands_point_here(sh):
+    await sh.ok("intention", "create", "--deny", "*", "*")
+    await sh.register("db", "external-db", AGENTLESS)
+    denied = ("intention", "check", "web", "db")
+    assert "raftreg external add db URL" in await sh.refused(*denied)
+    await sh.ok("external", "add", "db", "tcp://db:1")
+    assert await sh.refused(*denied) == "Error: web may not call db\n"
+    advice = "`raftreg external remove db`"
+    assert advice in await sh.refused("forget", "external-db")
+    assert advice in (await sh.ok("services", "deregister", "--node", "external-db", "db")).out
+
+
+async def test_the_status_follows_the_service(dev, tmp_path):
+    shell = Shell(dev.http, tmp_path)
+
+    async def status():
+        return (await shell.row("external", "list"))[0]["Status"]
+
+    async def is_critical():
+        return await status() == "critical"
+
+    with socket.socket() as dead:
+        dead.bind(("127.0.0.1", 0))
+        add = ("external", "add", "db", f"tcp://127.0.0.1:{dead.getsockname()[1]}")
+        await shell.row(*add)
+        await eventually(is_critical)
+        await shell.row(*add)
+        assert await status() == "critical"
+    assert "external remove db" in (await shell.run("services", "deregister", "db")).out
