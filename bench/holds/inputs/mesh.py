@@ -59,7 +59,7 @@ def _entries(size: Size) -> Iterator[Request]:
     versions = "GET /v1/mesh/config/proxy-defaults/global/versions"
     yield Request(versions)
     yield Request(f"{versions}/{{revision}}")
-    yield Request("GET /v1/internal/config/versions")
+    yield Request("GET /v1/mesh/versions")
     yield Request("GET /v1/mesh/config/warnings?revision={revision}")
     yield Request("PUT /v1/mesh/config/proxy-defaults/global/restore?revision={revision}")
     names = [f"svc-{n}" for n in range(OPERATIONS_MAX)]

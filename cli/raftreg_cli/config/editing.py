@@ -45,10 +45,15 @@ def keys_of(service: str) -> tuple[Key, ...]:
     return *own, (PROXY_DEFAULTS, GLOBAL), (SERVICE_INTENTIONS, WILDCARD)
 
 
-async def require_new_servers(call: Call) -> Versions:
-    """Raise `Conflict` unless all servers send the entries of gateways to agents."""
-    response = await call.client.request("GET", VERSIONS_PATH, accept=(200, 404))
-    found = response.json(Versions) if response.status == 200 else Versions(levels.FIRST)
+async def versions(call: Call, **writes: str) -> Versions:
+    """Return the versions. Raises `Forbidden` without write on a `node` or `service`."""
+    response = await call.client.request("GET", VERSIONS_PATH, params=writes, accept=(200, 404))
+    return response.json(Versions) if response.status == 200 else Versions(levels.FIRST)
+
+
+async def require_new_servers(call: Call, **writes: str) -> Versions:
+    """Return `versions`. Raises `Conflict` unless all servers send gateway entries to agents."""
+    found = await versions(call, **writes)
     if found.feature_level < levels.GATEWAYS:
         raise Conflict(
             "this needs raftreg 0.5 on all servers: upgrade them, and remove feature_level_max "

@@ -12,7 +12,7 @@ from raftreg.core.changes import fold
 from raftreg.core.config.chain import is_http
 from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entries import SERVICE_INTENTIONS
-from raftreg.errors import Conflict, Forbidden, RaftregError
+from raftreg.errors import Conflict, RaftregError
 from raftreg.mesh.outside import NODE_PREFIX
 from raftreg.wording import listed
 from raftreg_cli.author import with_author
@@ -116,7 +116,7 @@ async def remove(call: Call, name: str, author_headers: Mapping[str, str]) -> No
     """
     name = fold(service_name(name, "NAME"))
     # Hidden rows would look like missing ones, and the instance would outlast its entry.
-    await _require_catalog_write(call, name)
+    await editing.versions(call, node=NODE_PREFIX + name, service=name)
 
     async def planned() -> Draft:
         draft = Draft(await editing.entries_of(call, plan.ENTRY, (SERVICE_INTENTIONS, name)))
@@ -180,34 +180,13 @@ async def _rows(call: Call, name: str) -> list[Json]:
 
 async def _require_possible(call: Call, wanted: plan.Wanted) -> None:
     """Raise the errors that would otherwise follow the first write, or that no write has."""
-    old = (await editing.require_new_servers(call)).old_agents
+    node = NODE_PREFIX + wanted.name
+    old = (await editing.require_new_servers(call, node=node, service=wanted.name)).old_agents
     if old and wanted.target.scheme == "https":
         raise Conflict(f"https needs raftreg 0.5 on all agents: upgrade {listed(old)}")
-    await _require_catalog_write(call, wanted.name)
-    node = NODE_PREFIX + wanted.name
     found = await call.get(f"/v1/catalog/node/{segment(node)}")
     if found and plan.has_agent(found["Node"]):
         raise Conflict(f"the node {node} is a host of the cluster: use another NAME")
-
-
-async def _require_catalog_write(call: Call, name: str) -> None:
-    needs = [
-        {"Resource": resource, "Segment": named, "Access": "write"}
-        for resource, named in (("node", NODE_PREFIX + name), ("service", name))
-    ]
-    # 401: access control is off.
-    asked = await call.client.request(
-        "POST", "/v1/internal/acl/authorize", json=needs, accept=(200, 401)
-    )
-    for each in asked.json() if asked.status == 200 else ():
-        if not each["Allow"] and not await _only_audits(call):
-            lack = f'{each["Resource"]}:write on "{each["Segment"]}"'
-            raise Forbidden(f"Permission denied: the token lacks {lack}; nothing was written")
-
-
-async def _only_audits(call: Call) -> bool:
-    response = await call.client.request("GET", "/v1/acl/mode", accept=(200, 403))
-    return response.status == 200 and response.json()["Mode"] == "audit"
 
 
 async def _register(call: Call, wanted: plan.Wanted) -> None:

@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-VERSIONS_PATH: Final = "/v1/internal/config/versions"
+VERSIONS_PATH: Final = "/v1/mesh/versions"
 
 
 class Versions(msgspec.Struct, frozen=True, rename="pascal"):

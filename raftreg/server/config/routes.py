@@ -13,10 +13,10 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import ConfigDelete, ConfigSet
 from raftreg.core.config.entries import KINDS
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
-from raftreg.http.operation import DATACENTER, AnyOf, Param, Unsigned, operation, undocumented
+from raftreg.http.operation import DATACENTER, AnyOf, Param, Unsigned, operation
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
-from raftreg.http.request_options import query_of
+from raftreg.http.request_options import options_of, query_of
 from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.model import ConfigEntry
 from raftreg.schema import json
@@ -165,10 +165,25 @@ class ConfigEntries(Endpoints):
         answer = b"{}" if cas is None else TRUE if outcome.result else FALSE
         return Reply(answer, head=write_head(outcome))
 
-    @undocumented(needs=Need(Resource.MESH, Level.WRITE))
+    @operation(
+        "Shows whether all processes know edges and outside services",
+        tag="mesh",
+        needs=Need(Resource.MESH, Level.WRITE),
+        about="Not in Consul. `raftreg edge add` and `raftreg external` ask before their first "
+        "write. `OldAgents` are the nodes of connected agents before version 0.5.",
+        query=(
+            DATACENTER,
+            Param("node", "also require write on this node"),
+            Param("service", "also require write on this service"),
+        ),
+        answer=Versions,
+    )
     async def versions(self, request: web.Request) -> Reply:
         """Return the feature level, and the agents that apply no entries of gateways."""
-        del request
+        for resource in (Resource.NODE, Resource.SERVICE):
+            if name := query_of(request).get(resource.value):
+                authorization_of(request).require(resource, name, Level.WRITE)
+        await self._context.reads.ready(options_of(request))
         known = await self._context.access_reports.known()
         return Reply(json.dumps(Versions(self._context.reads.state.level, known.without_gateways)))
 

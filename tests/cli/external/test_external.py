@@ -197,7 +197,7 @@ async def test_https_waits_for_old_agents(sh):
                 await sh.ok(*HTTP)
 
             async def is_gone():
-                return not (await sh.api.json("GET", "/v1/internal/config/versions"))["OldAgents"]
+                return not (await sh.api.json("GET", "/v1/mesh/versions"))["OldAgents"]
 
             await eventually(is_gone)
             await sh.ok(*HTTPS)

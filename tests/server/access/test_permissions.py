@@ -270,7 +270,7 @@ TRIES = {
     ],
     "PUT /v1/connect/ca/trust-domain": [Try("/v1/connect/ca/trust-domain", 'operator = "write"')],
     "PUT /v1/internal/connect/sign": [Try("/v1/internal/connect/sign", service("write"))],
-    "GET /v1/internal/config/versions": [Try("/v1/internal/config/versions", 'mesh = "write"')],
+    "GET /v1/mesh/versions": [Try("/v1/mesh/versions", 'mesh = "write"')],
     "GET /v1/mesh/findings": [Try("/v1/mesh/findings", SEES_WEB, '"web"')],
     "PUT /v1/mesh/chaos": [
         Try(
