@@ -17,9 +17,12 @@ _OF_CHECKS: Final = ("check_critical", "check_warning")
 
 
 async def service_problems(
-    client: RegistryClient, service: str, hosts: Iterable[str]
+    client: RegistryClient, service: str, hosts: Iterable[str], related: Iterable[str]
 ) -> ProblemListJson | None:
-    """Return the problems of a service and its hosts, without checks; None without a list."""
+    """Return the problems of a service and its hosts, without checks; None without a list.
+
+    The result also has those of the `related` services: its edges, or the services behind it.
+    """
     subject = f"service {service}".lower()
     whole = own = await cluster_problems(client)
     if whole is not None and (whole.omitted or not whole.complete):  # it may be cut
@@ -27,6 +30,7 @@ async def service_problems(
     if whole is None or own is None:
         return None
     subjects = {f"host {host}".lower() for host in hosts}
+    subjects |= {f"service {name}".lower() for name in related} - {subject}
     rows = [each for each in own.problems if each.subject.lower() == subject]
     rows += (each for each in whole.problems if each.subject.lower() in subjects)
     kept = tuple(each for each in rows if each.code not in _OF_CHECKS)

@@ -11,11 +11,12 @@ import msgspec
 from raftreg.client.access.remedies import with_sudo
 from raftreg.client.history.records import Actor, InstanceState, Why
 from raftreg.client.options import Consistency, Read
-from raftreg.errors import NotFound
+from raftreg.errors import NotFound, RaftregError
 from raftreg.wording import counted
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.commands.lookup import unknown_service
 from raftreg_cli.history import reading
+from raftreg_cli.history.gateways import Gateways, gateways_of
 from raftreg_cli.history.service_problems import doubt_of, problem_lines, service_problems
 from raftreg_cli.output import columns, plain_lines, printable
 from raftreg_cli.status.host import host_report
@@ -36,23 +37,32 @@ async def why(call: Call, service: str, read: Read) -> None:
     """Explain why instances of SERVICE are not in discovery, since when, and by whom.
 
     Also shows the problems of the service and of its hosts, instances and addresses that were
-    removed in the last day, and this host's refused registrations. Exit code 4 for an unknown
-    service, and 1 if the history has a gap; problems do not change it. With --datacenter,
-    problems and actors are not shown.
+    removed in the last day, and this host's refused registrations. It names the sites of an
+    edge or of a service behind it, and URL, check and callers of an outside service. Exit code 4
+    for an unknown service, and 1 if the history has a gap; problems do not change it. With
+    --datacenter, only instances are shown, without actors.
     """
     if not service:
         raise click.UsageError("SERVICE is empty")
     found = await reading.from_any_server(call.client.history.why, service, read=read)
     refusals, listed, doubt = [], None, "The problems of another datacenter are not shown."
+    gateways = Gateways()
     if not call.client.datacenter:
+        try:
+            gateways = await gateways_of(call, service)
+        except RaftregError as error:
+            reading.note(f"Edges and outside services are not shown: {error.message}")
+        related = {name for each in gateways.sites for name in (each.edge, each.service)}
         hosts = (each.node for each in found.instances if each.state != "removed")
         refusals = await _refusals(call)
-        listed = await service_problems(call.client, service, hosts)
+        listed = await service_problems(call.client, service, hosts, related)
         doubt = doubt_of(listed)
     problems = [each for each in (listed.problems if listed else ()) if str(each) not in refusals]
     refused, told = _shown(call, refusals), _shown(call, problem_lines(problems))
+    told = [*map(printable, gateways.lines()), *told]
     if found.instances:
         more = {"Refused": refused, "Problems": problems, "ProblemsComplete": not doubt}
+        more |= gateways.json()
         call.show(msgspec.to_builtins(found) | more, "\n".join((*_lines(found), *told, *refused)))
     if doubt:
         reading.note(doubt)
