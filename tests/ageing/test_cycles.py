@@ -20,6 +20,7 @@ import aiohttp
 import dns.message
 import pytest
 import structlog
+from msgspec.structs import replace
 
 from raftreg.client import RegistryClient, TlsOptions
 from raftreg.client.transport.aiohttp_connector import tcp_connector
@@ -27,6 +28,8 @@ from raftreg.clock import SystemClock
 from raftreg.config import AgentSettings, HttpLimits, ServerSettings
 from raftreg.config.acl import AccessSettings, AclTokens
 from raftreg.config.dns import DnsSettings
+from raftreg.dataplane.client import MeshClient
+from raftreg.dataplane.client.local import local_config
 from raftreg.dataplane.edge.app import Edge
 from raftreg.dataplane.edge.settings import EdgeSettings
 from raftreg.dataplane.sidecar.app import Sidecar
@@ -34,6 +37,7 @@ from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.errors import RaftregError
 from raftreg.http import link
 from raftreg.http.fastpath import https
+from raftreg.mesh.outside import Outside
 from raftreg.raft.storage import real_disk
 from raftreg_agent.process.main import run_agent
 from raftreg_cli.kubernetes.api import Kubernetes
@@ -337,6 +341,14 @@ async def mesh_client(site: Site) -> None:
     assert await together(attempt(client.get(f"http://{name}/"), 1) for name in others)
 
 
+async def outside_services(site: Site) -> None:
+    upstreams = {f"s{port}": [f"{HOST}:{port}"] for port in site.faulty["http"]}
+    config = local_config("web", upstreams)
+    config = replace(config, outside=dict.fromkeys(config.endpoints, Outside()))
+    client = await site.stack.enter_async_context(MeshClient("web", config=config))
+    assert await together(attempt(client.get(f"http://{name}/"), 1) for name in upstreams)
+
+
 async def kubernetes(site: Site) -> None:
     session = aiohttp.ClientSession(connector=tcp_connector(ssl=site.tls))
     api = Kubernetes(await site.stack.enter_async_context(session), None)
@@ -357,7 +369,7 @@ async def between_processes(site: Site) -> None:
 
 SCENARIOS = (
     *(http_and_links, failed_handshakes, dns_and_recursors, probes, sidecars),
-    *(python_client, mesh_client, kubernetes, between_processes),
+    *(python_client, mesh_client, outside_services, kubernetes, between_processes),
 )
 
 

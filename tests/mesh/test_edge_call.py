@@ -12,7 +12,7 @@ from raftreg.clock import ManualClock
 from raftreg.core.config.intentions import Intention
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.mesh.call_machine import CallMachine
-from raftreg.mesh.events import BreakerChanged, Ejected, Event
+from raftreg.mesh.events import BreakerChanged, Ejected, Event, VersionCalled
 from raftreg.mesh.proxy_config import Endpoint
 from raftreg.mesh.steps import Done, Refusal, Send
 from raftreg.mesh.types import Call, Failure, Outcome, Reason
@@ -101,6 +101,21 @@ def test_a_failing_instance_is_ejected() -> None:
         machine = edge.begin()
         edge.end(machine, Outcome(status=503) if machine.step.instance.key == "n/1" else OK)
     assert [each.ejection.key for each in edge.told(Ejected)] == ["n/1"]
+
+
+def test_a_rollout_counts_the_errors_of_a_canary_whose_customers_are_sticky() -> None:
+    splits = [
+        {"Weight": 50, "Service": service, "Raftreg": {"Leg": leg}}
+        for service, leg in (("api", "old"), ("cart", "new"))
+    ]
+    splitter = ConfigEntry(kind="service-splitter", name="api", body={"Splits": splits})
+    edge = Edge(splitter, api={**ONCE, "Sticky": [{"Field": "source_ip"}]})
+    for number in [*range(50)] * 2:
+        machine = edge.begin(f"192.0.2.{number}")
+        edge.end(machine, Outcome(status=500) if machine.step.target.service == "cart" else OK)
+    results = [(each.version.value, each.outcome.failed) for each in edge.told(VersionCalled)]
+    assert set(results) == {("old", False), ("new", True)}
+    assert results[:50] == results[50:]
 
 
 def test_ipv6_customers_are_limited_by_network_unless_they_are_named() -> None:

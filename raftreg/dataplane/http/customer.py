@@ -24,9 +24,10 @@ _UNBELIEVED: Final = (
     rb"x-(?:raftreg-[\w.\x2d]*+|envoy-[\w.\x2d]*+|forwarded-for|(?:real|client|cluster-client)-ip)"
     rb"|grpc-timeout|forwarded|(?:true-)?client-ip"
 ).replace(b"-", rb"[-_.]")
-#: Matches only valid lines. Others stay, so that the parser refuses the request.
+#: Matches only valid lines. Others stay, so that the parser refuses the request. The test of the
+#: first letter saves time.
 _CLAIMS: Final = re.compile(
-    rb"\r\n(?i:x-forwarded-for:(%b)|(?:%b):%b)(?=\r\n)"
+    rb"\r\n(?=[CcFfGgTtXx])(?i:x-forwarded-for:(%b)|(?:%b):%b)(?=\r\n)"
     % (_VALUE := rb"[\t -~\x80-\xff]*+", _UNBELIEVED, _VALUE)
 )
 _OF_MESH: Final = re.compile(rb"\n(?i:x-raftreg-|x-envoy-|via: 1\.1 raftreg\r)[^\n]*+")

@@ -395,6 +395,11 @@ class DownstreamConnection(asyncio.Protocol):
 
     # -- called by the proxy -------------------------------------------------------------------
 
+    @property
+    def is_tunnel(self) -> bool:
+        """Whether the transport was handed over to a tunnel."""
+        return self.transport.get_protocol() is not self
+
     def upstream_available(self) -> None:
         """Continue a request that waited for its upstream."""
         if self.active is not None:

@@ -174,17 +174,20 @@ class HttpProxy:
         """Abort tunnels of callers that are no longer allowed: a tunnel has no later requests."""
         intentions = service.config.intentions
         for connection in list(self._connections):
-            tunnel = connection.transport.get_protocol() is not connection
             inbound = connection.policy.mesh is self._engine.inbound
             caller = connection.source, connection.datacenter
-            if tunnel and inbound and intentions and intentions.shut_out(*caller):
+            if connection.is_tunnel and inbound and intentions and intentions.shut_out(*caller):
                 connection.abort()
 
     def sweep(self) -> None:
-        """Close expired connections to instances, and abandon the calls of dead clients."""
+        """Close expired connections to instances, and abandon the calls of dead clients.
+
+        `long_connections` checks the clients of tunnels.
+        """
         self.pools.sweep(self.now())
         for connection in list(self._connections):
-            if connection.active is not None and is_dead(connection.transport):
+            is_calling = connection.active is not None and not connection.is_tunnel
+            if is_calling and is_dead(connection.transport):
                 connection.abort()
 
     def retire(self) -> None:
@@ -196,7 +199,7 @@ class HttpProxy:
     def end_tunnels(self) -> None:
         """Abort all tunnels, such as WebSockets, which `drain` would wait for."""
         for connection in list(self._connections):
-            if connection.transport.get_protocol() is not connection:
+            if connection.is_tunnel:
                 connection.abort()
 
     async def drain(self, timeout_s: float) -> None:

@@ -104,6 +104,9 @@ async def test_claims_of_a_customer_are_removed() -> None:
         "Forwarded: for=192.0.2.1",
         "X-Real-IP: 192.0.2.1",
         "True-Client-IP: 192.0.2.1",
+        "Client-IP: 192.0.2.1",
+        "X-Client-IP: 192.0.2.1",
+        "X-Cluster-Client-IP: 192.0.2.1",
         "X_Forwarded_For: 192.0.2.1",
         "X.Forwarded.For: 192.0.2.1",
         "X-Forwarded-For: 192.0.2.1",
@@ -111,8 +114,9 @@ async def test_claims_of_a_customer_are_removed() -> None:
     real = ("X-Forwarded-Proto: https", "X-Forwarded-For: 203.0.113.7, 10.0.0.2")
     async with edge(echo, sidecar={}) as front:
         _, plain = await front.ask(get("/", *real))
-        _, seen = await front.ask(get("/", *claims, *real))
-        assert seen == plain
+        for spell in (str, str.lower, str.upper):
+            _, seen = await front.ask(get("/", *map(spell, claims), *real))
+            assert seen == plain
         assert field(seen, "x-forwarded-for") == "203.0.113.7, 127.0.0.1"
         assert (field(seen, "host"), field(seen, "x-forwarded-proto")) == ("shop.test", "https")
         assert front.log[-1].peer == "203.0.113.7"
