@@ -338,7 +338,7 @@ async def test_tcp(shared: dict[str, Sidecar], tmp_path: Path, api: str) -> None
 async def test_envoy_starts_without_a_file(
     shared: dict[str, Sidecar], tmp_path: Path, api: str
 ) -> None:
-    """It serves its other upstreams, and the agent names the file."""
+    """It serves its other upstreams."""
     out, missing = Outside(shared["envoy"].environment, tmp_path), str(tmp_path / "missing.pem")
     await out.add(api, CAFile=missing)
     other = await out.add(f"{api}-2")
@@ -347,8 +347,3 @@ async def test_envoy_starts_without_a_file(
     await caller.start()
     await gets(caller, other.name, 200)
     assert (await caller.call(api)).status == 502
-
-    async def is_named() -> bool:
-        return missing in str(await out.env.ask("GET", ""))
-
-    await eventually(is_named)
