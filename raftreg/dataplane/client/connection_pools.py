@@ -82,7 +82,7 @@ class TargetPool:
             connector=connector,
             cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(total=None, sock_connect=target.connect_timeout_s),
-            middlewares=(_only_once,),
+            middlewares=(_without_retry, *([_without_redirect] if target.outside else ())),
             max_line_size=HEAD_BYTES_MAX,
             max_field_size=HEAD_BYTES_MAX,
         )
@@ -250,22 +250,31 @@ class _IdentityCheck(aiohttp.Fingerprint):
             raise
 
 
-async def _only_once(
+async def _without_retry(
     request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
 ) -> aiohttp.ClientResponse:
-    """Send a request without aiohttp's own retry or redirect, as the mesh decides where it goes.
+    """Send a request without aiohttp's own retry, as the mesh decides on retries.
 
     aiohttp repeats an idempotent request once after `ClientOSError` or `ServerDisconnectedError`.
-    So both are raised as `ConnectionBroken`. It has no option against the redirect of a WebSocket,
-    so that is raised as a refused handshake.
+    So both are raised as `ConnectionBroken`.
     """
     try:
-        response = await send(request)
+        return await send(request)
     except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
         raise
     except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
         text = getattr(error, "strerror", "") or str(error)
         raise ConnectionBroken(text or "the instance closed the connection") from error
+
+
+async def _without_redirect(
+    request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
+    """Raise the redirect of a WebSocket as a refused handshake; aiohttp has no option for that.
+
+    It could carry the secrets for an outside service to another peer.
+    """
+    response = await send(request)
     if 300 <= response.status < 400 and "sec-websocket-key" in request.headers:
         response.close()
         raise aiohttp.WSServerHandshakeError(
