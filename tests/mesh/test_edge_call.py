@@ -109,7 +109,7 @@ def test_a_rollout_counts_the_errors_of_a_canary_whose_customers_are_sticky() ->
         for service, leg in (("api", "old"), ("cart", "new"))
     ]
     splitter = ConfigEntry(kind="service-splitter", name="api", body={"Splits": splits})
-    edge = Edge(splitter, api={**ONCE, "Sticky": [{"Field": "source_ip"}]})
+    edge = Edge(splitter, api={**ONCE, "Sticky": [{"Field": "source-ip"}]})
     for number in [*range(50)] * 2:
         machine = edge.begin(f"192.0.2.{number}")
         edge.end(machine, Outcome(status=500) if machine.step.target.service == "cart" else OK)

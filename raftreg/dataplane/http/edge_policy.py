@@ -137,6 +137,10 @@ class EdgeRelay(RequestRelay):
         status = 503 if why else 200
         self._write_local(status, "", why, empty_head(status, downstream.date()), b"")
 
+    def _is_reported(self, status: int) -> bool:
+        """Leave out passing readiness checks, of which front proxies send several a second."""
+        return status != 200 or self._line.path != READY_PATH
+
     def _write_error(self, status: int, reason: str, detail: str, head: bytes, body: bytes) -> None:
         del body
         self._write_local(status, reason, detail, bare_error(head), b"")

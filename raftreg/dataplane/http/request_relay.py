@@ -613,8 +613,13 @@ class RequestRelay:
         """
         self._phase = _OVER
         observer = self._downstream.policy.observer
-        if observer.looks:
+        if observer.looks and self._is_reported(status):
             observer.ended(self._exchange(status, reason, detail, sent_bytes))
+
+    def _is_reported(self, status: int) -> bool:
+        """Tell whether the observer gets a request that ended with a status."""
+        del status
+        return True
 
     def _exchange(self, status: int, reason: str, detail: str, sent_bytes: int) -> Exchange:
         downstream, machine, upload = self._downstream, self._machine, self._upload

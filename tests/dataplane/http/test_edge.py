@@ -62,6 +62,7 @@ async def test_readiness_under_any_host() -> None:
                 head, body = await front.ask(request)
                 assert (status_of(head), body) == (status, b"")
                 assert b"node-7" not in head
+        assert [(each.status, each.detail) for each in front.log] == [(503, front.not_ready)] * 3
 
 
 @pytest.mark.parametrize(
