@@ -17,24 +17,34 @@ _ANSWER_S: Final = 5.0
 
 async def warn_of_write(call: Call, response: Response) -> None:
     """Print the warnings about the write that has this response."""
+    warn(await warnings_of_write(call, response))
+
+
+async def warnings_of_write(call: Call, response: Response) -> list[str]:
+    """Return the sentences of `warn_of_write`."""
     params = {"revision": response.headers.get("X-Consul-Index", "0")}
-    await _warn(call, "GET", "/v1/mesh/config/warnings", params=params)
+    return await _asked(call, "GET", "/v1/mesh/config/warnings", params=params)
 
 
 async def warn_of_trial(call: Call, operations: Sequence[Mapping[str, Any]]) -> None:
     """Print the warnings about a batch that is not written."""
     params = {"dry-run": "", "warnings": ""}
-    await _warn(call, "PUT", "/v1/mesh/config", params=params, json={"Operations": operations})
+    body = {"Operations": operations}
+    warn(await _asked(call, "PUT", "/v1/mesh/config", params=params, json=body))
 
 
-async def _warn(call: Call, method: str, path: str, **options: Any) -> None:
+def warn(lines: Sequence[str]) -> None:
+    """Print sentences as warnings."""
+    for line in lines:
+        click.echo(printable(f"Warning: {line}"), err=True)
+
+
+async def _asked(call: Call, method: str, path: str, **options: Any) -> list[str]:
     try:
         response = await call.client.request(
             method, path, accept=(200, 404), deadline_s=_ANSWER_S, repeat_s=0.0, **options
         )
         # Servers of 0.4 know neither the route nor the field.
-        lines = response.json().get("Warnings", ()) if response.status == 200 else ()
+        return list(response.json().get("Warnings", ())) if response.status == 200 else []
     except RaftregError as error:
-        lines = [f"It is unknown whether this change cuts off calls: {error.message}"]
-    for line in lines:
-        click.echo(printable(f"Warning: {line}"), err=True)
+        return [f"It is unknown whether this change cuts off calls: {error.message}"]

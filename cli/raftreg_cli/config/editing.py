@@ -7,8 +7,6 @@ from collections.abc import Awaitable, Callable, Mapping
 from random import SystemRandom
 from typing import Final
 
-import click
-
 from raftreg.client.options import Read, segment
 from raftreg.core import levels
 from raftreg.core.config.entries import PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_INTENTIONS
@@ -18,7 +16,7 @@ from raftreg.errors import Conflict
 from raftreg.schema.config.versions import VERSIONS_PATH, Versions
 from raftreg_cli.call import Call
 from raftreg_cli.config.batch import send
-from raftreg_cli.config.cut_calls import warn_of_write
+from raftreg_cli.config.cut_calls import warn, warnings_of_write
 from raftreg_cli.config.draft import Draft, Json
 from raftreg_cli.output import printable
 
@@ -83,7 +81,7 @@ async def write_draft(
         if then is not None:
             await then()
         if response is not None:
-            await warn_of_write(call, response)
+            draft.warnings += await warnings_of_write(call, response)
         return draft
     raise Conflict("other writers keep changing the entries: repeat the command")
 
@@ -91,5 +89,4 @@ async def write_draft(
 def show_draft(call: Call, draft: Draft, data: Json, result: str) -> None:
     """Print the result with the edits, and then the warnings."""
     call.show({**data, "Changes": draft.done}, printable(" ".join([result, *draft.done]).lstrip()))
-    for line in draft.warnings:
-        click.echo(printable(f"Warning: {line}"), err=True)
+    warn(draft.warnings)

@@ -77,7 +77,8 @@ async def add(
 
     draft = await editing.write_draft(call, planned, author_headers)
     with suppress(RaftregError):  # the site is written
-        async for line in _warnings(call, site):
+        is_reported = any(line.startswith(f"Calls from {name} ") for line in draft.warnings)
+        async for line in _warnings(call, site, is_reported=is_reported):
             draft.warnings.append(line)
     at = f" at port {site.port}" if site.host and site.port != EDGE_PORT else ""
     result = f"{site.host or f'Port {site.port}'}{at} goes to {site.service}."
@@ -187,14 +188,18 @@ async def _running(call: Call, edge: str, read: Read) -> list[str]:
     ]
 
 
-async def _warnings(call: Call, site: plan.Site) -> AsyncIterator[str]:
-    """Describe what keeps the requests of a new site from their service."""
+async def _warnings(call: Call, site: plan.Site, *, is_reported: bool) -> AsyncIterator[str]:
+    """Describe what keeps the requests of a new site from their service.
+
+    With `is_reported`, the servers have named the failing calls, as they do for a running edge.
+    """
     targets = await _targets(call, site.service)
     known = [fold(name) for name in await call.get("/v1/catalog/services")]
     if not any(fold(each) in known for each in targets):
         close = get_close_matches(fold(site.service), known, n=1)
         meant = f" If you meant {close[0]}, repeat this with it and --replace." if close else ""
-        yield f"No instance of {site.service} is registered.{meant}"
+        if close or not is_reported:
+            yield f"No instance of {site.service} is registered.{meant}"
     if any(each.service.kind == "" for each in await call.client.health.service(site.edge)):
         yield f"A service is also named {site.edge}. It may call whatever the edge may call."
     if not await _running(call, site.edge, Read()):
@@ -204,7 +209,7 @@ async def _warnings(call: Call, site: plan.Site) -> AsyncIterator[str]:
             else f"`raftreg edge run --name {site.edge}`"
         )
         yield f"No edge runs yet. Start it on the host of the front proxy: {start}."
-    for other in (each for each in targets if fold(each) != fold(site.service)):
+    for other in (each for each in targets if fold(each) != fold(site.service) and not is_reported):
         draft = Draft(await editing.entries_of(call, *editing.keys_of(other)))
         if [each.action for each in draft.covering(site.edge, other)[:1]] == ["deny"]:
             yield (
