@@ -26,7 +26,7 @@ TEXTS = [
     *HARNESS,
     *TESTS,
     *DOCUMENTS,
-    *(file for file in (ROOT / "deploy").rglob("*") if file.suffix not in {".md", ".key", ""}),
+    *(f for f in ROOT.glob("deploy/**/*") if f.is_file() and f.suffix not in {".md", ".key", ""}),
     ROOT / "Makefile",
     ROOT / "pyproject.toml",
 ]
