@@ -44,7 +44,7 @@ PEBBLE = {
 #: The differences from the page: the ACME server, and a rollout that is quick on a busy machine.
 CHANGES = {
     "print caddy": "print caddy --acme-url https://acme.example:14000/dir",
-    "--steps 10/50": "--steps 10/50 --step-min 3s --warm-up 1s --errors 10% --latency 1000%",
+    "--steps 10/50": "--steps 25/50 --step-min 3s --warm-up 1s --errors 10% --latency 1000%",
 }
 
 
@@ -101,6 +101,12 @@ class Outside:
         assert {line[:8].strip() for line in results} == {"GET 200", "POST 200"}, (event, results)
 
 
+def add_names(host):
+    """Stand in for DNS, until the host boots again."""
+    with host.path("/etc/hosts").open("a") as names:
+        names.write(NAMES)
+
+
 async def set_up(cluster):
     """Make what the page expects: the cluster, the outside services, Caddy and Prometheus."""
     find("caddy"), find("pebble"), find("prometheus")
@@ -113,8 +119,7 @@ async def set_up(cluster):
 
     def prepare(each):
         shutil.copytree(ROOT / "deploy", each.home / "deploy")
-        with each.path("/etc/hosts").open("a") as names:
-            names.write(NAMES)
+        add_names(each)
         with each.path("/etc/ssl/certs/ca-certificates.crt").open("a") as roots:
             roots.write((host.home / "ca.pem").read_text())
 
@@ -144,6 +149,7 @@ def copy_unit(host, package):
 
 
 async def good_canary(cluster):
+    """Let the rollout take its own steps up to 100 %."""
     server = cluster["server-1"]
     *start, verdict, first, second = steps("A canary")
     await cluster.follow(start)
@@ -235,9 +241,14 @@ async def test_customers_notice_nothing_but_a_bad_canary(cluster):
         await asyncio.gather(*(each.power_off() for each in cluster.servers))
         for each in cluster.agents:
             await each.until("raftreg status; echo code $?", "code 6")
-    async with outside.no_request_fails("their return"):
-        await asyncio.gather(*(each.boot() for each in cluster.servers))
+    async with outside.no_request_fails("a restart of the edge without servers"):
+        await host.run("sudo systemctl restart raftreg-edge")
+    async with outside.no_request_fails("the servers' return", "Back"):
+        for each in cluster.servers:
+            await each.boot()
+            add_names(each)
         await server.until("sudo raftreg status", "All is well.")
+        await server.run("sudo raftreg kv put app/web/banner Back")
 
     payments = [json.loads(line) for line in outside.record("payments")]
     assert {status for status, _ in payments} == {200, 503}
@@ -246,7 +257,10 @@ async def test_customers_notice_nothing_but_a_bad_canary(cluster):
     assert sent == {"host", "accept-encoding", "content-length", "idempotency-key"}
     ask = "curl -fsS 127.0.0.1:9090/api/v1/query --data-urlencode query='{}'".format
     await host.until(ask('count(up{job="raftreg"} == 1)'), '"5"')
+    for service in ("web", "api", "pay"):
+        calls = f'raftreg_mesh_requests_total{{direction="outbound", destination="{service}"}} > 0'
+        await host.until(ask(calls), f'"destination":"{service}"')
     await host.until("curl -fsS 127.0.0.1:9090/api/v1/rules", "RaftregProblem")
 
     await host.run("sudo systemctl stop raftreg-edge")
-    assert "edge" in await server.until("sudo raftreg status; echo code $?", "code 1")
+    await server.until("! sudo raftreg status", "The edge 'edge' has no healthy instance")
