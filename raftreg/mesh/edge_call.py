@@ -6,6 +6,7 @@ Customers choose the path, and how fast they read. So these calls differ from ot
   only a route's `RequestTimeout` is sent as one.
 * Breakers count only requests that no instance began (`blame`).
 * The edge applies rate limits by address, as only the edge knows the customer's address.
+  It also keeps one address from taking all places (`customer_shares`).
 """
 
 from __future__ import annotations
@@ -23,15 +24,18 @@ from raftreg.core.datacenters.directory import LOCAL
 from raftreg.mesh.blame import of_customer
 from raftreg.mesh.call_machine import CallMachine
 from raftreg.mesh.deadline import caller_limit_s
+from raftreg.mesh.events import Result
 from raftreg.mesh.resilience.adaptive import Sample
+from raftreg.mesh.resilience.customer_shares import COUNTED_FROM
 from raftreg.mesh.resilience.rate_limit import RateLimit
 from raftreg.mesh.steps import Send, Step
 from raftreg.mesh.target import Assignment, TargetState
 from raftreg.mesh.types import Call, Outcome, Reason
-from raftreg.mesh.upstream import Upstream
+from raftreg.mesh.upstream import Leg, Upstream
 
 #: One IPv6 customer has all addresses of a network with this prefix length.
 _PREFIX_BITS: Final = 64
+_TOO_MANY: Final = "this address has too many open requests"
 
 
 class EdgeCall(CallMachine):
@@ -43,7 +47,7 @@ class EdgeCall(CallMachine):
         return 0.0 if limit.settings.by is By.ADDRESS else super()._rate_wait_s(limit, now_s)
 
     def _route(self, now_s: float) -> Step | None:
-        if self._leg is None:  # not a fallback
+        if is_first := self._leg is None:  # not a fallback
             self._whole_s = math.inf  # deadline of the call with the body of its response
             self._counted: tuple[str, ...] = ()  # services whose rate limit has counted the call
         if (refused := super()._route(now_s)) is not None:
@@ -54,10 +58,23 @@ class EdgeCall(CallMachine):
         if leg.routed.timeout_s or left_s < math.inf:
             left_s = min(left_s, leg.routed.timeout_s or math.inf)
             self._whole_s = min(self._whole_s, now_s + left_s)
+        if is_first and leg.states[0].in_flight >= COUNTED_FROM and not self._has_share(leg):
+            return self._refuse(Reason.RATE_LIMIT, now_s, retry_after_s=1.0, detail=_TOO_MANY)
         if not self._environment.customer_limits:
             return None
         service = self._upstream.config.routes.service
         return self._limit(service, now_s) or self._limit(leg.states[0].target.service, now_s)
+
+    def _has_share(self, leg: Leg) -> bool:
+        if self._call.source_datacenter:  # at the called sidecar, the address is the edge's
+            return True
+        customer = _customer(self._call.source_address)
+        return self._environment.customers.enter(self, customer, leg.states[0].bulkhead)
+
+    def _end(self, result: Result, reason: Reason | None, status: int, now_s: float) -> None:
+        if self._environment.customers.calls:
+            self._environment.customers.leave(self)
+        super()._end(result, reason, status, now_s)
 
     def _send(self, state: TargetState, now_s: float) -> Step:
         limits = self._environment.customer_limits
@@ -73,8 +90,7 @@ class EdgeCall(CallMachine):
             return None
         self._counted += (service,)
         if ":" in call.source_address and call.source_address not in limit.settings.rates:
-            network = IPv6Network((call.source_address, _PREFIX_BITS), strict=False)
-            call = replace(call, source_address=f"{network.network_address}/{_PREFIX_BITS}")
+            call = replace(call, source_address=_customer(call.source_address))
         if not (wait_s := limit.take(call, now_s)):
             return None
         self._leave_bulkhead(Sample.IGNORED, now_s)
@@ -82,6 +98,13 @@ class EdgeCall(CallMachine):
 
     def _blamed(self, outcome: Outcome, assignment: Assignment, *, uploading: bool) -> Outcome:
         return of_customer(super()._blamed(outcome, assignment, uploading=uploading))
+
+
+def _customer(address: str) -> str:
+    """Return an IPv4 address as it is, and the network of an IPv6 address."""
+    if ":" not in address:
+        return address
+    return str(IPv6Network((address, _PREFIX_BITS), strict=False))
 
 
 def by_caller(edges: Collection[str]) -> Callable[..., CallMachine]:

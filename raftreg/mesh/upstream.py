@@ -16,6 +16,7 @@ from raftreg.core.config.entries.mesh_settings import (
 from raftreg.mesh.events import Event
 from raftreg.mesh.intention import Intentions
 from raftreg.mesh.resilience.budget import RetryBudget
+from raftreg.mesh.resilience.customer_shares import CustomerShares
 from raftreg.mesh.resilience.fallback import Fallback, upstream_name
 from raftreg.mesh.resilience.fault import Faults
 from raftreg.mesh.resilience.rate_limit import RateLimit
@@ -94,11 +95,13 @@ class Environment(msgspec.Struct, frozen=True):
         rng: Source of random numbers.
         sink: Called with each event.
         customer_limits: Buckets for `MeshTable.customer_limits`; changed with the configuration.
+        customers: At an edge, the open calls of its customers.
     """
 
     rng: Randomness
     sink: Callable[[Event], None]
     customer_limits: dict[str, RateLimit] = {}
+    customers: CustomerShares = msgspec.field(default_factory=CustomerShares)
 
 
 class Generation:

@@ -161,3 +161,18 @@ def test_a_sidecar_exempts_only_local_edges(source: str, datacenter: str, is_exe
     call = Call(method="GET", source=source, source_datacenter=datacenter, source_address="::1")
     first, second = (engine.inbound.begin("api", call, 1.0).step for _ in range(2))
     assert (isinstance(first, Send), isinstance(second, Send)) == (True, is_exempt)
+
+
+@pytest.mark.parametrize(("status", "taken"), [(None, 768), (101, 6144)])
+def test_one_address_leaves_places_for_the_other_customers(status, taken):
+    edge, held = Edge(), []
+    while isinstance((machine := edge.begin(f"2001:db8::{len(held):x}")).step, Send):
+        held.append(machine)
+        if status:
+            machine.finished(Outcome(status=status), edge.now_s)
+    assert (len(held), machine.step.status) == (taken, 429)
+    other = edge.begin()
+    assert isinstance(other.step, Send)
+    for machine in (*held, other):
+        machine.abandon(edge.now_s)
+    assert not edge.engine.outbound._environment.customers._counts
