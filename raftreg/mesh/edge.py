@@ -13,8 +13,7 @@ from typing import Final
 import msgspec
 
 from raftreg.core.config.common_rules import WILDCARD
-from raftreg.core.config.entries.gateway_effects import EDGE_MARK as EDGE_MARK
-from raftreg.core.config.entries.gateway_effects import closed_because as closed_because
+from raftreg.core.config.entries.gateway_effects import closed_because
 from raftreg.core.config.entries.gateways import IngressGateway
 
 #: Defaults: name of the entry and of the edge's service, port for requests, and admin port.

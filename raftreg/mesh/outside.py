@@ -24,7 +24,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entries import TERMINATING_GATEWAY
-from raftreg.core.config.entries.gateway_effects import EXTERNAL as EXTERNAL
+from raftreg.core.config.entries.gateway_effects import EXTERNAL
 from raftreg.core.config.entries.gateways import LinkedService, TerminatingGateway
 from raftreg.core.config.entry_table import CHAIN_KINDS, ConfigTable, reference_fields
 from raftreg.core.config.intentions import Intention

@@ -61,8 +61,9 @@ async def test_a_silent_peer_is_a_stalled_handshake(monkeypatch):
 
     monkeypatch.setattr(connections, "_connect", accepted)
     identity = Mock(outgoing=lambda _: ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+    target = Mock(sni="api", outside=None)
     with pytest.raises(TimeoutError) as caught:
-        await connections.connect(asyncio.Protocol(), Mock(), Mock(sni="api"), identity, 0.01)
+        await connections.connect(asyncio.Protocol(), Mock(), target, identity, 0.01)
     assert connections.cause_of(caught.value) is Cause.STALLED
 
 

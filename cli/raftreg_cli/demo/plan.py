@@ -13,8 +13,9 @@ from typing import Any
 import msgspec
 
 from raftreg.config import join_host_port
+from raftreg.core.config.entries.gateway_effects import EDGE_MARK
 from raftreg.errors import ConfigurationError
-from raftreg.mesh.edge import EDGE, EDGE_MARK, EDGE_PORT
+from raftreg.mesh.edge import EDGE, EDGE_PORT
 from raftreg_cli.demo import sample_service
 
 HTTP_PORT_DEFAULT = 8500

@@ -18,9 +18,10 @@ from raftreg.core.changes import fold
 from raftreg.core.config.chain import is_http
 from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entries import TERMINATING_GATEWAY
+from raftreg.core.config.entries.gateway_effects import EXTERNAL
 from raftreg.core.config.intentions import matching_destination
 from raftreg.errors import Conflict, InvalidRequest
-from raftreg.mesh.outside import EXTERNAL, NODE_PREFIX, TLS_MARK, wants_tls
+from raftreg.mesh.outside import NODE_PREFIX, TLS_MARK, wants_tls
 from raftreg.schema.catalog.external_checks import NODE_META
 from raftreg_cli.config.draft import Draft, Json
 from raftreg_cli.config.names import dns_name

@@ -11,8 +11,7 @@ from raftreg.client.options import Consistency, Read
 from raftreg.core.changes import fold
 from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entries import INGRESS_GATEWAY, TERMINATING_GATEWAY
-from raftreg.mesh.edge import EDGE_MARK
-from raftreg.mesh.outside import EXTERNAL
+from raftreg.core.config.entries.gateway_effects import EDGE_MARK, EXTERNAL
 from raftreg.wording import listed
 from raftreg_cli.call import Call
 from raftreg_cli.edge.plan import Site, sites_of

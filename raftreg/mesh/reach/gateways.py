@@ -11,10 +11,11 @@ from typing import Final
 
 from raftreg.core.config.chain import is_http
 from raftreg.core.config.entries import INGRESS_GATEWAY, SERVICE_DEFAULTS
+from raftreg.core.config.entries.gateway_effects import EDGE_MARK, EXTERNAL, closed_because
 from raftreg.core.config.entries.gateways import IngressGateway
 from raftreg.core.config.entry_table import CHAIN_KINDS
 from raftreg.mesh import outside
-from raftreg.mesh.edge import EDGE, EDGE_MARK, closed_because
+from raftreg.mesh.edge import EDGE
 from raftreg.mesh.reach.cuts import Reach
 from raftreg.mesh.reach.texts import outside_remedy
 from raftreg.mesh.reach.upstreams import Upstream, fallbacks, overrides_of, settings_blocks
@@ -23,7 +24,7 @@ from raftreg.problems import SETTLE_S, Found, Problem
 from raftreg.wording import listed
 
 _ALL_NODES: Final = ("node", "")
-_ENTRY: Final = ("service", outside.EXTERNAL)
+_ENTRY: Final = ("service", EXTERNAL)
 
 
 def gateway_problems(reach: Reach) -> Found:

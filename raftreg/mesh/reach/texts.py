@@ -10,8 +10,8 @@ from raftreg.core.catalog.sidecars import is_sidecar
 from raftreg.core.changes import fold
 from raftreg.core.config import intentions
 from raftreg.core.config.entries import SERVICE_DEFAULTS, SERVICE_INTENTIONS, SERVICE_RESOLVER
+from raftreg.core.config.entries.gateway_effects import EXTERNAL
 from raftreg.mesh.advice import STRICT_TEXT
-from raftreg.mesh.outside import EXTERNAL
 from raftreg.mesh.reach.cuts import DENIALS, OF_DATACENTERS, Cut, Gap, Reach
 from raftreg.mesh.reach.endpoints import STRICT
 from raftreg.mesh.reach.supply import Cause

@@ -4,9 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from raftreg.core.commands import Deregister
+from raftreg.core.config.entries.gateway_effects import EDGE_MARK
 from raftreg.mesh.advice import missing
 from raftreg.mesh.chaos.findings import findings
-from raftreg.mesh.edge import EDGE_MARK
 from raftreg.mesh.outside import TLS_MARK
 from raftreg.mesh.proxy_config import Health, outbound_table
 from raftreg.mesh.reach.endpoints import coverage
