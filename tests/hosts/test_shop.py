@@ -184,14 +184,18 @@ async def bad_canary(cluster, outside):
         await asyncio.gather(*(host.run(stop) for host in cluster.agents))
 
 
+def cron_job(host):
+    """Return a command that runs the line of the crontab as cron does."""
+    *_, user, line = host.path("/etc/cron.d/shop").read_text().split(maxsplit=6)
+    return f"sudo -u {user} env -i PATH=/usr/bin:/bin sh -c {shlex.quote(line)}"
+
+
 async def cron_job_runs_once(cluster, outside):
-    """Run the line as cron does; the second host starts when the first has done the job."""
+    """Start the job on the second host when the first has done it."""
     first, second = cluster.agents
-    *_, user, line = first.path("/etc/cron.d/shop").read_text().split(maxsplit=6)
-    job = f"sudo -u {user} env -i PATH=/usr/bin:/bin sh -c {shlex.quote(line)}"
-    await first.start(job)
+    await first.start(cron_job(first))
     await eventually(lambda: "report" in outside.record("database"))
-    assert (await second.attempt(job)).code == 5
+    assert (await second.attempt(cron_job(second))).code == 5
     assert outside.record("database").count("report") == 1
 
 
@@ -241,6 +245,8 @@ async def test_customers_notice_nothing_but_a_bad_canary(cluster):
         await asyncio.gather(*(each.power_off() for each in cluster.servers))
         for each in cluster.agents:
             await each.until("raftreg status; echo code $?", "code 6")
+        assert (await host.attempt(cron_job(host))).code != 0
+        assert outside.record("database").count("report") == 1
     async with outside.no_request_fails("a restart of the edge without servers"):
         await host.run("sudo systemctl restart raftreg-edge")
     async with outside.no_request_fails("the servers' return", "Back"):
