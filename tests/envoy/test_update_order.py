@@ -181,6 +181,21 @@ def test_an_agent_that_is_new_knows_what_envoy_has() -> None:
     assert envoy.has[Kind.ROUTES]["x"]["to"] == ["a", "b"]
 
 
+def test_listeners_stay_open_while_a_new_agent_learns_which_clusters_are_ready() -> None:
+    envoy, wanted = FakeEnvoy(UpdateOrder()), leading({"x": ["a"]})
+    wanted.needs[Kind.LISTENER, "x"] = frozenset("a")
+    at_once(envoy.order.update(wanted, 0.0))
+    envoy.settle()
+    envoy.order = UpdateOrder()
+    assert not envoy.request_all()  # these requests wait for the first configuration
+    at_once(envoy.order.update(wanted, 0.0))
+    assert not envoy.request(Kind.LISTENER)
+    envoy.now_s = CLUSTER_WAIT_S
+    at_once(envoy.order.update(leading({"y": ["a"]}), envoy.now_s))
+    envoy.settle()
+    assert list(envoy.has[Kind.LISTENER]) == ["y"]
+
+
 def test_endpoints_change_alone() -> None:
     """A new instance is told by the endpoints and by nothing else."""
     envoy = FakeEnvoy(UpdateOrder())

@@ -198,8 +198,13 @@ class UpdateOrder:
                 sent.misses -= 1
 
     def _knows_more(self, request: DiscoveryRequest) -> bool:
-        """Return whether Envoy has endpoints of a pending cluster from an earlier agent process."""
+        """Return whether a response would take away what Envoy has from an earlier agent process.
+
+        Those are the endpoints of a pending cluster, and listeners that wait for their clusters.
+        """
         is_inherited = bool(request.version) and (request.kind, request.names) not in self._sent
+        if is_inherited and request.kind is Kind.LISTENER and self._wanted is not None:
+            return self._visible[Kind.LISTENER].keys() != self._wanted[Kind.LISTENER].keys()
         return is_inherited and not self._pending.isdisjoint(request.names)
 
     def due_s(self) -> float:
