@@ -241,6 +241,14 @@ async def test_unusable_file(
     await gets(caller, api, 200)
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+async def test_file_from_windows(caller: Sidecar, out: Outside, api: str, tmp_path, encoding):
+    file = tmp_path / "trusted.pem"
+    file.write_text(out.ca.cert_pem.bytes().decode(), encoding=encoding, newline="\r\n")
+    await out.add(api, CAFile=str(file))
+    await gets(caller, api, 200)
+
+
 async def test_deleted_entry(caller: Sidecar, out: Outside, api: str) -> None:
     server = await out.add(api)
     await gets(caller, api, 200)

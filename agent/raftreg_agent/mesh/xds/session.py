@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -23,10 +21,11 @@ from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.certificates import Roots
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
+from raftreg_agent.mesh.xds.outside_files import file_versions
 from raftreg_agent.mesh.xds.refusal import refusal_reason
 from raftreg_agent.mesh.xds.resources.build import Resources, resources
 from raftreg_agent.mesh.xds.resources.messages import SOURCE
-from raftreg_agent.mesh.xds.resources.outside import FileVersions, files_of
+from raftreg_agent.mesh.xds.resources.outside import FileVersions
 from raftreg_agent.mesh.xds.resources.secrets import Certificates
 from raftreg_agent.mesh.xds.update_order import DiscoveryRequest, DiscoveryResponse, UpdateOrder
 
@@ -219,7 +218,7 @@ class EnvoySession:
 
     async def _next_files(self) -> bool:
         await asyncio.sleep(FILES_S)
-        return await _file_versions(self._config) != self._files
+        return await file_versions(self._config) != self._files
 
     # -- resources -----------------------------------------------------------------------------
 
@@ -232,7 +231,7 @@ class EnvoySession:
         if self._config is None:
             return
         try:
-            self._files = await _file_versions(self._config)
+            self._files = await file_versions(self._config)
             config = with_ports(self._config, self._upstreams)
             wall_s = self._local.wall()
             built = await finish(
@@ -271,22 +270,6 @@ class EnvoySession:
         until_s = self._resources.until_unix_s if self._resources is not None else None
         left_s = math.inf if until_s is None else until_s - self._local.wall()
         return min(self._order.due_s(), self._local.now() + left_s)
-
-
-async def _file_versions(config: ProxyConfig | None) -> FileVersions:
-    """Return the versions of the files for outside services, without those that can't be seen."""
-    called = config.outside.values() if config else ()
-    paths = {path for each in called if each.tls for path in files_of(each.tls)}
-
-    def read() -> FileVersions:
-        found = {}
-        for path in paths:
-            with suppress(OSError, ValueError):
-                status = Path(path).stat()
-                found[path] = (status.st_ino, status.st_ctime_ns, status.st_size)
-        return found
-
-    return await asyncio.to_thread(read) if paths else {}
 
 
 def with_ports(config: ProxyConfig, added: Iterable[LocalUpstream]) -> ProxyConfig:

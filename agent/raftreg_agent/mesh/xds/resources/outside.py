@@ -10,7 +10,7 @@ from __future__ import annotations
 import ipaddress
 import ssl
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftreg.config.addresses import is_address
 from raftreg.mesh.outside import INNER_NAMES, INNER_PREFIXES, OutsideTls
@@ -23,8 +23,15 @@ from raftreg_agent.mesh.xds.resources.messages import FILTERS, Json, digest, typ
 SYSTEM_ROOTS: Final = ssl.get_default_verify_paths().cafile or "/etc/ssl/certs/ca-certificates.crt"
 
 
-#: By path, numbers that change with a file.
-FileVersions = Mapping[str, tuple[int, ...]]
+class FileVersion(NamedTuple):
+    """A file: `stamp` changes with it. `roots` replaces certificates that Envoy could not read."""
+
+    stamp: tuple[int, ...]
+    roots: str = ""
+
+
+#: By path.
+FileVersions = Mapping[str, FileVersion]
 
 
 def files_of(tls: OutsideTls) -> list[str]:
@@ -45,7 +52,7 @@ def with_tls(
         if (tls := outside_tls(target)) is None:
             continue
         name = digest((cluster, target.id, [files.get(path) for path in files_of(tls)]))
-        own = [_trusted(name, tls)]
+        own = [_trusted(name, tls, files.get(tls.ca_file))]
         context: Json = {
             "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
             "validation_context_sds_secret_config": {"name": own[0]["name"], "sds_config": source},
@@ -74,12 +81,12 @@ def tls_match(target: Target) -> Json:
     return {"outside": target.id}
 
 
-def _trusted(version: str, tls: OutsideTls) -> Json:
+def _trusted(version: str, tls: OutsideTls, file: FileVersion | None) -> Json:
     path, kind, wanted = files_of(tls)[0], "DNS", tls.name
     if is_address(wanted):
         kind, wanted = "IP_ADDRESS", str(ipaddress.ip_address(wanted))
     context = {
-        "trusted_ca": {"filename": path},
+        "trusted_ca": {"inline_string": file.roots} if file and file.roots else {"filename": path},
         "match_typed_subject_alt_names": [{"san_type": kind, "matcher": {"exact": wanted}}],
     }
     return {"name": f"{path} for {tls.name} ({version})", "validation_context": context}
