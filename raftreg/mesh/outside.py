@@ -127,10 +127,12 @@ def tls_of(linked: LinkedService) -> OutsideTls | None:
 
 def needs_tls(listed: Mapping[str, LinkedService], catalog: Catalog, service: str) -> bool:
     """Return whether the entry or the mark demands verified TLS for a service."""
-    name = fold(service)
-    if wants_tls(listed.get(name, {})):
-        return True
-    instance = catalog.service(NODE_PREFIX + name, name)
+    return wants_tls(listed.get(fold(service), {})) or is_marked(catalog, service)
+
+
+def is_marked(catalog: Catalog, service: str) -> bool:
+    """Return whether the instance that `raftreg external add` registers has `TLS_MARK`."""
+    instance = catalog.service(NODE_PREFIX + fold(service), fold(service))
     return instance is not None and TLS_MARK in instance.meta
 
 

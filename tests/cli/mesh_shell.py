@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import uuid
 
 import pytest
 from structlog.testing import capture_logs
@@ -42,6 +43,8 @@ class MeshShell(Shell):
     async def register(self, name, node="n1", meta=None, **fields):
         """Register an instance."""
         body = {"Node": node, "Address": "127.0.0.1", "NodeMeta": meta or {}}
+        if meta is None:  # the node of an agent
+            body["ID"] = str(uuid.uuid5(uuid.NAMESPACE_DNS, node))
         service = {"Service": name, "Port": 80, **fields}
         await self.api.json("PUT", "/v1/catalog/register", json=body | {"Service": service})
 

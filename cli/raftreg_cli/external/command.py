@@ -11,7 +11,7 @@ from raftreg.client.options import Read, segment
 from raftreg.core.changes import fold
 from raftreg.core.config.chain import is_http
 from raftreg.core.config.common_rules import WILDCARD
-from raftreg.core.config.entries import SERVICE_INTENTIONS
+from raftreg.core.config.entry_table import CHAIN_KINDS
 from raftreg.errors import Conflict, RaftregError
 from raftreg.mesh.outside import NODE_PREFIX
 from raftreg.wording import listed
@@ -119,7 +119,8 @@ async def remove(call: Call, name: str, author_headers: Mapping[str, str]) -> No
     await editing.versions(call, node=NODE_PREFIX + name, service=name)
 
     async def planned() -> Draft:
-        draft = Draft(await editing.entries_of(call, plan.ENTRY, (SERVICE_INTENTIONS, name)))
+        keys = plan.ENTRY, *editing.keys_of(name), *((kind, name) for kind in CHAIN_KINDS)
+        draft = Draft(await editing.entries_of(call, *keys))
         plan.remove(draft, name, await _rows(call, name))
         return draft
 

@@ -19,9 +19,11 @@ from raftreg.core.config.chain import is_http
 from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entries import TERMINATING_GATEWAY
 from raftreg.core.config.entries.gateway_effects import EXTERNAL
+from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.intentions import matching_destination
 from raftreg.errors import Conflict, InvalidRequest
-from raftreg.mesh.outside import NODE_PREFIX, TLS_MARK, wants_tls
+from raftreg.mesh.outside import NODE_PREFIX, TLS_MARK, diversions, wants_tls
+from raftreg.mesh.reach.upstreams import fallbacks, settings_blocks
 from raftreg.schema.catalog.external_checks import NODE_META
 from raftreg_cli.config.draft import Draft, Json
 from raftreg_cli.config.names import dns_name
@@ -102,8 +104,8 @@ def is_own(name: str, row: Json) -> bool:
 
 
 def has_agent(node: Json) -> bool:
-    """Return whether a node is not marked as external."""
-    return (node.get("Meta") or {}).get(NODE_META) != "true"
+    """Return whether a node has an id, as those of agents do, and is not marked as external."""
+    return bool(node.get("ID")) and (node.get("Meta") or {}).get(NODE_META) != "true"
 
 
 def add(draft: Draft, wanted: Wanted, rows: Sequence[Json]) -> None:
@@ -212,11 +214,13 @@ def remove(draft: Draft, name: str, rows: Sequence[Json]) -> None:
     """Unlist a service, and delete the intentions that `add` has created.
 
     Raises:
-        Conflict: Another instance would then be called without TLS and intentions.
+        Conflict: Another instance or service would then get its calls without TLS and intentions.
     """
     entry = draft.body(*ENTRY)
     own = [each for each in entry.get("Services", ()) if fold(each["Name"]) == name]
     has_tls = any(map(wants_tls, own))
+    if has_tls or any(TLS_MARK in (row["Service"].get("Meta") or {}) for row in rows):
+        _refuse_diversions(draft.table(), name)
     for row in rows if own else ():
         if not is_own(name, row) and (has_tls or not has_agent(row["Node"])):
             node, id_ = row["Node"]["Node"], row["Service"]["ID"]
@@ -231,3 +235,17 @@ def remove(draft: Draft, name: str, rows: Sequence[Json]) -> None:
     if entry == {"Services": []}:
         entry.clear()
     draft.revoke(name, _MARK)
+
+
+def _refuse_diversions(entries: ConfigTable, name: str) -> None:
+    """Raise `Conflict` for entries that only the TLS of a service keeps from taking effect."""
+    if any(fold(service) == name for service in diversions(entries)):
+        what = "its router, splitter or resolver, which leads"
+    elif fallbacks(settings_blocks(entries, name)):
+        what = "the Fallback in its service-defaults or in proxy-defaults, which leads"
+    else:
+        return
+    raise Conflict(
+        f"callers of {name} may still send secrets, and these would follow {what} elsewhere: "
+        "change or delete that first"
+    )

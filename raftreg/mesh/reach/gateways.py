@@ -12,7 +12,7 @@ from typing import Final
 from raftreg.core.config.chain import is_http
 from raftreg.core.config.entries import INGRESS_GATEWAY, SERVICE_DEFAULTS
 from raftreg.core.config.entries.gateway_effects import EDGE_MARK, EXTERNAL, closed_because
-from raftreg.core.config.entries.gateways import IngressGateway
+from raftreg.core.config.entries.gateways import IngressGateway, LinkedService
 from raftreg.core.config.entry_table import CHAIN_KINDS
 from raftreg.mesh import outside
 from raftreg.mesh.edge import EDGE
@@ -39,7 +39,7 @@ def gateway_problems(reach: Reach) -> Found:
         is_edge = row is not None and row.kind == INGRESS_GATEWAY
         yield _without_sites(reach, name) if is_edge else None
     for linked in reach.routing.listed.values():
-        yield _incomplete(reach, linked["Name"])
+        yield _incomplete(reach, linked["Name"]) or _unmarked(reach, linked)
         yield _ignored_fallback(reach, linked["Name"])
     for service in reach.leaking:
         yield _ignored_routing(reach, service)
@@ -149,6 +149,23 @@ def _incomplete(reach: Reach, service: str) -> Problem | None:
         reads=(("service", service), _ENTRY, _ALL_NODES),
         after_s=SETTLE_S,
         effect_of="no_usable_instance",
+    )
+
+
+def _unmarked(reach: Reach, linked: LinkedService) -> Problem | None:
+    service = linked["Name"]
+    if not linked.get("SNI") or outside.is_marked(reach.state.catalog, service):
+        return None
+    return Problem(
+        "outside_unmarked",
+        f"The instance of {service} is not marked as needing TLS. If its entry loses SNI, callers "
+        "send their requests in plaintext.",
+        f"Run `{command('external add', service, 'https://' + linked['SNI'])}`, with its port "
+        "unless that is 443.",
+        warning=True,
+        subject=f"service {service}",
+        reads=(("service", service), _ENTRY, _ALL_NODES),
+        after_s=SETTLE_S,
     )
 
 

@@ -151,11 +151,34 @@ async def test_names_in_use(sh):
     assert "external-db" in sh.api.machine.state.catalog.nodes
 
 
-@pytest.mark.parametrize("meta", [AGENTLESS, {}])
+@pytest.mark.parametrize("meta", [AGENTLESS, None])
 async def test_remove_leaves_no_instance_without_tls(sh, meta):
     await sh.ok(*HTTPS)
     await sh.register("pay", "second", meta)
     assert "another instance, on second" in await sh.refused(*REMOVE)
+
+
+async def test_add_repairs_an_instance_that_was_registered_by_hand(sh):
+    await sh.ok(*HTTPS)
+    await sh.register("pay", "external-pay", {})
+    await sh.ok(*HTTPS)
+    assert outside.is_marked(sh.api.machine.state.catalog, "pay")
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields"),
+    [
+        ("service-resolver", {"Failover": {"*": {"Service": "plain"}}}),
+        ("service-defaults", {"Raftreg": {"Fallback": {"Steps": [{"Service": {"Service": "p"}}]}}}),
+    ],
+)
+async def test_remove_wakes_no_entry_that_leads_elsewhere(sh, kind, fields):
+    await sh.write("proxy-defaults", "global", Config={"protocol": "http"})
+    await sh.ok(*HTTPS)
+    await sh.write(kind, "pay", **fields)
+    assert "may still send secrets" in await sh.refused(*REMOVE)
+    await sh.ok("config", "delete", kind, "pay")
+    await sh.ok(*REMOVE)
 
 
 async def test_options_keep_their_values_while_the_url_is_the_same(sh, tmp_path):

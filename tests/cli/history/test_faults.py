@@ -68,7 +68,7 @@ async def test_why_adds_refused_registrations(run):
     problems = [{"Code": "registration_refused", "Fact": "No."}, {"Code": "other", "Fact": "Disk."}]
     report = says({"Node": "h1", "Server": False, "Complete": True, "Problems": problems})
     why = says({"Instances": []})
-    ran = await run("why web --token=t", why, report, says(""), says({}))
+    ran = await run("why web --token=t", why, says([]), says([]), report, says(""), says({}))
     note, _, error = ran.err.partition("\n")
     assert note.startswith("The list of problems is not available")
     assert (ran.code, error) == (4, "Error: no service 'web' is registered\nOn h1: No.\n")
