@@ -254,6 +254,7 @@ async def test_customers_notice_nothing_but_a_bad_canary(cluster):
             await each.boot()
             add_names(each)
         await server.until("sudo raftreg status", "All is well.")
+        await server.until("sudo raftreg status", "5 of 5 alive")  # no outside service is a host
         await server.run("sudo raftreg kv put app/web/banner Back")
 
     payments = [json.loads(line) for line in outside.record("payments")]

@@ -150,8 +150,12 @@ def _list(draft: Draft, wanted: Wanted, is_marked: bool) -> None:
         services.append({"Name": name})
     for linked in spellings or services[-1:]:
         if target.scheme == "https":
-            if linked.get("SNI", target.host) != target.host:
-                linked.pop("CAFile", None)
+            is_moved = linked.get("SNI", target.host) != target.host
+            if is_moved and (file := linked.pop("CAFile", "")) and not wanted.trust:
+                draft.warnings.append(
+                    f"The new host is verified by the system's roots, no longer by {file}. "
+                    "--trust changes that."
+                )
             linked["SNI"] = target.host
             if wanted.trust:
                 linked["CAFile"] = wanted.trust

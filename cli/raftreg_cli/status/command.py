@@ -20,8 +20,10 @@ from raftreg.comparisons import ages_s
 from raftreg.config.addresses import is_loopback
 from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.errors import NoLeader, RaftregError
+from raftreg.mesh.outside import NODE_PREFIX
 from raftreg.model import CLUSTER_META, KUBERNETES_TIMES, SERF_HEALTH
 from raftreg.problems.json import ProblemListJson
+from raftreg.schema.catalog.external_checks import NODE_META
 from raftreg.server.catalog.problems import FailingCheck, short_output
 from raftreg.server.cluster.members import Member, members_of
 from raftreg_cli.call import Call, with_client
@@ -125,7 +127,7 @@ async def _observe_all(
     leader, nodes, names, critical, warning = (task.result() for task in tasks)
     host, here_s = own_host.result()
     rows = [*_json(critical, []), *_json(warning, [])]
-    hosts = _json(nodes, [])
+    hosts = [row for row in _json(nodes, []) if not _is_outside(row)]
     known = own["Config"]
     ahead_s, clock_of = _clock(host, here_s, leader)
     silent = tuple(row["Node"] for row in rows if row["CheckID"] == SERF_HEALTH)
@@ -181,6 +183,11 @@ async def _datacenters(call: Call) -> tuple[DatacenterJson, ...]:
 
     found: DatacentersJson = response.json(DatacentersJson)
     return found.datacenters
+
+
+def _is_outside(node: Mapping[str, Any]) -> bool:
+    """Return whether a node is that of an outside service, and so no host of the cluster."""
+    return node["Node"].startswith(NODE_PREFIX) and NODE_META in (node.get("Meta") or {})
 
 
 async def _registrars(call: Call, hosts: list[dict[str, Any]]) -> dict[str, float | None]:

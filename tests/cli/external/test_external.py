@@ -191,7 +191,8 @@ async def test_options_keep_their_values_while_the_url_is_the_same(sh, tmp_path)
     await sh.ok(*HTTPS, "--no-check")
     await sh.ok(*HTTPS)
     assert (await sh.row("external", "list"))[0]["Status"] == "unchecked"
-    await sh.ok("external", "add", "pay", "https://new.pay.example")
+    moved = await sh.ok("external", "add", "pay", "https://new.pay.example")
+    assert "no longer by" in moved.err
     assert linked(sh) == {"Name": "pay", "SNI": "new.pay.example"}
     assert check(sh).definition["TCP"] == "new.pay.example:443"
 

@@ -90,6 +90,8 @@ def outbound_listener(
     """
     if upstream.protocol == "tcp":
         filters = [_tcp(specs[0].name, specs[0].tcp_idle_s)]
+        if specs[0].has_outside:  # no check withdraws a dead address of its name
+            filters[0]["typed_config"]["max_connect_attempts"] = 3
     else:
         own = [
             *intentions_filters(inbound=False),
