@@ -14,7 +14,7 @@ from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entries import INGRESS_GATEWAY
 from raftreg.core.config.entries.gateway_effects import EDGE_MARK, closed_because
 from raftreg.errors import Conflict, InvalidRequest
-from raftreg.mesh.edge import EDGE_ADMIN_PORT, canonical_host
+from raftreg.mesh.edge import EDGE_ADMIN_PORT, canonical_host, listeners_of
 from raftreg.mesh.proxy_config import UPSTREAMS_MAX
 from raftreg.wording import listed
 from raftreg_cli.config.draft import Draft, Json
@@ -141,6 +141,13 @@ def remove(draft: Draft, sites: Sequence[Site], needed: Collection[str]) -> None
     for edge in {site.edge for site in sites}:
         if (entry := draft.body(INGRESS_GATEWAY, edge)) == {"Listeners": [], "Meta": _META}:
             entry.clear()
+
+
+def still_served(entry: Json, host: str) -> Iterator[str]:
+    """Describe the listeners that serve a host by a wildcard."""
+    for each in listeners_of(cast("Any", entry)) if host else ():
+        if not each.tcp and host not in each.hosts and (service := each.service(host)):
+            yield f"{host} matches a wildcard at port {each.port}, and so goes to {service}."
 
 
 def _mark(edge: str) -> str:

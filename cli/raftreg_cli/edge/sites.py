@@ -113,7 +113,10 @@ async def remove(
 
     async def planned() -> Draft:
         draft, sites, needed = await _read(call, service_name(name, "--name"), stored, port)
+        if host and not sites:
+            plan.host_of(host)  # a URL must not look like a site that is offline
         plan.remove(draft, sites, needed)
+        draft.warnings += plan.still_served(draft.body(INGRESS_GATEWAY, name), stored)
         return draft
 
     draft = await editing.write_draft(call, planned, author_headers)
@@ -200,6 +203,8 @@ async def _warnings(call: Call, site: plan.Site, *, is_reported: bool) -> AsyncI
         meant = f" If you meant {close[0]}, repeat this with it and --replace." if close else ""
         if close or not is_reported:
             yield f"No instance of {site.service} is registered.{meant}"
+    if line := await _port_warning(call, site):
+        yield line
     if any(each.service.kind == "" for each in await call.client.health.service(site.edge)):
         yield f"A service is also named {site.edge}. It may call whatever the edge may call."
     if not await _running(call, site.edge, Read()):
@@ -216,3 +221,14 @@ async def _warnings(call: Call, site: plan.Site, *, is_reported: bool) -> AsyncI
                 f"The routes of {site.service} lead to {other}, which {site.edge} may not call. To "
                 f"allow it: `raftreg intention create --replace {shlex.join([site.edge, other])}`."
             )
+
+
+async def _port_warning(call: Call, site: plan.Site) -> str:
+    """Describe a port that the front proxy will not reach by itself; "" for the usual one."""
+    if any(e.service.port == site.port for e in await call.client.health.service(site.service)):
+        return (
+            f"{site.service} itself has the port {site.port}. An edge on the same host does not "
+            "open it: --port is that of the edge."
+        )
+    is_usual = not site.host or site.port == EDGE_PORT
+    return "" if is_usual else f"The front proxy must send {site.host} to port {site.port}."

@@ -230,3 +230,16 @@ async def test_old_servers_are_refused(sh):
 async def test_a_missing_service_is_named_once_beside_a_running_edge(sh):
     await sh.register("edge", "front", Kind=GATEWAY)
     assert (await sh.ok(*ADD)).err.lower().count("no instance of web") == 1
+
+
+async def test_remove_does_not_pass_for_done_while_the_site_is_online(sh):
+    await sh.ok("edge", "add", "w.example.com", "web")
+    await sh.ok("edge", "add", "*.example.com", "blog")
+    assert "not a URL" in await sh.refused("edge", "remove", "https://w.example.com")
+    assert "goes to blog" in (await sh.ok("edge", "remove", "w.example.com")).err
+
+
+async def test_add_warns_of_the_services_own_port(sh):
+    await sh.register("web", Port=8080)
+    ran = await sh.ok("edge", "add", "w.example.com", "web", "--port", "8080")
+    assert "web itself has the port 8080" in ran.err
