@@ -35,11 +35,13 @@ class EdgeListener(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", o
         port: TCP port.
         tcp: Whether connections are passed on unread, to the service of the host `*`.
         hosts: Services by `canonical_host`, `*.example.com`, `SERVICE.ingress.*` or `*`.
+        taken_by: Service that is registered with this port on the edge's host; "": none.
     """
 
     port: int
     tcp: bool = False
     hosts: Mapping[str, str] = {}
+    taken_by: str = ""
 
     def service(self, authority: str) -> str:
         """Return the service for the host of a request; "" if there is none.

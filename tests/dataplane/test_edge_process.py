@@ -223,3 +223,26 @@ async def test_readiness_fails_first_and_open_requests_end(env) -> None:
 def test_unsafe_settings_are_refused(settings, message) -> None:
     with pytest.raises(ConfigurationError, match=message):
         EdgeSettings(**settings).trusted()
+
+
+async def test_the_port_of_a_local_service_stays_closed_while_that_restarts(env) -> None:
+    port, theirs = free_port(), free_port()
+    await env.ask("PUT", "/v1/agent/service/register", {"Name": "db", "Port": theirs})
+    await listen(env, http(port, "a.test"), tcp(theirs))
+    edge, _ = start(env)
+    await check(env, edge, "warning", f"port {theirs}: it belongs to the service db")
+    await env.ask("PUT", "/v1/agent/service/deregister/db")
+    await env.ask("PUT", "/v1/agent/service/register", {"Name": "late", "Port": port})
+    await eventually(lambda: [each.taken_by for each in edge.config().edge] == ["late", ""])
+    assert (is_open(port), is_open(theirs)) == (True, False)
+    await listen(env, http(port, "a.test"))
+    await check(env, edge, "passing")
+
+
+async def test_a_bound_edge_also_listens_on_loopback(env, monkeypatch) -> None:
+    monkeypatch.setattr("raftreg.dataplane.edge.app.is_loopback", lambda _: False)
+    port = free_port()
+    await listen(env, http(port, "a.test"))
+    await check(env, start(env, bind="127.0.0.2")[0], "passing")
+    for address in ("127.0.0.1", "127.0.0.2"):
+        assert await status(env, f"{address}:{port}", host="a.test") == 200

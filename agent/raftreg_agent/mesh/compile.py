@@ -263,6 +263,8 @@ class _Compilation:
         topics = [topic for service in self._services for topic in topics_endpoints(service)]
         if sidecar is not None:  # its instance may be registered later, change, or be withdrawn
             topics += [("node", fold(sidecar.node)), ("node-checks", fold(sidecar.node))]
+        if edge:
+            topics.append(("node", fold(context.node.name)))
         return Compiled(
             msgspec.structs.replace(config, revision=revision),
             (*TOPICS_CONFIG, *topics),
@@ -403,7 +405,12 @@ class _Compilation:
         if not self._request.edge:
             return None
         entry = self._entries.body(INGRESS_GATEWAY, self._request.service)
-        return listeners_of(entry) if entry else ()
+        others = (row for row in self._context.own.values() if row.kind != INGRESS_GATEWAY)
+        owners = {row.port: row.name if self._context.shows(row.name) else "?" for row in others}
+        return tuple(
+            msgspec.structs.replace(each, taken_by=owners.get(each.port, ""))
+            for each in (listeners_of(entry) if entry else ())
+        )
 
     def _edges(self) -> tuple[str, ...]:
         """Return the folded names of the edges that have an entry and are registered."""

@@ -16,6 +16,7 @@ from typing import Final
 
 from raftreg.client.liveness.program_check import STOPPING
 from raftreg.clock import Clock
+from raftreg.config.addresses import is_loopback, is_wildcard
 from raftreg.core.config.common_rules import WILDCARD
 from raftreg.dataplane.connections import SocketHandler, protocol_handler
 from raftreg.dataplane.edge.registration import EdgeRegistration
@@ -55,6 +56,10 @@ class Edge(ProxyProcess):
         self._registration = EdgeRegistration(
             self._agent, settings.name, settings.bind, admin_port, self._update
         )
+        is_local = is_loopback(settings.bind) or is_wildcard(settings.bind)
+        self._addresses = (settings.bind,) if is_local else (settings.bind, "127.0.0.1")
+        #: Services whose ports the entry names. These stay closed, also while a service restarts.
+        self._owners: dict[int, str] = {}
         self._logged = ""
         self._refused_s = -math.inf
 
@@ -116,10 +121,18 @@ class Edge(ProxyProcess):
         if self.stopping:
             return
         if not self._not_configured():
-            needed = {
-                (self._settings.bind, each.port): use
+            opened = {each["Port"] for each in self._ports.shown()}
+            self._owners = {
+                each.port: owner
                 for each in self._listeners
-                if (use := _use_of(each))
+                if each.port not in opened
+                if (owner := each.taken_by or self._owners.get(each.port))
+            }
+            needed = {
+                (address, each.port): use
+                for each in self._listeners
+                if (use := _use_of(each)) and each.port not in self._owners
+                for address in self._addresses
             }
             self._ports.update(needed, self._own)
             self._started.set()
@@ -192,6 +205,13 @@ class Edge(ProxyProcess):
             f"the ingress-gateway entry {name!r} is missing, or has no listener that an edge "
             f"opens: run `raftreg edge add HOST SERVICE{option}`"
         )
+
+    def _failed_ports(self) -> str:
+        taken = (
+            f"port {port}: it belongs to the service {owner}; give the edge another --port"
+            for port, owner in self._owners.items()
+        )
+        return "; ".join(filter(None, (*taken, super()._failed_ports())))
 
     def _troubles(self) -> Troubles:
         return Troubles.of(self._registration.refusal, self._failed_ports())
