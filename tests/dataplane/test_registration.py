@@ -126,6 +126,24 @@ async def test_it_registers_itself_and_takes_that_back(client: RegistryClient) -
     assert await registered(client) is None
 
 
+async def test_a_change_during_an_update_is_sent_at_once(
+    client: RegistryClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    update = Registration._update
+
+    async def then_serves(registration: Registration) -> None:
+        await update(registration)
+        if not registration.serving:
+            registration.serving = True
+            registration.look()
+
+    monkeypatch.setattr(Registration, "_update", then_serves)
+    await client.agent.register_service(WEB)
+    async with sidecar(client) as web:
+        monkeypatch.setattr(registrations, "INTERVAL_S", 3600.0)
+        await web.status("passing")
+
+
 @pytest.mark.parametrize("aside", [True, False])
 async def test_its_place_is_kept_for_a_minute_while_its_service_stays(
     server: Server, *, aside: bool

@@ -122,6 +122,7 @@ class Registration:
     async def run(self) -> None:
         """Keep the sidecar registered until cancelled, also when the agent has lost its state."""
         while True:
+            self._due.clear()  # first: a change during the update needs another one
             try:
                 try:
                     await self._find_shared()
@@ -133,7 +134,6 @@ class Registration:
                 only_calls = self.no_service and not self._is_envoy and isinstance(error, NotFound)
                 self.refusal = "" if only_calls or transient(error) else error.message
                 self._log_failure(error)
-            self._due.clear()
             try:
                 async with asyncio.timeout(INTERVAL_S):
                     await self._due.wait()
