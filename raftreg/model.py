@@ -30,6 +30,8 @@ NAME_BYTES_MAX = 1024  #: of names, ids and addresses in the catalog
 TXN_OPERATIONS_MAX = 64  #: accepted by servers of every version
 SERF_HEALTH = "serfHealth"
 SERVER_SERVICE = "consul"  #: service under which the servers register
+#: An outside service `db` is the instance `db` of the node `external-db`.
+OUTSIDE_NODE_PREFIX = "external-"
 #: Each key below has the name of a bridge to Consul, and as its value the time (seconds since 1970)
 #: at which both registries were last equal.
 BRIDGE_TIMES = "raftreg/bridge/.equal/"

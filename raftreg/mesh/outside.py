@@ -29,9 +29,8 @@ from raftreg.core.config.entries.gateways import LinkedService, TerminatingGatew
 from raftreg.core.config.entry_table import CHAIN_KINDS, ConfigTable, reference_fields
 from raftreg.core.config.intentions import Intention
 from raftreg.mesh.intention import Intentions
+from raftreg.model import OUTSIDE_NODE_PREFIX
 
-#: An outside service `db` is the instance `db` of the node `external-db`.
-NODE_PREFIX: Final = "external-"
 #: Key in the metadata of an instance that may only be called with verified TLS.
 TLS_MARK: Final = "raftreg-tls"
 #: Request headers that describe the mesh or its customers. They are not sent to the outside.
@@ -105,7 +104,7 @@ def is_listed_instance(entries: ConfigTable, node: str, service_id: str) -> bool
 
     Servers run its checks even without `external_checks.enabled`: an operator has listed it.
     """
-    return node == NODE_PREFIX + service_id and service_id in listed_services(entries)
+    return node == OUTSIDE_NODE_PREFIX + service_id and service_id in listed_services(entries)
 
 
 def wants_tls(linked: LinkedService) -> bool:
@@ -132,7 +131,7 @@ def needs_tls(listed: Mapping[str, LinkedService], catalog: Catalog, service: st
 
 def is_marked(catalog: Catalog, service: str) -> bool:
     """Return whether the instance that `raftreg external add` registers has `TLS_MARK`."""
-    instance = catalog.service(NODE_PREFIX + fold(service), fold(service))
+    instance = catalog.service(OUTSIDE_NODE_PREFIX + fold(service), fold(service))
     return instance is not None and TLS_MARK in instance.meta
 
 

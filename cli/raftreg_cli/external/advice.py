@@ -8,7 +8,7 @@ from contextlib import suppress
 from raftreg.client.options import Read, segment
 from raftreg.core.changes import fold
 from raftreg.errors import RaftregError
-from raftreg.mesh.outside import NODE_PREFIX
+from raftreg.model import OUTSIDE_NODE_PREFIX
 from raftreg_cli.call import Call
 from raftreg_cli.config.editing import entry_of
 from raftreg_cli.external.plan import ENTRY, has_agent
@@ -16,7 +16,7 @@ from raftreg_cli.external.plan import ENTRY, has_agent
 
 async def removal(call: Call, node: str) -> str:
     """Name the command that removes the node of an outside service; "" for another node."""
-    name = fold(node).removeprefix(NODE_PREFIX)
+    name = fold(node).removeprefix(OUTSIDE_NODE_PREFIX)
     with suppress(RaftregError):
         if name != fold(node) and not call.client.datacenter and await _is_listed(call, name):
             command = f"raftreg external remove {shlex.quote(name)}"

@@ -13,7 +13,7 @@ from raftreg.core.config.chain import is_http
 from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entry_table import CHAIN_KINDS
 from raftreg.errors import Conflict, RaftregError
-from raftreg.mesh.outside import NODE_PREFIX
+from raftreg.model import OUTSIDE_NODE_PREFIX
 from raftreg.wording import listed
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
@@ -116,7 +116,7 @@ async def remove(call: Call, name: str, author_headers: Mapping[str, str]) -> No
     """
     name = fold(service_name(name, "NAME"))
     # Hidden rows would look like missing ones, and the instance would outlast its entry.
-    await editing.versions(call, node=NODE_PREFIX + name, service=name)
+    await editing.versions(call, node=OUTSIDE_NODE_PREFIX + name, service=name)
 
     async def planned() -> Draft:
         keys = plan.ENTRY, *editing.keys_of(name), *((kind, name) for kind in CHAIN_KINDS)
@@ -181,7 +181,7 @@ async def _rows(call: Call, name: str) -> list[Json]:
 
 async def _require_possible(call: Call, wanted: plan.Wanted) -> None:
     """Raise the errors that would otherwise follow the first write, or that no write has."""
-    node = NODE_PREFIX + wanted.name
+    node = OUTSIDE_NODE_PREFIX + wanted.name
     old = (await editing.require_new_servers(call, node=node, service=wanted.name)).old_agents
     if old and wanted.target.scheme == "https":
         raise Conflict(f"https needs raftreg 0.5 on all agents: upgrade {listed(old)}")
@@ -194,7 +194,9 @@ async def _register(call: Call, wanted: plan.Wanted) -> None:
     name = wanted.name
     present = next((row for row in await _rows(call, name) if plan.is_own(name, row)), None)
     if wanted.check is None and present:
-        await call.client.catalog.deregister(NODE_PREFIX + name, check_id=plan.check_id(name))
+        await call.client.catalog.deregister(
+            OUTSIDE_NODE_PREFIX + name, check_id=plan.check_id(name)
+        )
     await call.client.request(
         "PUT", "/v1/catalog/register", json=plan.registration(wanted, present)
     )
@@ -202,7 +204,7 @@ async def _register(call: Call, wanted: plan.Wanted) -> None:
 
 async def _deregister(call: Call, name: str) -> bool:
     """Remove the instance, and its node unless that has others. False if there is no such node."""
-    node = NODE_PREFIX + name
+    node = OUTSIDE_NODE_PREFIX + name
     found = await call.get(f"/v1/catalog/node/{segment(node)}")
     if not found or plan.has_agent(found["Node"]):
         return False

@@ -22,8 +22,9 @@ from raftreg.core.config.entries.gateway_effects import EXTERNAL
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.intentions import matching_destination
 from raftreg.errors import Conflict, InvalidRequest
-from raftreg.mesh.outside import NODE_PREFIX, TLS_MARK, diversions, wants_tls
+from raftreg.mesh.outside import TLS_MARK, diversions, wants_tls
 from raftreg.mesh.reach.upstreams import fallbacks, settings_blocks
+from raftreg.model import OUTSIDE_NODE_PREFIX
 from raftreg.schema.catalog.external_checks import NODE_META
 from raftreg_cli.config.draft import Draft, Json
 from raftreg_cli.config.names import dns_name
@@ -100,7 +101,7 @@ def _parsed(url: str, what: str, schemes: Sequence[str]) -> tuple[SplitResult, T
 
 def is_own(name: str, row: Json) -> bool:
     """Return whether a health entry is the instance that `add` registers."""
-    return (fold(row["Node"]["Node"]), row["Service"]["ID"]) == (NODE_PREFIX + name, name)
+    return (fold(row["Node"]["Node"]), row["Service"]["ID"]) == (OUTSIDE_NODE_PREFIX + name, name)
 
 
 def has_agent(node: Json) -> bool:
@@ -190,7 +191,7 @@ def registration(wanted: Wanted, present: Json | None) -> Json:
     if target.scheme == "https":
         service |= {"Meta": {TLS_MARK: "true"}, "Connect": {"Native": True}}
     body = {
-        "Node": NODE_PREFIX + name,
+        "Node": OUTSIDE_NODE_PREFIX + name,
         "Address": target.host,
         "NodeMeta": {NODE_META: "true"},
         "Service": service,

@@ -20,10 +20,8 @@ from raftreg.comparisons import ages_s
 from raftreg.config.addresses import is_loopback
 from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.errors import NoLeader, RaftregError
-from raftreg.mesh.outside import NODE_PREFIX
-from raftreg.model import CLUSTER_META, KUBERNETES_TIMES, SERF_HEALTH
+from raftreg.model import CLUSTER_META, KUBERNETES_TIMES, OUTSIDE_NODE_PREFIX, SERF_HEALTH
 from raftreg.problems.json import ProblemListJson
-from raftreg.schema.catalog.external_checks import NODE_META
 from raftreg.server.catalog.problems import FailingCheck, short_output
 from raftreg.server.cluster.members import Member, members_of
 from raftreg_cli.call import Call, with_client
@@ -187,7 +185,7 @@ async def _datacenters(call: Call) -> tuple[DatacenterJson, ...]:
 
 def _is_outside(node: Mapping[str, Any]) -> bool:
     """Return whether a node is that of an outside service, and so no host of the cluster."""
-    return node["Node"].startswith(NODE_PREFIX) and NODE_META in (node.get("Meta") or {})
+    return node["Node"].startswith(OUTSIDE_NODE_PREFIX) and not node.get("ID")
 
 
 async def _registrars(call: Call, hosts: list[dict[str, Any]]) -> dict[str, float | None]:

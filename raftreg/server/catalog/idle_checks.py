@@ -6,9 +6,9 @@ from typing import Final
 
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.mesh.outside import NODE_PREFIX, listed_services
+from raftreg.mesh.outside import listed_services
 from raftreg.mesh.remedies import command
-from raftreg.model import SERF_HEALTH, Check, Node
+from raftreg.model import OUTSIDE_NODE_PREFIX, SERF_HEALTH, Check, Node
 from raftreg.problems import SETTLE_S, Found, Problem
 from raftreg.schema.catalog.checks import CheckKind
 from raftreg.schema.catalog.external_checks import NODE_META, external_definition, is_external
@@ -45,7 +45,9 @@ def idle_checks(catalog: Catalog, entries: ConfigTable, *, enabled: bool) -> Fou
             subject = row.service_name or (node.name,)
             if not row.definition or (row.output and not is_certain) or subject in found:
                 continue
-            is_listed = node.name == NODE_PREFIX + row.service_id and row.service_id in listed
+            is_listed = (
+                node.name == OUTSIDE_NODE_PREFIX + row.service_id and row.service_id in listed
+            )
             if is_listed and row.output:
                 continue
             if problem := _problem(node, row, is_off=is_off and not is_listed, is_listed=is_listed):
