@@ -20,7 +20,7 @@ from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.mesh.proxy_config import read_config
 from raftreg_agent.registration import requests
 from tests.agent.servers_rig import Mood, Server, running, servers, settings_for
-from tests.support.waiting import until
+from tests.support.waiting import eventually, until
 
 WEB = {"Name": "web", "ID": "web-1", "Port": 8080}
 ID = "web-1-sidecar-proxy"
@@ -129,19 +129,22 @@ async def test_it_registers_itself_and_takes_that_back(client: RegistryClient) -
 async def test_a_change_during_an_update_is_sent_at_once(
     client: RegistryClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    update = Registration._update
+    """Callers may bypass the sidecar until its check passes."""
+    put, sent = Registration._put, []
 
-    async def then_serves(registration: Registration) -> None:
-        await update(registration)
-        if not registration.serving:
+    async def then_serves(registration: Registration, path: str, **options: Any) -> None:
+        await put(registration, path, **options)
+        sent.append(path.split("/")[1])
+        if sent[-1] == "fail":
             registration.serving = True
             registration.look()
 
-    monkeypatch.setattr(Registration, "_update", then_serves)
+    monkeypatch.setattr(Registration, "_put", then_serves)
     await client.agent.register_service(WEB)
-    async with sidecar(client) as web:
+    async with sidecar(client):
         monkeypatch.setattr(registrations, "INTERVAL_S", 3600.0)
-        await web.status("passing")
+        await eventually(lambda: len(sent) >= 4)
+        assert sent[:4] == ["register", "fail", "pass", "register"]
 
 
 @pytest.mark.parametrize("aside", [True, False])

@@ -394,7 +394,7 @@ class Registration:
         await self._put(
             f"check/{verb}/{segment(check_id(self._id))}", params={"note": note or None}
         )
-        if self.serving and self._aside:
+        if verb == "pass" and self.serving and self._aside:  # it may have changed meanwhile
             await self._put("service/register", json=self._body)
             self._aside = False
 
