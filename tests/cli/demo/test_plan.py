@@ -27,7 +27,7 @@ def test_a_busy_block_is_skipped(tmp_path: Path) -> None:
 
 
 def test_the_admin_port_of_the_edge_is_free(tmp_path: Path) -> None:
-    """It is on 127.0.0.1 in every block."""
+    """The edge's admin port is on 127.0.0.1 in every block."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", plans.plan(tmp_path, 214, 18500).agents[-1].edge_admin_port))
         taken.listen()

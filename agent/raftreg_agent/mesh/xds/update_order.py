@@ -200,7 +200,7 @@ class UpdateOrder:
     def _knows_more(self, request: DiscoveryRequest) -> bool:
         """Return whether a response would take away what Envoy has from an earlier agent process.
 
-        Those are the endpoints of a pending cluster, and listeners that wait for their clusters.
+        Envoy keeps the endpoints of a pending cluster, and listeners that wait for their clusters.
         """
         is_inherited = bool(request.version) and (request.kind, request.names) not in self._sent
         if is_inherited and request.kind is Kind.LISTENER and self._wanted is not None:
