@@ -153,7 +153,11 @@ class Connection(asyncio.Protocol):
         self._error = self._error or ConnectionAbortedError("the client has closed it")
 
     def abandon(self) -> None:
-        """Let go of the transport of a cancelled dial, for which uvloop omits `connection_lost`."""
+        """Close the connection of a cancelled dial, and let go of its transport.
+
+        The event loop would wait for the end of TLS, and uvloop may omit `connection_lost`.
+        """
+        self.close()
         self._transport = None
 
     # -- called by the transport -------------------------------------------------------------------

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
 from contextlib import suppress
+from unittest.mock import AsyncMock
 
+import pytest
+import trustme
 import uvloop
 
+from raftreg import resolver
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import client_tls
 from raftreg.client.transport.connection import Connection
@@ -74,3 +79,42 @@ def test_a_dial_that_is_cancelled_at_its_end_lets_go_of_its_transport(monkeypatc
     with socket.create_server(("127.0.0.1", 0)) as listener:
         uvloop.run(dial(f"http://127.0.0.1:{listener.getsockname()[1]}"))
     assert [each._transport for each in made] == [None]
+
+
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+@pytest.mark.parametrize("silent_turns", [0, 3])
+def test_a_tls_dial_that_is_cancelled_at_any_moment_closes_its_socket(
+    run, silent_turns: int, monkeypatch, caplog
+) -> None:
+    """It does not wait for the server's end of TLS: a command's event loop ends before that."""
+    authority = trustme.CA()
+    ours = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    authority.configure_trust(ours)
+    theirs = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("registry").configure_cert(theirs)
+
+    async def cancel_after(turns: int) -> bool:
+        """Return whether the dial was still running."""
+        near, far = socket.socketpair()
+        far.setblocking(False)
+        monkeypatch.setattr(resolver, "connect", AsyncMock(return_value=near))
+        connector = Connector(60, client_tls(ours), None, None)
+        with theirs.wrap_socket(far, server_side=True, do_handshake_on_connect=False) as server:
+            dial = asyncio.get_running_loop().create_task(connector.connect("https://registry"))
+            for turn in range(turns + 1):
+                await asyncio.sleep(0)
+                if turn >= silent_turns:
+                    with suppress(ssl.SSLWantReadError):
+                        server.do_handshake()
+            was_running = dial.cancel()
+            with suppress(asyncio.CancelledError):
+                (await dial).close()
+            await asyncio.sleep(0)
+            assert near.fileno() == -1, f"open if cancelled after {turns} turns"
+        return was_running
+
+    turns = 0
+    while run(cancel_after(turns)):
+        turns += 1
+    assert turns > silent_turns
+    assert not caplog.records
