@@ -7,7 +7,7 @@ from typing import Final
 
 from raftreg.mesh.route import Target
 from raftreg.mesh.steps import Refusal
-from raftreg.mesh.types import Failure, Reason
+from raftreg.mesh.types import Cause, Failure, Reason
 
 STRICT_TEXT: Final = "its MutualTLSMode is strict"
 #: Targets that one refusal names.
@@ -68,6 +68,8 @@ def _in_attempts(attempts: int) -> str:
 def _no_response(refusal: Refusal, tried: str) -> str:
     if " " in refusal.detail:  # a sentence, not the name of a failure
         return refusal.detail
+    if refusal.cause is Cause.TLS:
+        return f"no answer{tried}: TLS failed"
     return f"no answer{tried}: {_FAILURES.get(refusal.detail, refusal.detail)}"
 
 

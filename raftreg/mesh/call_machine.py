@@ -20,6 +20,8 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, assert_never
 
+from msgspec.structs import replace
+
 from raftreg.core.config.chain import is_http
 from raftreg.core.config.entries.mesh_settings import (
     Bandwidth,
@@ -583,12 +585,13 @@ class CallMachine:
         if now_s >= self.deadline_s:
             return self._fail(Reason.DEADLINE, now_s)
         late = outcome.failure is _TIMEOUT
-        return self._fail(
+        step = self._fail(
             Reason.UPSTREAM_FAILED,
             now_s,
             status=504 if late else None,
             detail=outcome.failure.value,
         )
+        return replace(step, cause=outcome.cause) if isinstance(step, Refusal) else step
 
     def _fail_unavailable(self, states: Sequence[TargetState], now_s: float) -> Step:
         """Fail because no target can be called: breakers are open, or there are no instances."""

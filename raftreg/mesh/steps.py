@@ -11,7 +11,7 @@ import msgspec
 from raftreg.core.config.entries.mesh_settings import Bandwidth
 from raftreg.mesh.resilience.last_good import Answer
 from raftreg.mesh.route import Routed, Target
-from raftreg.mesh.types import Instance, Reason
+from raftreg.mesh.types import Cause, Instance, Reason
 
 
 class Send(msgspec.Struct, frozen=True):
@@ -66,6 +66,7 @@ class Refusal(msgspec.Struct, frozen=True):
         detail: Further detail, for messages and metrics. It has few different values.
         begun: Whether an instance may have begun with the request. If not, it can safely be sent
             elsewhere.
+        cause: Cause of the last attempt's failure; None: `detail` says all that is known.
     """
 
     reason: Reason
@@ -73,6 +74,7 @@ class Refusal(msgspec.Struct, frozen=True):
     retry_after_s: float = 0.0
     detail: str = ""
     begun: bool = False
+    cause: Cause | None = None
 
 
 class Done(msgspec.Struct, frozen=True):

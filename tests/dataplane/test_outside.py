@@ -126,6 +126,8 @@ async def test_an_unverified_peer_gets_no_request(tmp_path, fields, cause):
         status, body = await shop.call()
         assert (status, len(shop.requests)) == (502, 1)
         assert cause in body
+        assert b"TLS failed" in body
+        assert b"firewall" not in body
 
 
 async def test_a_replaced_file_is_read_again(tmp_path):
