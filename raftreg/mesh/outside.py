@@ -22,6 +22,7 @@ import msgspec
 
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
+from raftreg.core.config.chain import is_http
 from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entries import TERMINATING_GATEWAY
 from raftreg.core.config.entries.gateway_effects import EXTERNAL
@@ -88,6 +89,13 @@ class Outside(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_d
 def stays_inside(header: str) -> bool:
     """Return whether a request header, named in lower case, is kept from outside services."""
     return header in INNER_NAMES or header.startswith(INNER_PREFIXES)
+
+
+def scheme_of(protocol: str, *, has_tls: bool) -> str:
+    """Return the scheme in the URL of a service with a protocol."""
+    if protocol == "grpc":
+        return "grpcs" if has_tls else "grpc"
+    return "https" if has_tls else "http" if is_http(protocol) else "tcp"
 
 
 def listed_services(entries: ConfigTable) -> dict[str, LinkedService]:

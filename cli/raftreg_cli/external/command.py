@@ -9,10 +9,10 @@ import click
 
 from raftreg.client.options import Read, segment
 from raftreg.core.changes import fold
-from raftreg.core.config.chain import is_http
 from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entry_table import CHAIN_KINDS
 from raftreg.errors import Conflict, RaftregError
+from raftreg.mesh.outside import scheme_of
 from raftreg.model import OUTSIDE_NODE_PREFIX
 from raftreg.wording import listed
 from raftreg_cli.author import with_author
@@ -46,7 +46,7 @@ def external() -> None:
     "--trust",
     "trust_file",
     metavar="FILE",
-    help="CA certificates for https, on the callers' hosts.  [default: the system's]",
+    help="CA certificates for TLS, on the callers' hosts.  [default: the system's]",
 )
 @click.option("--check-http", metavar="URL", help="Check with a GET request, not a TCP connection.")
 @click.option("--no-check", is_flag=True, help="Do not check the service.")
@@ -62,11 +62,12 @@ async def add(
     no_check: bool,
     author_headers: Mapping[str, str],
 ) -> None:
-    """Register the outside service NAME at a tcp://, http:// or https:// URL.
+    """Register the outside service NAME at a URL.
 
-    Callers send plain HTTP to their sidecar, which adds verified TLS for https. Repeat the command
-    to complete an interrupted run, to allow more callers, or to change the URL. While the URL is
-    the same, options that are left out keep their values.
+    The schemes are tcp, http, https, grpc and grpcs. Callers send plaintext to their sidecar, which
+    adds verified TLS for https and grpcs. Repeat the command to complete an interrupted run, to
+    allow more callers, or to change the URL. While the URL is the same, options that are left out
+    keep their values.
     """
     if no_check and check_http is not None:
         raise click.UsageError("--check-http and --no-check exclude each other")
@@ -79,8 +80,8 @@ async def add(
         check=None if no_check else check,
     )
     name = wanted.name
-    if trust_file is not None and wanted.target.scheme != "https":
-        raise click.UsageError("--trust needs an https:// URL")
+    if trust_file is not None and not wanted.target.has_tls:
+        raise click.UsageError("--trust needs an https:// or grpcs:// URL")
     warnings = [] if trust_file is None else trust.examine(trust_file)
     if trust_file and check.startswith("https:"):
         warnings.append("Servers verify --check-http with their system's roots, not with --trust.")
@@ -161,8 +162,7 @@ async def described(call: Call, linked: Json, read: Read) -> Json:
     name = linked["Name"]
     draft = Draft({key: await editing.entry_of(call, *key, read) for key in editing.keys_of(name)})
     rows = await call.get(f"/v1/health/service/{segment(name)}", **read.params())
-    scheme = "http" if is_http(draft.table().protocol(name)) else "tcp"
-    scheme = "https" if linked.get("SNI") else scheme
+    scheme = scheme_of(draft.table().protocol(name), has_tls=bool(linked.get("SNI")))
     places = [(r["Service"]["Address"] or r["Node"]["Address"], r["Service"]["Port"]) for r in rows]
     seen = {check["Status"] for row in rows for check in row["Checks"]}
     return {
@@ -183,8 +183,10 @@ async def _require_possible(call: Call, wanted: plan.Wanted) -> None:
     """Raise the errors that would otherwise follow the first write, or that no write has."""
     node = OUTSIDE_NODE_PREFIX + wanted.name
     old = (await editing.require_new_servers(call, node=node, service=wanted.name)).old_agents
-    if old and wanted.target.scheme == "https":
-        raise Conflict(f"https needs raftreg 0.5 on all agents: upgrade {listed(old)}")
+    if old and wanted.target.has_tls:
+        raise Conflict(
+            f"{wanted.target.scheme} needs raftreg 0.5 on all agents: upgrade {listed(old)}"
+        )
     found = await call.get(f"/v1/catalog/node/{segment(node)}")
     if found and plan.has_agent(found["Node"]):
         raise Conflict(f"the node {node} is a host of the cluster: use another NAME")

@@ -15,14 +15,13 @@ import msgspec
 
 from raftreg.config.addresses import bracketed, is_address, join_host_port
 from raftreg.core.changes import fold
-from raftreg.core.config.chain import is_http
 from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entries import TERMINATING_GATEWAY
 from raftreg.core.config.entries.gateway_effects import EXTERNAL
-from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.config.entry_table import CHAIN_KINDS, ConfigTable
 from raftreg.core.config.intentions import matching_destination
 from raftreg.errors import Conflict, InvalidRequest
-from raftreg.mesh.outside import TLS_MARK, diversions, wants_tls
+from raftreg.mesh.outside import TLS_MARK, diversions, scheme_of, wants_tls
 from raftreg.mesh.reach.upstreams import fallbacks, settings_blocks
 from raftreg.model import OUTSIDE_NODE_PREFIX
 from raftreg.schema.catalog.external_checks import NODE_META
@@ -30,7 +29,7 @@ from raftreg_cli.config.draft import Draft, Json
 from raftreg_cli.config.names import dns_name
 
 ENTRY: Final = (TERMINATING_GATEWAY, EXTERNAL)
-_PORTS: Final = {"tcp": 0, "http": 80, "https": 443}
+_PORTS: Final = {"tcp": 0, "http": 80, "https": 443, "grpc": 0, "grpcs": 443}
 _MARK: Final = "Created by raftreg external add"
 _CHECK_TIMES: Final = {"Interval": "10s", "Timeout": "5s"}
 
@@ -41,6 +40,11 @@ class Target(msgspec.Struct, frozen=True):
     scheme: str
     host: str
     port: int
+
+    @property
+    def has_tls(self) -> bool:
+        """True if the sidecars of the callers add TLS."""
+        return self.scheme in ("https", "grpcs")
 
     def __str__(self) -> str:
         port = "" if self.port == _PORTS.get(self.scheme) else f":{self.port}"
@@ -69,7 +73,7 @@ def target_of(url: str) -> Target:
     if parts.path not in ("", "/") or parts.query or parts.fragment:
         raise InvalidRequest("URL has only scheme, host and port: callers send path and query")
     if not target.port:
-        raise InvalidRequest("a tcp:// URL needs a port, as in tcp://db.example.net:5432")
+        raise InvalidRequest(f"this URL needs a port, as in {target.scheme}://HOST:PORT")
     return target
 
 
@@ -124,13 +128,17 @@ def add(draft: Draft, wanted: Wanted, rows: Sequence[Json]) -> None:
     for row in rows:
         node = row["Node"]["Node"]
         if has_agent(row["Node"]):
-            raise Conflict(f"{name} is a service with an instance on {node}: use another NAME")
+            raise Conflict(
+                f"{name} is a service with an instance on {node}: use another NAME, or "
+                "deregister that instance"
+            )
         if not is_own(name, row):
             draft.warnings.append(f"{name} has another instance, on {node}. It also gets calls.")
     _list(draft, wanted, any(TLS_MARK in (row["Service"].get("Meta") or {}) for row in rows))
     own = draft.table().own_protocol(name)
-    if not own or is_http(own) == (target.scheme == "tcp"):
-        draft.set_protocol(name, "tcp" if target.scheme == "tcp" else "http")
+    protocol = target.scheme.removesuffix("s")
+    if not own or scheme_of(own, has_tls=False) != protocol:
+        draft.set_protocol(name, protocol)
     for caller in wanted.callers:
         draft.allow(caller, name, _MARK)
     allowed = callers_of(draft, name)
@@ -150,7 +158,7 @@ def _list(draft: Draft, wanted: Wanted, is_marked: bool) -> None:
     if not spellings:
         services.append({"Name": name})
     for linked in spellings or services[-1:]:
-        if target.scheme == "https":
+        if target.has_tls:
             is_moved = linked.get("SNI", target.host) != target.host
             if is_moved and (file := linked.pop("CAFile", "")) and not wanted.trust:
                 draft.warnings.append(
@@ -188,7 +196,7 @@ def registration(wanted: Wanted, present: Json | None) -> Json:
     service: Json = {"ID": name, "Service": name, "Address": target.host, "Port": target.port}
     old = present["Service"] if present else {}
     is_same = all(old.get(field) == service[field] for field in ("Address", "Port"))
-    if target.scheme == "https":
+    if target.has_tls:
         service |= {"Meta": {TLS_MARK: "true"}, "Connect": {"Native": True}}
     body = {
         "Node": OUTSIDE_NODE_PREFIX + name,
@@ -245,12 +253,13 @@ def remove(draft: Draft, name: str, rows: Sequence[Json]) -> None:
 def _refuse_diversions(entries: ConfigTable, name: str) -> None:
     """Raise `Conflict` for entries that only the TLS of a service keeps from taking effect."""
     if any(fold(service) == name for service in diversions(entries)):
-        what = "its router, splitter or resolver, which leads"
+        kinds = (kind for kind in CHAIN_KINDS if entries.spellings(kind, name))
+        what = f"its {' or '.join(kinds)}"
     elif fallbacks(settings_blocks(entries, name)):
-        what = "the Fallback in its service-defaults or in proxy-defaults, which leads"
+        what = "the Fallback in its service-defaults or in proxy-defaults"
     else:
         return
     raise Conflict(
-        f"callers of {name} may still send secrets, and these would follow {what} elsewhere: "
-        "change or delete that first"
+        f"callers of {name} may still send secrets, and these would follow {what} to another "
+        "place: first change that entry, or remove it with `raftreg config delete KIND NAME`"
     )

@@ -6,9 +6,10 @@ add` wrote it, or if its edge is registered: others may come from Consul, and ne
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
+from raftreg.core.changes import fold
 from raftreg.core.config.chain import is_http
 from raftreg.core.config.entries import INGRESS_GATEWAY, SERVICE_DEFAULTS
 from raftreg.core.config.entries.gateway_effects import EDGE_MARK, EXTERNAL, closed_because
@@ -20,7 +21,7 @@ from raftreg.mesh.reach.cuts import Reach
 from raftreg.mesh.reach.texts import outside_remedy
 from raftreg.mesh.reach.upstreams import Upstream, fallbacks, overrides_of, settings_blocks
 from raftreg.mesh.remedies import command
-from raftreg.problems import SETTLE_S, Found, Problem
+from raftreg.problems import SETTLE_S, Found, Problem, Read
 from raftreg.wording import listed
 
 _ALL_NODES: Final = ("node", "")
@@ -40,9 +41,29 @@ def gateway_problems(reach: Reach) -> Found:
         yield _without_sites(reach, name) if is_edge else None
     for linked in reach.routing.listed.values():
         yield _incomplete(reach, linked["Name"]) or _unmarked(reach, linked)
-        yield _ignored_fallback(reach, linked["Name"])
-    for service in reach.leaking:
-        yield _ignored_routing(reach, service)
+    yield from _ignored(reach)
+
+
+def outside_warnings(
+    before: Reach, after: Reach, shows: Callable[[Read], bool]
+) -> Iterator[str | None]:
+    """Yield the entries that a write makes ineffective, and the services whose TLS it ends."""
+    known = set()
+    for old in _ignored(before):
+        known.add(old and old.fact)
+        yield None
+    for new in _ignored(after):
+        yield new.fact if new and new.fact not in known and all(map(shows, new.reads)) else None
+    for linked in before.routing.listed.values():
+        service = linked["Name"]
+        is_shown = all(map(shows, (("service", service), _ENTRY, _ALL_NODES)))
+        if is_shown and _is_exposed(before, after, service):
+            yield (
+                f"{service} may be called in plaintext, with the secrets of its callers: it loses "
+                "its TLS, but instances or entries remain. "
+                f"`{command('external add', service, 'URL')}` restores the TLS."
+            )
+        yield None
 
 
 # -- edges -----------------------------------------------------------------------------------------
@@ -152,21 +173,39 @@ def _incomplete(reach: Reach, service: str) -> Problem | None:
     )
 
 
+def _is_exposed(before: Reach, after: Reach, service: str) -> bool:
+    """Return whether a service loses its TLS while its calls still lead somewhere."""
+    loses_tls = before.needs_tls(service) and not after.needs_tls(service)
+    return loses_tls and bool(
+        next(after.state.catalog.iter_instances(service), None)
+        or fold(service) in map(fold, before.leaking)
+        or fallbacks(settings_blocks(after.state.config, service))
+    )
+
+
 def _unmarked(reach: Reach, linked: LinkedService) -> Problem | None:
     service = linked["Name"]
     if not linked.get("SNI") or outside.is_marked(reach.state.catalog, service):
         return None
+    scheme = outside.scheme_of(reach.state.config.protocol(service), has_tls=True)
+    url = f"{scheme}://{linked['SNI']}"
     return Problem(
         "outside_unmarked",
         f"The instance of {service} is not marked as needing TLS. If its entry loses SNI, callers "
         "send their requests in plaintext.",
-        f"Run `{command('external add', service, 'https://' + linked['SNI'])}`, with its port "
-        "unless that is 443.",
+        f"Run `{command('external add', service, url)}`, with its port unless that is 443.",
         warning=True,
         subject=f"service {service}",
         reads=(("service", service), _ENTRY, _ALL_NODES),
         after_s=SETTLE_S,
     )
+
+
+def _ignored(reach: Reach) -> Found:
+    for linked in reach.routing.listed.values():
+        yield _ignored_fallback(reach, linked["Name"])
+    for service in reach.leaking:
+        yield _ignored_routing(reach, service)
 
 
 def _ignored_fallback(reach: Reach, service: str) -> Problem | None:

@@ -13,6 +13,7 @@ from raftreg.core.config.entry_table import CHAIN_KINDS, ConfigTable, Key
 from raftreg.core.state import State
 from raftreg.errors import RaftregError
 from raftreg.mesh.reach.cuts import Kept, Other, Reach
+from raftreg.mesh.reach.gateways import outside_warnings
 from raftreg.mesh.reach.peers import unknown_peers
 from raftreg.mesh.reach.problems import before_revision, reach_problems, write_warnings
 from raftreg.mesh.stats.callers import Called
@@ -83,6 +84,7 @@ class MeshReach:
         old, new = (self._reach(state, kept) for state in (before, after))
         found = await finish(write_warnings(old, new, keys, calls, shows, is_trial=is_trial))
         found += await finish(listed(unknown_peers(after.config, keys, shows)))
+        found += await finish(listed(outside_warnings(old, new, shows)))
         is_routed = any(kind in CHAIN_KINDS and shows(("service", name)) for kind, name in keys)
         return [*found, _UNKNOWN] if is_routed and not rights.reads_nodes else found
 

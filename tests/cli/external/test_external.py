@@ -1,6 +1,7 @@
 """`raftreg external add`, `list` and `remove`, and the commands that point to them."""
 
 import itertools
+import json
 import socket
 import ssl
 
@@ -22,6 +23,7 @@ from tests.support.waiting import eventually
 HTTP = ("external", "add", "pay", "http://api.pay.example", "--allow", "api")
 HTTPS = ("external", "add", "pay", "https://api.pay.example", "--allow", "api")
 REMOVE = ("external", "remove", "pay")
+DELETE = ("config", "delete", "terminating-gateway", "external")
 AGENTLESS = {"external-node": "true"}
 
 
@@ -58,6 +60,7 @@ def test_urls(url, target):
         ("https://pay.example/SECRET", "path"),
         ("https://pay.example?key=SECRET", "query"),
         ("tcp://db.example", "needs a port"),
+        ("grpc://pay.example", "needs a port"),
         ("tcp://db.example:65536", "invalid host or port"),
         ("http://db.example:0", "port 0"),
         ("db.example:5432", "must begin with tcp://"),
@@ -135,7 +138,7 @@ async def test_tls_ends_only_by_remove(sh):
     await sh.ok(*HTTPS)
     assert "external remove pay" in await sh.refused(*HTTP)
     assert "external remove pay" in await sh.refused("external", "add", "pay", "tcp://pay:443")
-    await sh.ok("config", "delete", "terminating-gateway", "external")
+    assert "plaintext" not in (await sh.ok(*DELETE)).err
     assert "external remove pay" in await sh.refused(*HTTP)
     await sh.ok(*REMOVE)
     await sh.ok("external", "add", "pay", "tcp://pay:443")
@@ -165,20 +168,56 @@ async def test_add_repairs_an_instance_that_was_registered_by_hand(sh):
     assert outside.is_marked(sh.api.machine.state.catalog, "pay")
 
 
-@pytest.mark.parametrize(
+DIVERSIONS = pytest.mark.parametrize(
     ("kind", "fields"),
     [
         ("service-resolver", {"Failover": {"*": {"Service": "plain"}}}),
         ("service-defaults", {"Raftreg": {"Fallback": {"Steps": [{"Service": {"Service": "p"}}]}}}),
     ],
 )
+
+
+@DIVERSIONS
 async def test_remove_wakes_no_entry_that_leads_elsewhere(sh, kind, fields):
     await sh.write("proxy-defaults", "global", Config={"protocol": "http"})
     await sh.ok(*HTTPS)
     await sh.write(kind, "pay", **fields)
-    assert "may still send secrets" in await sh.refused(*REMOVE)
+    refusal = await sh.refused(*REMOVE)
+    assert "may still send secrets" in refusal
+    assert kind in refusal
     await sh.ok("config", "delete", kind, "pay")
-    await sh.ok(*REMOVE)
+    assert (await sh.ok(*REMOVE)).err == ""
+
+
+@DIVERSIONS
+async def test_writes_name_what_is_ignored_and_what_loses_its_tls(sh, kind, fields):
+    await sh.write("proxy-defaults", "global", Config={"protocol": "http"})
+    await sh.ok(*HTTPS)
+    entry = json.dumps({"Kind": kind, "Name": "pay", **fields})
+    assert "are ignored" in (await sh.run("config", "write", "-", stdin=entry)).err
+    await sh.ok("services", "deregister", "--node", "external-pay", "pay")
+    assert "pay may be called in plaintext" in (await sh.ok(*DELETE)).err
+
+
+async def test_a_terminal_is_asked_before_an_instance_loses_its_tls(sh, monkeypatch):
+    await sh.ok(*HTTPS)
+    await sh.register("pay", "external-pay", AGENTLESS)
+    monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True, raising=False)
+    ran = await sh.run(*DELETE, stdin="n\n")
+    assert "pay may be called in plaintext" in ran.err
+    assert (ran.code != 0, linked(sh)["SNI"]) == (True, "api.pay.example")
+    await sh.ok(*DELETE, "--yes")
+    assert linked(sh) is None
+
+
+async def test_the_scheme_decides_protocol_and_tls(sh):
+    for url in ("tcp://pay:1", "grpc://pay:1", "http://pay", "grpcs://pay", "https://pay"):
+        await sh.ok("external", "add", "pay", url)
+        assert (await sh.row("external", "list"))[0]["URLs"] == [url]
+    await sh.ok("external", "add", "pay", "grpcs://pay", "--trust", "/absent.pem")
+    assert (sh.body("service-defaults", "pay"), instance(sh).port) == ({"Protocol": "grpc"}, 443)
+    assert outside.is_marked(sh.api.machine.state.catalog, "pay")
+    assert "external remove pay" in await sh.refused("external", "add", "pay", "grpc://pay:1")
 
 
 async def test_options_keep_their_values_while_the_url_is_the_same(sh, tmp_path):
