@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import msgspec
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from raftreg.mesh.stats.traffic import CodeClass
-from raftreg_cli.envoy.call_statistics import EnvoyCallStatistics, Stats
+from raftreg_cli.envoy.call_statistics import QUERY, EnvoyCallStatistics, Stats
 
 HTTP = "http.outbound/api.downstream_rq_"
 DB = "db/db.default.default.dc1"
@@ -70,18 +72,19 @@ def test_a_call_is_told_of_once_its_duration_is_known() -> None:
 
 
 def test_connections_are_calls_where_tcp_is_spoken() -> None:
-    """Failed connections count as failures; connections that carry HTTP are not calls."""
+    """A connection fails only with its last attempt; connections that carry HTTP are not calls."""
     calls = EnvoyCallStatistics("web")
     counts = {
         f"tcp.{DB}.downstream_cx_total": 3,
-        f"cluster.{DB}.upstream_cx_total": 3,
-        f"cluster.{DB}.upstream_cx_connect_fail": 1,
+        f"cluster.{DB}.upstream_cx_total": 8,
+        f"cluster.{DB}.upstream_cx_connect_fail": 6,
+        f"cluster.{DB}.upstream_cx_connect_attempts_exceeded": 1,
         f"cluster.{DB}.upstream_cx_none_healthy": 4,
         "cluster.api/api.default.default.dc1.upstream_cx_total": 9,
         "cluster.api/api.default.default.dc1.upstream_rq_retry": 2,
         f"{HTTP}2xx": 1,
     }
-    lengths = {f"cluster.{DB}.upstream_cx_length_ms": {1: 1, 300: 2}, f"{HTTP}time": {1: 1}}
+    lengths = {f"cluster.{DB}.upstream_cx_length_ms": {1: 6, 300: 2}, f"{HTTP}time": {1: 1}}
     calls.update(stats(counts, **lengths))
     found = {(key.destination, key.code): sums for key, sums in calls.take().traffic}
     assert {key: sums.count for key, sums in found.items()} == {
@@ -90,6 +93,25 @@ def test_connections_are_calls_where_tcp_is_spoken() -> None:
         ("api", CodeClass.SUCCESSFUL): 1,
     }
     assert found["api", CodeClass.SUCCESSFUL].retries == 2
+    assert found["db", CodeClass.FAILED].retries == 5
+
+
+@pytest.mark.parametrize(
+    "counter",
+    [
+        "ssl.fail_verify_error",
+        "ssl.fail_verify_san",
+        "ssl.connection_error",
+        "client_ssl_socket_factory.upstream_context_secrets_not_ready",
+    ],
+)
+def test_failed_handshakes_are_told_from_other_failed_connections(counter: str) -> None:
+    """An error of TLS on an established connection is no failure to connect."""
+    calls, name = EnvoyCallStatistics("web"), f"cluster.{DB}/a5b4.{counter}"
+    assert re.match(QUERY["filter"], name)
+    for failed, of_tls, causes in ((5, 4, {"tls": 4, "connect": 1}), (5, 9, {})):
+        calls.update(stats({name: of_tls, f"cluster.{DB}/a5b4.upstream_cx_connect_fail": failed}))
+        assert {row.cause: row.count for row in calls.take().causes} == causes
 
 
 @given(st.dictionaries(st.integers(0, 5000), st.integers(1, 50), min_size=1), st.data())

@@ -31,24 +31,31 @@ from raftreg_cli.envoy.version_log import Logged
 _HTTP: Final = rf"http\.(?:outbound/(.+)|{STRANGERS})\.downstream_rq_(time|[2-5]xx)"
 _TCP: Final = r"tcp\.(.+/.+)\.downstream_cx_total"
 _CAUSES: Final = {
-    "cx_connect_fail": Cause.CONNECT,
     "cx_none_healthy": Cause.NO_INSTANCE,
     "cx_protocol_error": Cause.PROTOCOL,
     "rq_timeout": Cause.TIMEOUT,
     "rq_per_try_timeout": Cause.TIMEOUT,
     "rq_pending_overflow": Cause.BULKHEAD,
 }
+_GIVEN_UP: Final = "cx_connect_attempts_exceeded"
 _CLUSTER: Final = (
-    rf"cluster\.(.+/.+)\.upstream_(rq_retry|cx_total|cx_length_ms|{'|'.join(_CAUSES)})"
+    rf"cluster\.(.+/.+)\.upstream_(rq_retry|cx_total|cx_length_ms|cx_connect_fail|"
+    rf"{_GIVEN_UP}|{'|'.join(_CAUSES)})"
+)
+#: Failures of TLS. Those before the end of a handshake count as `cx_connect_fail`, too.
+_TLS: Final = (
+    r"cluster\.([^/]+)/.+\."
+    r"(?:ssl\.fail_verify_\w+|ssl\.connection_error|upstream_context_secrets_not_ready)"
 )
 #: Query for `/stats` that selects the counters used here.
 QUERY: Final[Mapping[str, str]] = {
     "format": "json",
     "histogram_buckets": "detailed",
     "usedonly": "",
-    "filter": f"^({_HTTP}|{_TCP}|{_CLUSTER})$",
+    "filter": f"^({_HTTP}|{_TCP}|{_CLUSTER}|{_TLS})$",
 }
 _READ_HTTP, _READ_TCP, _READ_CLUSTER = (re.compile(each) for each in (_HTTP, _TCP, _CLUSTER))
+_READ_TLS: Final = re.compile(_TLS)
 #: Order in which durations are assigned: errors end early, while successful calls may take long.
 _FASTEST_FIRST: Final = (
     CodeClass.FAILED,
@@ -107,15 +114,45 @@ class _Calls:
         codes: Number of calls by status class.
         durations_s: Number of calls by duration.
         retries: Number of retries.
+        repeated: Number of TCP attempts that were retried. Each has a duration, but is no call.
+        unconnected: Number of connections that could not be made.
+        tls_errors: Number of failures of TLS.
     """
 
     def __init__(self) -> None:
         self.codes: Counter[CodeClass] = Counter()
         self.durations_s: Counter[float] = Counter()
-        self.retries = 0
+        self.retries = self.repeated = self.unconnected = self.tls_errors = 0
+
+    def take_unconnected(self) -> Counter[Cause]:
+        """Remove the connections that could not be made, and return their numbers by cause."""
+        of_tls = min(self.tls_errors, self.unconnected)
+        found = Counter({Cause.TLS: of_tls, Cause.CONNECT: self.unconnected - of_tls})
+        self.unconnected = self.tls_errors = 0
+        return +found
+
+    def add_of_tcp(self, what: str, duration_s: float, count: int) -> None:
+        """Add the increase of a TCP cluster's counter. Only a last attempt is a failed call."""
+        if what == "cx_length_ms":
+            self.durations_s[duration_s] += count
+        elif what == "cx_total":
+            self.codes[CodeClass.TCP] += count
+        elif what == "cx_connect_fail":
+            self.codes[CodeClass.TCP] -= count
+            self.repeated += count
+        elif what == _GIVEN_UP:
+            self.codes[CodeClass.FAILED] += count
+            self.repeated -= count
+        elif what == "cx_none_healthy":  # no instance to connect to, which takes no time
+            self.codes[CodeClass.FAILED] += count
+            self.durations_s[0.0] += count
 
     def take(self) -> Iterator[tuple[CodeClass, Sums]]:
         """Remove and yield the calls whose durations are known."""
+        if (count := min(self.repeated, self.durations_s.total())) > 0:
+            self.repeated -= count
+            self.retries += count
+            self._take_durations(count)
         for code in _FASTEST_FIRST:
             count = min(self.codes[code], self.durations_s.total())
             if count > 0:
@@ -202,6 +239,8 @@ class EnvoyCallStatistics:
         for (source, destination), calls in self._calls.items():
             rows = [(Key(source, destination, "", code), sums) for code, sums in calls.take()]
             traffic.merge(rows)
+            for cause, count in calls.take_unconnected().items():
+                self._causes.count(destination, "", cause, count)
         versions, self._versions = self._versions, LegCounts()
         return Window(traffic, {}, versions.rows(), causes=self._causes.take())
 
@@ -225,6 +264,8 @@ class EnvoyCallStatistics:
                 self._calls[between].codes[CodeClass(what)] += count
         elif found := _READ_CLUSTER.fullmatch(name):
             self._add_of_cluster(found[1], found[2], duration_s, count)
+        elif found := _READ_TLS.fullmatch(name):
+            self._calls[self._service, found[1]].tls_errors += count
 
     def _add_of_cluster(self, cluster: str, what: str, duration_s: float, count: int) -> None:
         """Add retries and causes; for TCP services also connections, which count as calls."""
@@ -232,17 +273,8 @@ class EnvoyCallStatistics:
         calls = self._calls[self._service, upstream]
         if what in _CAUSES:
             self._causes.count(upstream, "", _CAUSES[what], count)
+        calls.unconnected += count if what == "cx_connect_fail" else 0
         if what == "rq_retry":
             calls.retries += count
-        elif cluster not in self._tcp:
-            return
-        elif what == "cx_length_ms":
-            calls.durations_s[duration_s] += count
-        elif what == "cx_total":
-            calls.codes[CodeClass.TCP] += count
-        elif what in ("cx_connect_fail", "cx_none_healthy"):
-            calls.codes[CodeClass.FAILED] += count
-            if what == "cx_connect_fail":
-                calls.codes[CodeClass.TCP] -= count
-            else:  # no instance to connect to, which takes no time
-                calls.durations_s[0.0] += count
+        elif cluster in self._tcp:
+            calls.add_of_tcp(what, duration_s, count)

@@ -40,6 +40,7 @@ class CauseRow(msgspec.Struct, frozen=True, array_like=True):
         service: Called service.
         instance: Key of the instance; "": none was chosen, or it is not known.
         cause: Value of a `Cause`. Those of later versions are ignored.
+        count: Number of failures; 0: an earlier cause, since which a breaker refuses the calls.
     """
 
     caller: Name
@@ -54,6 +55,8 @@ class CauseCounts:
 
     def __init__(self) -> None:
         self._counts: dict[tuple[str, str, str, str], int] = {}
+        #: Most frequent failure in the last sums, by caller and service: instance and cause.
+        self._last: dict[tuple[str, str], tuple[str, str]] = {}
 
     def count(self, service: str, instance: str, cause: Cause, count: int = 1) -> None:
         """Count failures of this proxy's calls."""
@@ -65,8 +68,18 @@ class CauseCounts:
             self._add((row.caller, row.service, row.instance, row.cause), row.count)
 
     def take(self) -> tuple[CauseRow, ...]:
-        """Return the sums, and begin new ones."""
+        """Return the sums, and begin new ones.
+
+        While a breaker refuses calls, the failure before that is repeated: the leader may be new,
+        or have ignored the first failures as too few.
+        """
+        breaker = Cause.BREAKER.value
+        for caller, service, _, cause in list(self._counts):
+            if cause == breaker and (last := self._last.get((caller, service))):
+                self._add((caller, service, *last), 0)
         counts, self._counts = self._counts, {}
+        rarest_first = sorted(counts, key=counts.__getitem__)
+        self._last = {key[:2]: key[2:] for key in rarest_first if key[3] != breaker}
         return tuple(CauseRow(*key, min(count, COUNT_MAX)) for key, count in counts.items())
 
     def _add(self, key: tuple[str, str, str, str], count: int) -> None:

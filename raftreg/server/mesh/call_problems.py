@@ -98,10 +98,11 @@ _OF_OUTSIDE: Final[Mapping[Cause | None, tuple[str, str]]] = {
 }
 _OF_OUTSIDE_TLS: Final[Mapping[Cause | None, tuple[str, str]]] = {
     Cause.TLS: (
-        "The TLS handshake with {at} fails, so no request is sent: its certificate has another "
-        "name, has expired or is not trusted, or that port has no TLS.",
-        "The caller's response names the cause. For a private CA, put its file on each caller's "
-        "host, and run `raftreg external add {name} URL --trust FILE`.",
+        "The TLS handshake with {at} fails, so no request is sent: a file is missing on a caller's "
+        "host, the certificate is not trusted or has another name, or that port has no TLS.",
+        "Check that {trusted} on each caller's host has the CA, and that the certificate is valid "
+        "for {sni}. `raftreg external add {name} URL --trust FILE` changes both. "
+        "`raftreg proxy` logs the cause as `connection_failed`.",
     ),
     Cause.STALLED: (
         "Callers connect to {at}, but the TLS handshake stalls: that port has no TLS, or the "
@@ -192,6 +193,9 @@ def _problem(
         reads.add(("node", row.node))
     timeout, entry = _setting(cause, state.config, service)
     words = {"name": quote(service), "at": at, "timeout": timeout, "entry": entry}
+    if linked is not None:
+        words["sni"] = quote(linked.get("SNI", ""))
+        words["trusted"] = quote(path) if (path := linked.get("CAFile")) else "the system's store"
     fact, remedy = fact.format_map(words), remedy.format_map(words)
     if experiment is not None:
         fact = f"Chaos experiment {experiment} injects a fault."

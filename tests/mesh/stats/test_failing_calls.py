@@ -11,7 +11,7 @@ from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.state import State
 from raftreg.mesh.stats import failing_calls as records
 from raftreg.mesh.stats.call_statistics import CallStatistics
-from raftreg.mesh.stats.causes import CauseRow
+from raftreg.mesh.stats.causes import CauseCounts, CauseRow
 from raftreg.mesh.stats.own_rows import own_rows
 from raftreg.mesh.stats.report import ReportBuffer, decode_report
 from raftreg.mesh.steps import Done, Send, Wait
@@ -104,6 +104,28 @@ def test_an_open_breaker_does_not_hide_the_cause_and_silence_ends_the_problem():
     assert fleet.statistics.failing.present(fleet.now_s + 25) == []
 
 
+def test_a_new_leader_learns_the_cause_behind_an_open_breaker():
+    fleet, broken = Fleet(), replace(REFUSED, cause=Cause.TLS)
+    fleet.run(200, lambda *_: broken, 30)
+    for _ in range(3):  # the breaker stays open for longer than a problem needs to begin
+        fleet.statistics = CallStatistics(fleet.now_s)
+        (problem,) = fleet.run(22, lambda *_: broken, 30)
+        assert "TLS handshake" in problem.fact
+
+
+def test_a_cause_is_repeated_only_while_the_breaker_is_open():
+    counts = CauseCounts()
+    counts.count("api", "n1/api", Cause.TLS, 5)
+    counts.count("api", "n2/api", Cause.RESET)
+    counts.take()
+    for _ in range(2):
+        counts.count("api", "", Cause.BREAKER)
+        assert counts.take()[1:] == (CauseRow("", "api", "n1/api", "tls", 0),)
+    assert counts.take() == ()
+    counts.count("api", "", Cause.BREAKER)
+    assert len(counts.take()) == 1
+
+
 @pytest.mark.parametrize(("bad", "named"), [("shop@c", "shop"), ("web@c", "web on c")])
 @pytest.mark.parametrize("outcome", [ERROR, REFUSED])
 def test_one_failing_caller_is_named_and_only_warns_if_its_requests_may_be_bad(bad, named, outcome):
@@ -170,10 +192,10 @@ def test_an_agent_reports_no_causes_for_other_hosts_services():
 
 def test_a_failing_handshake_with_an_outside_service_does_not_blame_the_mesh():
     fleet = Fleet()
-    body = {"Services": [{"Name": "api", "SNI": "api.example"}]}
+    body = {"Services": [{"Name": "api", "SNI": "api.example", "CAFile": "/etc/ca.pem"}]}
     key = "terminating-gateway", "external"
     fleet.state.config[key] = ConfigEntry(kind=key[0], name=key[1], body=body)
     (found,) = fleet.run(30, lambda *_: replace(REFUSED, cause=Cause.TLS))
-    assert "--trust FILE" in found.remedy
+    assert all(each in found.remedy for each in ("--trust FILE", "/etc/ca.pem", "api.example"))
     assert "sidecar" not in str(found)
     assert "doctor" not in str(found)
