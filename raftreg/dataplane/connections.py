@@ -67,6 +67,8 @@ async def connect(
     target: Target,
     identity: ServiceCertificates | None,
     timeout_s: float,
+    *,
+    http2: bool = False,
 ) -> None:
     """Connect a protocol to an instance, and check the instance's identity.
 
@@ -76,6 +78,7 @@ async def connect(
         target: The target that the instance belongs to.
         identity: Certificates for mutual TLS; None without them.
         timeout_s: Limit for connection and handshake together.
+        http2: The connection carries HTTP/2, which the TLS of an outside service must announce.
 
     Raises:
         OSError: The connection or the TLS handshake failed, or took too long.
@@ -83,7 +86,7 @@ async def connect(
         ValueError: The address is not a valid host name.
     """
     if target.outside is not None and target.outside.tls is not None:
-        await _connect_outside(protocol, instance, target.outside.tls, timeout_s)
+        await _connect_outside(protocol, instance, target.outside.tls, timeout_s, http2=http2)
         return
     if not instance.secure:
         async with asyncio.timeout(timeout_s):
@@ -102,10 +105,15 @@ async def connect(
 
 
 async def _connect_outside(
-    protocol: asyncio.Protocol, instance: Instance, tls: OutsideTls, timeout_s: float
+    protocol: asyncio.Protocol,
+    instance: Instance,
+    tls: OutsideTls,
+    timeout_s: float,
+    *,
+    http2: bool,
 ) -> None:
     try:
-        channel = TlsChannel(outside_context(tls), server=False, name=tls.name)
+        channel = TlsChannel(outside_context(tls, http2=http2), server=False, name=tls.name)
         await _shake_hands(TlsTransport(channel, lambda: protocol), instance, timeout_s)
     except (ssl.SSLError, ConfigurationError) as error:
         raise NotVerified(tls_failure(tls, error)) from error
@@ -133,11 +141,13 @@ async def _shake_hands(
 
 
 def cause_of(error: BaseException | None) -> Cause | None:
-    """Return the cause of an error of TLS or of a certificate; None for other errors."""
+    """Return the cause of an error of TLS, a certificate or its file; None for other errors."""
     if isinstance(error, HandshakeStalled):
         return Cause.STALLED
     while error is not None:
-        if isinstance(error, ssl.SSLError | NoCertificate | WrongPeer | NotVerified):
+        if isinstance(
+            error, ssl.SSLError | NoCertificate | WrongPeer | NotVerified | ConfigurationError
+        ):
             return Cause.TLS
         error = error.__cause__
     return None

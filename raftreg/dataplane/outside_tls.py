@@ -17,19 +17,23 @@ _OWN_BYTES: Final = 64 * KIB
 _contexts: Final[Cache[object, ssl.SSLContext]] = Cache("outside_contexts", 8 * MIB)
 
 
-def outside_context(tls: OutsideTls) -> ssl.SSLContext:
+def outside_context(tls: OutsideTls, *, http2: bool = False) -> ssl.SSLContext:
     """Return a context that verifies the server's name. Changed files are read again.
+
+    With `http2` the context offers `h2` by ALPN, as HTTP/2 over TLS requires (RFC 9113, 3.2).
 
     Raises:
         ConfigurationError: A file can't be used; the text names it.
     """
     trusted = tls.ca_file or ssl.get_default_verify_paths().cafile or ""
-    key = tuple((path, _version(path)) for path in (trusted, tls.cert_file, tls.key_file))
+    key = http2, *((path, _version(path)) for path in (trusted, tls.cert_file, tls.key_file))
     context = _contexts.get(key)
     if context is None:
         context = client_context(
             ca_file=tls.ca_file, cert_file=tls.cert_file, key_file=tls.key_file
         )
+        if http2:
+            context.set_alpn_protocols(["h2"])
         _contexts.put(key, context, _OWN_BYTES if tls.ca_file else _SYSTEM_BYTES)
     return context
 

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from msgspec.structs import replace
+from structlog.testing import capture_logs
 
 from raftreg.core.commands import ConfigDelete, Register
 from raftreg.dataplane.http.pools import OUTSIDE_AGE_S
@@ -128,6 +129,20 @@ async def test_an_unverified_peer_gets_no_request(tmp_path, fields, cause):
         assert cause in body
         assert b"TLS failed" in body
         assert b"firewall" not in body
+
+
+async def test_the_log_has_each_cause_once_although_the_breaker_opens(tmp_path):
+    async with shop_of(tmp_path) as shop:
+        with capture_logs() as logs:
+            shop.list_with_tls(SNI="other.test")
+            await shop.call()
+            shop.list_with_tls(CAFile="/missing/ca.pem")
+            bodies = [(await shop.call())[1] for _ in range(30)]
+    assert b"circuit breaker" in bodies[-1]
+    name, file = (each for each in logs if each["event"] == "connection_failed")
+    assert "no valid certificate for other.test" in name["reason"]
+    assert "/missing/ca.pem" in file["reason"]
+    assert (file["upstream"], file["instance"]) == ("api", f"127.0.0.1:{shop.port}")
 
 
 async def test_a_replaced_file_is_read_again(tmp_path):

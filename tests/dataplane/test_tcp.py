@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import socket
+import ssl
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -14,6 +15,7 @@ from typing import Any
 import msgspec
 import pytest
 import uvloop
+from structlog.testing import capture_logs
 
 from raftreg.clock import SystemClock
 from raftreg.core.config.intentions import Intention
@@ -26,10 +28,13 @@ from raftreg.dataplane.observe import Exchange, Observer
 from raftreg.dataplane.sockets import bound
 from raftreg.dataplane.tcp.proxy import TcpLimits, TcpProxy
 from raftreg.dataplane.tcp.stream import Stream
+from raftreg.mesh.outside import Outside, OutsideTls
 from raftreg.mesh.proxy_config import Endpoint, InboundBody, SettingsBody
 from raftreg.mesh.resilience.fault import Outage
 from tests.dataplane.agent_stand import document
 from tests.dataplane.authority_stand import authority_stand
+from tests.http.tls_rig import Authority
+from tests.support.streams import stream_server
 from tests.support.waiting import until
 
 HOST = "127.0.0.1"
@@ -487,3 +492,40 @@ async def test_a_service_that_is_away_ends_the_call() -> None:
         assert await _rest(reader) == b""
         writer.close()
         await mesh.at_rest()
+
+
+async def test_only_http2_is_offered_to_an_outside_service_as_h2(tmp_path) -> None:
+    """All protocols use the same files, so a shared TLS context would mix them up."""
+    authority, context = Authority(tmp_path), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.ca.issue_cert("api.test").configure_cert(context)
+    context.set_alpn_protocols(["h2", "http/1.1"])
+    outside = Outside(tls=OutsideTls(name="api.test", ca_file=authority.path("ca.pem")))
+
+    async def name_protocol(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(f"{writer.get_extra_info('ssl_object').selected_alpn_protocol()}\n".encode())
+
+    async with stream_server(name_protocol, tls=context) as port, world(echo) as found:
+        endpoints = {"api": [Endpoint(key="n/api", address=HOST, port=port)]}
+        for protocol, chosen in (("grpc", b"h2\n"), ("tcp", b"None\n"), ("http2", b"h2\n")):
+            config = document(protocol, endpoints, protocol=protocol)
+            listed = dict.fromkeys(config.endpoints, outside)
+            found.web.engine.apply(msgspec.structs.replace(config, outside=listed))
+            reader, writer = await found.connect()
+            line = await reader.readline()
+            writer.transport.abort()
+            assert line == chosen
+
+
+async def test_a_failed_handshake_is_logged_although_a_retry_hides_it() -> None:
+    async with world(echo) as found:
+        wrong = Endpoint(key="n/wrong", address=HOST, port=found.local_port, secure=True)
+        found.call_by(wrong, found.sidecar())
+        with capture_logs() as logs:
+            while not any(each.attempts > 1 for each in found.web.seen.exchanges):
+                reader, writer = await found.connect()
+                writer.write_eof()
+                await reader.read()
+                writer.close()
+                await found.at_rest()
+    (logged,) = [each for each in logs if each["event"] == "connection_failed"]
+    assert (logged["instance"], "SSL" in logged["reason"]) == (f"{HOST}:{wrong.port}", True)

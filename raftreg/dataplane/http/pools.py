@@ -11,6 +11,7 @@ from raftreg.config import join_host_port
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.connections import cause_of, connect
 from raftreg.dataplane.engine import SWEEP_S
+from raftreg.dataplane.failure_log import FailureLog
 from raftreg.dataplane.http.limits import Limits
 from raftreg.dataplane.http.response_head import ResponseHead
 from raftreg.dataplane.http.upstream_connection import Pool, UpstreamConnection
@@ -40,6 +41,9 @@ class Pools:
         parse_head: Parses response heads.
         tasks: Runs the tasks that make connections.
         identity: Certificates for mutual TLS; None if no instance needs them.
+
+    Attributes:
+        failures: Log of the connections that fail.
     """
 
     def __init__(
@@ -49,6 +53,7 @@ class Pools:
         tasks: asyncio.TaskGroup,
         identity: ServiceCertificates | None,
     ) -> None:
+        self.failures = FailureLog()
         self._limits = limits
         self._parse_head = parse_head
         self._tasks = tasks

@@ -339,7 +339,14 @@ class RequestRelay:
         assert self._send is not None
         instance = self._send.instance
         self._failure = f"{join_host_port(instance.address, instance.port)}: {why}"
+        self._log_failure(why)
         self._fail_attempt(Failure.CONNECT, cause)
+
+    def _log_failure(self, why: str) -> None:
+        """Log why the connection of an outbound attempt failed."""
+        downstream, send = self._downstream, self._send
+        if send is not None and downstream.policy.direction == "outbound":
+            downstream.pools.failures.add(self._upstream_name, send.instance, why, downstream.now())
 
     def _fail_attempt(self, failure: Failure, cause: Cause | None = None) -> None:
         """Report an attempt without a response, and carry out the next step."""
@@ -531,6 +538,7 @@ class RequestRelay:
             assert self._send is not None
             self._connect(self._send)
         else:
+            self._log_failure(why)
             self._fail_attempt(Failure.RESET, upstream.cause if upstream else None)
 
     def set_receiving(self, on: bool) -> None:

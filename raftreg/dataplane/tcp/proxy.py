@@ -18,6 +18,7 @@ from raftreg.config import join_host_port
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.connections import SocketHandler, cause_of, connect, protocol_handler
 from raftreg.dataplane.engine import MeshEngine
+from raftreg.dataplane.failure_log import FailureLog, LogLimit
 from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.long_connections import LongConnection
 from raftreg.dataplane.observe import Exchange, Observer
@@ -42,7 +43,6 @@ CHECK_S: Final = 0.25
 CHECK_S_MIN: Final = 0.005
 #: Time after which the same refusal is logged again.
 LOG_AGAIN_S: Final = 60.0
-LOGGED_MAX: Final = 1000
 _HTTP: Final = re.compile(rb"(?:GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) /")
 
 _log = get_logger(__name__)
@@ -91,8 +91,8 @@ class TcpProxy:
         self._connections: set[_Connection] = set()
         self._withdrawn: set[_Connection] = set()  # their grace period is over
         self._connection_closed = asyncio.Event()
-        #: Logged refusals, with the time after which they are logged again.
-        self._refused: dict[tuple[str, str, Reason], float] = {}
+        self._refusals = LogLimit(LOG_AGAIN_S)
+        self._failures = FailureLog()
         self._http_upstreams: set[str] = set()  # logged as HTTP that is proxied as TCP
         self._callers: dict[str, str] = {}  # datacenters by their trust domains
 
@@ -280,9 +280,13 @@ class TcpProxy:
         connection.instance = step.instance.key
         failure = cause = None
         server = Stream()
+        known = connection.mesh.upstreams.get(connection.upstream)
+        http2 = known is not None and known.config.routes.protocol in HTTP2
         try:
             timeout_s = min(step.timeout_s, step.target.connect_timeout_s)
-            await connect(server, step.instance, step.target, self._identity, timeout_s)
+            await connect(
+                server, step.instance, step.target, self._identity, timeout_s, http2=http2
+            )
             connection.server = server
         except (OSError, RaftregError, ValueError) as error:
             failure, cause = Failure.CONNECT, cause_of(error)
@@ -290,6 +294,8 @@ class TcpProxy:
             why = "connecting took too long" if is_late else self._identity.explain(error)
             address = join_host_port(step.instance.address, step.instance.port)
             connection.problem = f"{address}: {why}"
+            if connection.direction == "outbound":
+                self._failures.add(connection.upstream, step.instance, why, self._engine.now_s())
         return Outcome(failure=failure, cause=cause, duration_s=self._engine.now_s() - began_s)
 
     async def _wait(self, step: Wait, woken: asyncio.Event) -> None:
@@ -331,11 +337,9 @@ class TcpProxy:
 
     def _log_refusal(self, connection: _Connection, refusal: Refusal) -> None:
         """Log why a connection was closed, as its client can't be told; once a minute."""
-        now_s = self._engine.now_s()
         key = (connection.direction, connection.upstream, refusal.reason)
-        if now_s < self._refused.get(key, 0.0) or len(self._refused) >= LOGGED_MAX:
+        if not self._refusals.admit(key, "", self._engine.now_s()):
             return
-        self._refused[key] = now_s + LOG_AGAIN_S
         _log.warning(
             "connection_closed",
             direction=connection.direction,

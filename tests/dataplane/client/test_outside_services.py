@@ -100,6 +100,13 @@ async def test_a_new_name_is_verified_at_once(pay: Pay) -> None:
     assert len(pay.requests) == 1
 
 
+async def test_a_missing_file_is_a_failure_of_tls(pay: Pay) -> None:
+    pay.ca_file = "/missing/ca.pem"
+    async with MeshClient("web", config=pay.config()) as mesh:
+        with pytest.raises(MeshRefused, match=r"TLS failed.*/missing/ca\.pem"):
+            await mesh.get("http://pay/")
+
+
 async def test_old_connections_end(pay: Pay, monkeypatch: pytest.MonkeyPatch) -> None:
     async with MeshClient("web", config=pay.config()) as mesh:
         await mesh.get("http://pay/")
