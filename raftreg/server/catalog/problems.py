@@ -58,8 +58,12 @@ class FailingCheck(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def short_output(output: str) -> str:
-    """Return the start of a check's output on one line."""
-    return " ".join(output[: 10 * _OUTPUT_CHARS_MAX].split())[:_OUTPUT_CHARS_MAX]
+    """Return the start of a check's output on one line. A cut is after a word, and marked."""
+    line = " ".join(output[: 10 * _OUTPUT_CHARS_MAX].split())
+    if len(line) <= _OUTPUT_CHARS_MAX:
+        return line
+    words = line[:_OUTPUT_CHARS_MAX].rpartition(" ")[0]
+    return (words if len(words) > _OUTPUT_CHARS_MAX // 2 else line[: _OUTPUT_CHARS_MAX - 1]) + "…"
 
 
 def catalog_problems(state: State, servers: Sequence[Member], wall_s: float) -> Found:
@@ -234,7 +238,7 @@ def _of_check(check: FailingCheck) -> Problem:
     command = f"why {shlex.quote(service)}" if service else f"health --state {check.status}"
     problem = Problem(
         "check_critical",
-        f"{str(check).removesuffix('.')}.",
+        str(check) if check.output.endswith("…") else f"{str(check).removesuffix('.')}.",
         f"`raftreg {command}` tells more.",
         subject=f"service {service}" if service else f"host {check.host}",
         part=f"{check.host}/{check.instance}",
