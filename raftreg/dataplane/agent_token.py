@@ -16,11 +16,11 @@ _CHECK_S: Final = 2.0
 _log = get_logger(__name__)
 
 
-async def check_token(agent: AgentClient, service: str) -> None:
+async def check_token(agent: AgentClient, service: str, remedy: str = "") -> None:
     """Check at the start that the token may act as a service. A slow or missing agent passes.
 
     Raises:
-        Forbidden: The token lacks the permission.
+        Forbidden: The token lacks the permission. Its note is `remedy`, or else the usual advice.
     """
     try:
         with suppress(TimeoutError):
@@ -28,7 +28,7 @@ async def check_token(agent: AgentClient, service: str) -> None:
                 await agent.ask("GET", f"/v1/agent/connect/ca/leaf/{segment(service)}")
     except RaftregError as error:
         if LACKS in error.message:
-            error.add_note(_remedy(service, agent, error.message))
+            error.add_note(remedy or _remedy(service, agent, error.message))
             raise
 
 

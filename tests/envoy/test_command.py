@@ -18,6 +18,7 @@ from click.testing import CliRunner
 from structlog.testing import capture_logs
 
 from raftreg.dataplane.sidecar.settings import SidecarSettings
+from raftreg.errors import Forbidden
 from raftreg_cli.envoy import binary
 from raftreg_cli.envoy.binary import find_envoy
 from raftreg_cli.envoy.bootstrap import arguments
@@ -29,9 +30,10 @@ from raftreg_cli.envoy.sidecar import (
     written,
 )
 from raftreg_cli.main import cli
-from tests.envoy.environment import Environment, Sidecar, connected
+from tests.envoy.environment import Environment, Sidecar, connected, environment
+from tests.server.access_rig import turn_on
 from tests.support.ports import free_port
-from tests.support.waiting import eventually
+from tests.support.waiting import eventually, until
 
 in_session = pytest.mark.asyncio(loop_scope="session")
 
@@ -178,6 +180,35 @@ def test_the_token_is_in_a_file_of_its_user_alone(tmp_path: Path) -> None:
         assert json.loads(written_file.read_text())["node"]["metadata"]["token"] == "secret"
         assert "secret" not in " ".join(arguments(name, (), drain_s=1.0))
     assert not written_file.exists()
+
+
+async def test_the_owner_of_the_host_s_token_is_told_how_to_give_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The usual advice, a grant, is refused for that user."""
+    file = tmp_path / "host-token"
+    file.write_text("secret\n")
+    monkeypatch.setenv("RAFTREG_DIR", str(tmp_path))
+    async with environment() as env:
+        await turn_on(env.registry)
+        client = f"http_addr = '{env.agent.http_address}'\ntoken_file = '{file}'\n"
+        (tmp_path / "client.toml").write_text(client)
+
+        async def notes() -> list[str]:
+            stop = asyncio.Event()
+            stop.set()
+            found = []
+            try:
+                await EnvoySidecar(SidecarSettings(service="web"), "envoy", ()).run(stop, stop.set)
+            except* Forbidden as errors:
+                found = errors.exceptions[0].__notes__
+            return found
+
+        (note,) = await until("the refusal", notes)
+    assert f"--token-file {file}" in note
+    assert "raftreg grant web --user USER" in note
+    ran = CliRunner().invoke(cli, ["envoy", "--service", "web", "--bootstrap"])
+    assert (note in ran.stderr, "secret" in ran.output) == (True, False)
 
 
 async def test_a_missing_agent_is_told() -> None:

@@ -11,7 +11,13 @@ from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.schema.catalog.proxies import sidecar_id
 from raftreg_agent.process.notify import READY, STOPPING, sd_notify
 from raftreg_cli.envoy.binary import find_envoy
-from raftreg_cli.envoy.sidecar import EnvoySidecar, admin_address, bootstrap_of, target_of
+from raftreg_cli.envoy.sidecar import (
+    EnvoySidecar,
+    admin_address,
+    bootstrap_of,
+    target_of,
+    token_advice,
+)
 from raftreg_cli.processes import logs, process
 from raftreg_cli.processes.hosts_option import echo_hosts, hosts_option
 from raftreg_cli.processes.settings_options import settings_options
@@ -67,6 +73,8 @@ def envoy(
         id_, token = sidecar_id(settings.instance_id), target_of(settings).token()
         body = bootstrap_of(settings, id_, admin_address(settings), token)
         click.echo(msgspec.json.format(msgspec.json.encode(body)).decode())
+        if advice := token_advice(settings):
+            click.echo(f"{advice}.", err=True)
         return
     program = find_envoy(envoy_binary)
     logs.configure(settings.log_format, settings.log_level)

@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from random import SystemRandom
+from shlex import quote
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -105,7 +106,8 @@ class EnvoySidecar:
         self._reserved.callback(self._versions.close)
         self._reserved.callback(self._file.close)
         async with self._reserved, self._agent, self._admin, asyncio.TaskGroup() as tasks:
-            await check_token(AgentClient.of(self._target), self._settings.service)
+            remedy = token_advice(self._settings)
+            await check_token(AgentClient.of(self._target), self._settings.service, remedy)
             registering = tasks.create_task(self._register())
             code = 0
             reporting = tasks.create_task(self._reporter.run())  # a refused registration
@@ -305,6 +307,20 @@ def target_of(settings: SidecarSettings) -> Target:
         return target
     token = TokenFile(file.grant_file)
     return Target(target.addresses, target.tls, token, None if file.is_owned else file)
+
+
+def token_advice(settings: SidecarSettings) -> str:
+    """Return how to give Envoy a token, if `target_of` withholds that of the host; else ""."""
+    file = settings.target().file
+    if file is None or not file.is_owned or file.grant_file():
+        return ""
+    return (
+        "Envoy does not get the token of this host, as its admin port shows the token to every "
+        f"local user. Run `raftreg grant {quote(settings.service)} --user USER`, and start Envoy "
+        "as that other user. If all local users may have the rights of this "
+        f"{'server, which may do everything' if file.is_of_server else 'host'}, add "
+        f"`--token-file {quote(file.token_file)}` instead"
+    )
 
 
 @contextlib.contextmanager
