@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
 
 from tests.envoy.environment import Answer, Environment, Instance, Sidecar
+from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
@@ -284,6 +286,19 @@ async def test_plain_tcp(caller: Sidecar, env: Environment, api: str) -> None:
     instance = await env.instance(api)
     assert (await caller.call(api, "/x")).body == "/x"
     assert "x-request-id" not in instance.asked[0].headers
+
+
+async def test_tcp_skips_a_dead_instance(caller: Sidecar, env: Environment, api: str) -> None:
+    """Open connections make the dead instance look least loaded."""
+    await env.register(api, Instance(f"{api}-dead", free_port()))
+    await env.instance(api)
+    port = await caller.reach(api)
+    with ExitStack() as opened:
+        for _ in range(20):
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            opened.callback(writer.close)
+            writer.write(b"HEAD / HTTP/1.1\r\nHost: a\r\n\r\n")
+            assert await reader.readline() == b"HTTP/1.1 200 OK\r\n"
 
 
 async def test_changes_cost_no_call(caller: Sidecar, env: Environment, api: str) -> None:

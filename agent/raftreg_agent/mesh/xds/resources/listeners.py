@@ -68,6 +68,13 @@ _NOT_PASSED_ON: Final[Json] = {"header": {"key": UNBEGUN_HEADER, "value": "1"}}
 _NOT_CONNECTED: Final[Json] = {
     "header": {"key": "x-raftreg-detail", "value": Failure.CONNECT.value}
 }
+#: Envoy's TCP proxy may choose a dead instance again. So the attempts outlast its ejection, which
+#: takes five failures by default and reaches the workers a moment later. `Retry` does not apply,
+#: as a change of it would close the open connections.
+_RECONNECT: Final[Json] = {
+    "max_connect_attempts": 8,
+    "backoff_options": {"base_interval": span(0.025), "max_interval": span(0.1)},
+}
 
 
 def outbound_listener(
@@ -90,8 +97,7 @@ def outbound_listener(
     """
     if upstream.protocol == "tcp":
         filters = [_tcp(specs[0].name, specs[0].tcp_idle_s)]
-        if specs[0].has_outside:  # no check withdraws a dead address of its name
-            filters[0]["typed_config"]["max_connect_attempts"] = 3
+        filters[0]["typed_config"] |= _RECONNECT
     else:
         own = [
             *intentions_filters(inbound=False),
