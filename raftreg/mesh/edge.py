@@ -7,14 +7,16 @@ only reach a service that the entry lists by name.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 import msgspec
 
 from raftreg.core.config.common_rules import WILDCARD
+from raftreg.core.config.entries import INGRESS_GATEWAY
 from raftreg.core.config.entries.gateway_effects import closed_because
 from raftreg.core.config.entries.gateways import IngressGateway
+from raftreg.model import ServiceInstance
 
 #: Defaults: name of the entry and of the edge's service, port for requests, and admin port.
 EDGE: Final = "edge"
@@ -22,6 +24,10 @@ EDGE_PORT: Final = 8480
 EDGE_ADMIN_PORT: Final = 8481
 #: An edge responds to this path itself, under any host.
 READY_PATH: Final = "/.raftreg/ready"
+#: In this order: an edge that starts leaves a port to the service that still names it.
+CLASH_REMEDY: Final = (
+    "give the sites another --port; or give the service another port, and then restart the edge"
+)
 #: A service without `Hosts` has Consul's default: `web.ingress.*`.
 _INGRESS: Final = ".ingress."
 _PORT: Final = re.compile(r":[0-9]*\Z")
@@ -35,7 +41,7 @@ class EdgeListener(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", o
         port: TCP port.
         tcp: Whether connections are passed on unread, to the service of the host `*`.
         hosts: Services by `canonical_host`, `*.example.com`, `SERVICE.ingress.*` or `*`.
-        taken_by: Service that is registered with this port on the edge's host; "": none.
+        taken_by: Service on the edge's host that has this port, or whose sidecar has it; "": none.
     """
 
     port: int
@@ -86,3 +92,24 @@ def listeners_of(entry: IngressGateway) -> tuple[EdgeListener, ...]:
                 hosts.setdefault(canonical_host(host), name)
         found.append(EdgeListener(port=listener.get("Port", 0), tcp=tcp, hosts=hosts))
     return tuple(found)
+
+
+def port_owners(rows: Iterable[ServiceInstance]) -> dict[int, str]:
+    """Return the service of each port that a registration names, except for those of edges.
+
+    The ports of a sidecar, with its upstreams and exposed paths, belong to the service behind it.
+    """
+    owners: dict[int, str] = {}
+    for row in (each for each in rows if each.kind != INGRESS_GATEWAY):
+        proxy = row.proxy
+        paths = (proxy.get("Expose") or {}).get("Paths") or ()
+        ports = [
+            row.port,
+            proxy.get("LocalServicePort"),
+            (proxy.get("Config") or {}).get("bind_port"),
+            *(each.get("LocalBindPort") for each in proxy.get("Upstreams", ())),
+            *(each.get(key) for each in paths for key in ("ListenerPort", "LocalPathPort")),
+        ]
+        service = proxy.get("DestinationServiceName") or row.name
+        owners |= {port: service for port in ports if port and isinstance(port, int)}
+    return owners

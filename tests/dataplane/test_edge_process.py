@@ -17,7 +17,10 @@ from raftreg.dataplane.edge.settings import EdgeSettings
 from raftreg.dataplane.http.edge_policy import Front
 from raftreg.errors import ConfigurationError
 from raftreg.mesh.edge import READY_PATH
+from raftreg.problems import SETTLE_S
+from raftreg_agent.mesh.problems import ProxyProblems
 from tests.envoy.environment import connected, environment
+from tests.mesh.report_stand import Proxy
 from tests.support.ports import free_port
 from tests.support.waiting import eventually, until
 
@@ -225,17 +228,46 @@ def test_unsafe_settings_are_refused(settings, message) -> None:
         EdgeSettings(**settings).trusted()
 
 
-async def test_the_port_of_a_local_service_stays_closed_while_that_restarts(env) -> None:
+@pytest.mark.parametrize("as_upstream", [False, True])
+async def test_the_port_of_a_local_service_stays_closed_while_that_restarts(
+    env, as_upstream
+) -> None:
     port, theirs = free_port(), free_port()
-    await env.ask("PUT", "/v1/agent/service/register", {"Name": "db", "Port": theirs})
+    body = {"Name": "db", "Port": theirs}
+    if as_upstream:
+        proxy = {"Upstreams": [{"DestinationName": "pay", "LocalBindPort": theirs}]}
+        body |= {"Port": free_port(), "Connect": {"SidecarService": {"Proxy": proxy}}}
+    await env.ask("PUT", "/v1/agent/service/register", body)
     await listen(env, http(port, "a.test"), tcp(theirs))
     edge, _ = start(env)
-    await check(env, edge, "warning", f"port {theirs}: it belongs to the service db")
+    await check(env, edge, "warning", f"port {theirs} belongs to db, so the edge keeps it closed")
     await env.ask("PUT", "/v1/agent/service/deregister/db")
-    await env.ask("PUT", "/v1/agent/service/register", {"Name": "late", "Port": port})
-    await eventually(lambda: [each.taken_by for each in edge.config().edge] == ["late", ""])
+    await eventually(lambda: not any(each.taken_by for each in edge.config().edge))
     assert (is_open(port), is_open(theirs)) == (True, False)
     await listen(env, http(port, "a.test"))
+    await check(env, edge, "passing")
+
+
+async def test_an_open_port_stays_open_and_a_later_owner_is_named(env) -> None:
+    port = free_port()
+    await listen(env, http(port, "a.test"))
+    edge, _ = start(env)
+    await check(env, edge, "passing")
+    await env.ask("PUT", "/v1/agent/service/register", {"Name": "late", "Port": port})
+    clash = f"port {port} belongs to late, but the edge holds it"
+    await check(env, edge, "warning", clash)
+    await env.ask("PUT", "/v1/agent/service/deregister/late")  # as when it can't start
+    await eventually(lambda: not edge.config().edge[0].taken_by)
+    assert await status(env, port, host="a.test") == await status(env, edge.admin, "/ready") == 200
+
+    problems = ProxyProblems()
+    report = msgspec.structs.replace(Proxy().report(), service="edge", troubles=edge._troubles())
+    for now_s in (0.0, SETTLE_S):
+        problems.reported(report, now_s)
+    (found,) = problems.present((), SETTLE_S)
+    assert (found.code, clash in found.fact) == ("edge_port_clash", True)
+    assert "restart the edge" in found.remedy
+    await listen(env, http(free_port(), "a.test"))
     await check(env, edge, "passing")
 
 

@@ -25,7 +25,7 @@ from raftreg.core.config.intentions import without_peers
 from raftreg.core.datacenters.directory import directory_of
 from raftreg.errors import InvalidRequest
 from raftreg.mesh import outside
-from raftreg.mesh.edge import EdgeListener, listeners_of
+from raftreg.mesh.edge import EdgeListener, listeners_of, port_owners
 from raftreg.mesh.proxy_config import (
     UPSTREAMS_MAX,
     ConfigRequest,
@@ -405,8 +405,10 @@ class _Compilation:
         if not self._request.edge:
             return None
         entry = self._entries.body(INGRESS_GATEWAY, self._request.service)
-        others = (row for row in self._context.own.values() if row.kind != INGRESS_GATEWAY)
-        owners = {row.port: row.name if self._context.shows(row.name) else "?" for row in others}
+        owners = {
+            port: service if self._context.shows(service) else "another service"
+            for port, service in port_owners(self._context.own.values()).items()
+        }
         return tuple(
             msgspec.structs.replace(each, taken_by=owners.get(each.port, ""))
             for each in (listeners_of(entry) if entry else ())

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from raftreg.mesh.edge import CLASH_REMEDY
 from raftreg.mesh.stats.report import MeshReport
 from raftreg.problems import LOOK_EVERY_S, SETTLE_S, Problem
 from raftreg.problems.installation import installation_problems
@@ -42,6 +43,11 @@ class ProxyProblems:
             remedy = "Use another port, or stop the program that has it: `sudo ss -ltnp` shows it."
             remedy += " If the address of the host has changed, restart the sidecar."
             self._see(service, Problem("sidecar_port_unusable", fact, remedy), now_s)
+        if troubles.clash:
+            fact = f"The edge {service!r} and a service on its host need the same port, so one of "
+            fact += f"them does not work: {_sentence(troubles.clash)}"
+            remedy = _sentence(CLASH_REMEDY.capitalize())
+            self._see(service, Problem("edge_port_clash", fact, remedy), now_s)
         if troubles.not_http:
             fact = f"The sidecar of {service} refuses all calls to {_sentence(troubles.not_http)}"
             fact += " It expects HTTP, but the program sends TLS or another protocol."

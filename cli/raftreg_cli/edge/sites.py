@@ -17,6 +17,8 @@ from raftreg.core.config.entry_table import CHAIN_KINDS
 from raftreg.errors import Forbidden, RaftregError
 from raftreg.mesh.edge import EDGE, EDGE_PORT
 from raftreg.model import Status
+from raftreg.schema.catalog.external_checks import NODE_META
+from raftreg.wording import listed
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.config import editing
@@ -225,10 +227,19 @@ async def _warnings(call: Call, site: plan.Site, *, is_reported: bool) -> AsyncI
 
 async def _port_warning(call: Call, site: plan.Site) -> str:
     """Describe a port that the front proxy will not reach by itself; "" for the usual one."""
-    if any(e.service.port == site.port for e in await call.client.health.service(site.service)):
+    if owners := await _owners(call, site.port):
         return (
-            f"{site.service} itself has the port {site.port}. An edge on the same host does not "
-            "open it: --port is that of the edge."
+            f"Port {site.port} belongs to {listed(owners)}, as that of an instance, its sidecar or "
+            "an upstream. An edge on the same host can't share it: --port is that of the edge."
         )
     is_usual = not site.host or site.port == EDGE_PORT
     return "" if is_usual else f"The front proxy must send {site.host} to port {site.port}."
+
+
+async def _owners(call: Call, port: int) -> list[str]:
+    """Return the services that use a port on any host of the cluster."""
+    fields = "Port", "Proxy.LocalServicePort", "Proxy.Upstreams.LocalBindPort"
+    uses = " or ".join(f"Service{field} == {port}" for field in fields)
+    here = f'ServiceKind != "{INGRESS_GATEWAY}" and "{NODE_META}" not in NodeMeta'
+    names = await call.get("/v1/catalog/services", filter=f"({uses}) and {here}")
+    return sorted({name.removesuffix("-sidecar-proxy") for name in names})

@@ -29,7 +29,7 @@ from raftreg.dataplane.sidecar.port_advice import OwnService
 from raftreg.dataplane.sidecar.ports import Ports, Use
 from raftreg.dataplane.sidecar.process import ProxyProcess
 from raftreg.dataplane.tcp.proxy import LOG_AGAIN_S
-from raftreg.mesh.edge import EDGE, EdgeListener
+from raftreg.mesh.edge import CLASH_REMEDY, EDGE, EdgeListener
 from raftreg.mesh.proxy_config import ProxyConfig
 from raftreg.mesh.stats.report import Troubles
 from raftreg.model import Status
@@ -58,7 +58,8 @@ class Edge(ProxyProcess):
         )
         is_local = is_loopback(settings.bind) or is_wildcard(settings.bind)
         self._addresses = (settings.bind,) if is_local else (settings.bind, "127.0.0.1")
-        #: Services whose ports the entry names. These stay closed, also while a service restarts.
+        #: Services whose ports the entry names. A service that restarts, or can't start without
+        #: its port, loses its registration; so an owner is kept while the entry has the port.
         self._owners: dict[int, str] = {}
         self._logged = ""
         self._refused_s = -math.inf
@@ -120,26 +121,30 @@ class Edge(ProxyProcess):
     def _update(self) -> None:
         if self.stopping:
             return
+        self._owners = {
+            each.port: owner
+            for each in self._listeners
+            if (owner := each.taken_by or self._owners.get(each.port))
+        }
         if not self._not_configured():
-            opened = {each["Port"] for each in self._ports.shown()}
-            self._owners = {
-                each.port: owner
-                for each in self._listeners
-                if each.port not in opened
-                if (owner := each.taken_by or self._owners.get(each.port))
-            }
+            closed = self._left_to_owners()
             needed = {
                 (address, each.port): use
                 for each in self._listeners
-                if (use := _use_of(each)) and each.port not in self._owners
+                if (use := _use_of(each)) and each.port not in closed
                 for address in self._addresses
             }
             self._ports.update(needed, self._own)
             self._started.set()
-        if problem := self.not_ready():
+        if problem := self.not_started() or self._port_problems(self._owners):
             self._report(Status.WARNING if self._ports.shown() else Status.CRITICAL, problem)
         else:
             self._report(Status.PASSING, "")
+
+    def _left_to_owners(self) -> set[int]:
+        """Return the ports that stay closed. An open port stays open, so that no site goes down."""
+        opened = {each["Port"] for each in self._ports.shown()}
+        return {port for port in self._owners if port not in opened}
 
     def _report(self, status: Status, output: str) -> None:
         port = next((each.port for each in self._listeners), 0)
@@ -175,7 +180,7 @@ class Edge(ProxyProcess):
 
     def not_ready(self) -> str:
         """Return the reason for which some port accepts no requests; "" if all do."""
-        return self.not_started() or self._failed_ports()
+        return self.not_started() or self._port_problems(self._left_to_owners())
 
     def not_started(self) -> str:
         """Return the reason for which no port should get requests; "" without one.
@@ -206,15 +211,23 @@ class Edge(ProxyProcess):
             f"opens: run `raftreg edge add HOST SERVICE{option}`"
         )
 
-    def _failed_ports(self) -> str:
-        taken = (
-            f"port {port}: it belongs to the service {owner}; give the edge another --port"
-            for port, owner in self._owners.items()
+    def _clashes(self, ports: Iterable[int]) -> str:
+        """Describe ports that have an owner; "" without any."""
+        closed = self._left_to_owners()
+        return "; ".join(
+            f"port {port} belongs to {self._owners[port]}, "
+            + ("so the edge keeps it closed" if port in closed else "but the edge holds it")
+            for port in ports
         )
-        return "; ".join(filter(None, (*taken, super()._failed_ports())))
+
+    def _port_problems(self, owned: Iterable[int]) -> str:
+        clashes = self._clashes(owned)
+        parts = clashes and f"{clashes}: {CLASH_REMEDY}", self._failed_ports()
+        return "; ".join(filter(None, parts))
 
     def _troubles(self) -> Troubles:
-        return Troubles.of(self._registration.refusal, self._failed_ports())
+        clash = self._clashes(self._owners)
+        return Troubles.of(self._registration.refusal, self._failed_ports(), clash=clash)
 
     def _admin_routes(self) -> AdminRoutes:
         about = "200 if ?domain=NAME is listed by its exact name, and may get a certificate"

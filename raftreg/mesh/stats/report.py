@@ -48,17 +48,22 @@ class Troubles(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True)
         ports: Addresses at which it can't listen, with the reasons.
         not_http: HTTP upstreams that its program calls by another protocol.
         installation: Change of its installation since its start: "replaced", "deleted" or "python".
+        clash: Ports of an edge that belong to services on its host.
     """
 
     registration: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
     ports: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
     not_http: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
     installation: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
+    clash: Annotated[str, Limits(max_length=TROUBLE_CHARS_MAX)] = ""
 
     @classmethod
-    def of(cls, registration: str, ports: str = "", not_http: str = "") -> Troubles:
+    def of(
+        cls, registration: str, ports: str = "", not_http: str = "", clash: str = ""
+    ) -> Troubles:
         """Create it from texts of any length."""
-        return cls(*(text[:TROUBLE_CHARS_MAX] for text in (registration, ports, not_http)))
+        texts = (text[:TROUBLE_CHARS_MAX] for text in (registration, ports, not_http))
+        return msgspec.structs.replace(cls(*texts), clash=clash[:TROUBLE_CHARS_MAX])
 
 
 class MeshReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftreg.core.commands import Register
-from raftreg.mesh.edge import EdgeListener, listeners_of
+from raftreg.mesh.edge import EdgeListener, listeners_of, port_owners
 from raftreg.mesh.proxy_config import UPSTREAMS_MAX
 from raftreg.model import ServiceInstance
 from tests.agent.mesh.test_compile import HERE, Mesh
@@ -72,6 +72,22 @@ def test_only_an_edge_gets_listeners():
     assert {name: each.port for name, each in config.upstreams.items()} == {"docs": 0, "db": 0}
     sidecar = mesh.config(service="edge")
     assert (sidecar.edge, sidecar.upstreams) == (None, {})
+
+
+def test_each_port_of_a_local_registration_belongs_to_its_service():
+    proxy = {
+        "DestinationServiceName": "api",
+        "LocalServicePort": 3,
+        "Upstreams": [{"DestinationName": "pay", "LocalBindPort": 4}],
+        "Config": {"bind_port": 5},
+        "Expose": {"Paths": [{"Path": "/", "ListenerPort": 6, "LocalPathPort": 7}]},
+    }
+    rows = (
+        ServiceInstance(node="here", id="db", name="db", port=1),
+        ServiceInstance(node="here", id="s", name="s", port=2, kind="connect-proxy", proxy=proxy),
+        ServiceInstance(node="here", id="edge", name="edge", port=8, kind="ingress-gateway"),
+    )
+    assert port_owners(rows) == {1: "db", **dict.fromkeys(range(2, 8), "api")}
 
 
 def test_too_many_services_leave_the_first_ones_online():

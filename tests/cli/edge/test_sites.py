@@ -239,7 +239,17 @@ async def test_remove_does_not_pass_for_done_while_the_site_is_online(sh):
     assert "goes to blog" in (await sh.ok("edge", "remove", "w.example.com")).err
 
 
-async def test_add_warns_of_the_services_own_port(sh):
+@pytest.mark.parametrize(
+    ("port", "owner"),
+    [(8080, "web"), (8480, "db"), (21_000, "api"), (9401, "api"), (443, ""), (8490, "")],
+)
+async def test_add_warns_of_the_port_of_a_service(sh, port, owner):
     await sh.register("web", Port=8080)
-    ran = await sh.ok("edge", "add", "w.example.com", "web", "--port", "8080")
-    assert "web itself has the port 8080" in ran.err
+    await sh.register("db", Port=8480)
+    upstreams = [{"DestinationName": "pay", "LocalBindPort": 9401}]
+    proxy = {"DestinationServiceName": "api", "Upstreams": upstreams}
+    await sh.register("api-sidecar-proxy", Kind="connect-proxy", Port=21_000, Proxy=proxy)
+    await sh.register("pay", "external-pay", {"external-node": "true"}, Port=443)
+    await sh.register("edge", Kind=GATEWAY, Port=8490)
+    ran = await sh.ok("edge", "add", "w.example.com", "web", "--port", str(port))
+    assert (f"Port {port} belongs to {owner}" in ran.err) is bool(owner)
