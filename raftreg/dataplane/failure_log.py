@@ -21,8 +21,7 @@ _log = get_logger(__name__)
 class LogLimit:
     """Rate limit of a repeated warning."""
 
-    def __init__(self, again_s: float = LOG_AGAIN_S) -> None:
-        self._again_s = again_s
+    def __init__(self) -> None:
         #: End of the interval and the reasons in it, by subject; the earliest end first.
         self._logged: dict[Hashable, tuple[float, set[str]]] = {}
 
@@ -33,7 +32,7 @@ class LogLimit:
             del logged[first]
         if subject not in logged and len(logged) >= SUBJECTS_MAX:
             return False
-        _, reasons = logged.setdefault(subject, (now_s + self._again_s, set()))
+        _, reasons = logged.setdefault(subject, (now_s + LOG_AGAIN_S, set()))
         if reason in reasons or len(reasons) >= REASONS_MAX:
             return False
         reasons.add(reason)

@@ -21,6 +21,7 @@ from raftreg.core.config.common_rules import WILDCARD
 from raftreg.dataplane.connections import SocketHandler, protocol_handler
 from raftreg.dataplane.edge.registration import EdgeRegistration
 from raftreg.dataplane.edge.settings import EdgeSettings
+from raftreg.dataplane.failure_log import LOG_AGAIN_S
 from raftreg.dataplane.http.edge_policy import Front
 from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.sidecar.admin import AdminRoutes
@@ -28,7 +29,6 @@ from raftreg.dataplane.sidecar.admin_server import Response
 from raftreg.dataplane.sidecar.port_advice import OwnService
 from raftreg.dataplane.sidecar.ports import Ports, Use
 from raftreg.dataplane.sidecar.process import ProxyProcess
-from raftreg.dataplane.tcp.proxy import LOG_AGAIN_S
 from raftreg.mesh.edge import CLASH_REMEDY, EDGE, EdgeListener
 from raftreg.mesh.proxy_config import ProxyConfig
 from raftreg.mesh.stats.report import Troubles

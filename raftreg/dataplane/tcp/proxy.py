@@ -41,8 +41,6 @@ PAUSE_WAIT_S: Final = 3.0
 #: Longest and shortest interval at which `drain` checks the connections.
 CHECK_S: Final = 0.25
 CHECK_S_MIN: Final = 0.005
-#: Time after which the same refusal is logged again.
-LOG_AGAIN_S: Final = 60.0
 _HTTP: Final = re.compile(rb"(?:GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) /")
 
 _log = get_logger(__name__)
@@ -91,7 +89,7 @@ class TcpProxy:
         self._connections: set[_Connection] = set()
         self._withdrawn: set[_Connection] = set()  # their grace period is over
         self._connection_closed = asyncio.Event()
-        self._refusals = LogLimit(LOG_AGAIN_S)
+        self._refusals = LogLimit()
         self._failures = FailureLog()
         self._http_upstreams: set[str] = set()  # logged as HTTP that is proxied as TCP
         self._callers: dict[str, str] = {}  # datacenters by their trust domains
