@@ -253,7 +253,7 @@ def remove(draft: Draft, name: str, rows: Sequence[Json]) -> None:
 def _refuse_diversions(entries: ConfigTable, name: str) -> None:
     """Raise `Conflict` for entries that only the TLS of a service keeps from taking effect."""
     if any(fold(service) == name for service in diversions(entries)):
-        kinds = (kind for kind in CHAIN_KINDS if entries.spellings(kind, name))
+        kinds = (kind for kind in CHAIN_KINDS if entries.of_service(kind, name))
         what = f"its {' or '.join(kinds)}"
     elif fallbacks(settings_blocks(entries, name)):
         what = "the Fallback in its service-defaults or in proxy-defaults"

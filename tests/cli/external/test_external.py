@@ -184,7 +184,7 @@ async def test_remove_wakes_no_entry_that_leads_elsewhere(sh, kind, fields):
     await sh.write(kind, "pay", **fields)
     refusal = await sh.refused(*REMOVE)
     assert "may still send secrets" in refusal
-    assert kind in refusal
+    assert (kind in refusal, "service-router" in refusal) == (True, False)
     await sh.ok("config", "delete", kind, "pay")
     assert (await sh.ok(*REMOVE)).err == ""
 
