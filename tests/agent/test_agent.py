@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ from raftreg.clock import ManualClock
 from raftreg.config import HttpLimits
 from raftreg.core.commands import Deregister, NodeSync, SetLiveness
 from raftreg.errors import ConfigurationError
-from raftreg.model import SERF_HEALTH, ServiceInstance, Status
+from raftreg.model import SERF_HEALTH, SIDECAR_CHECK_PREFIX, ServiceInstance, Status
 from raftreg.schema.catalog.service_definition import ServiceDefinition, service_definition
 from raftreg_agent.registration.record_log import RecordLog
 from raftreg_agent.registration.state import Source
@@ -283,6 +284,23 @@ async def test_probes_and_ttls_reach_the_catalog(session: Any, eventually: Any) 
         check = catalog.check("n1", "ttl")
         assert check is not None
         assert check.output == "TTL expired"
+
+
+async def test_a_sidecar_that_gets_ready_is_probed_at_once(session: Any, eventually: Any) -> None:
+    """Its first probe may come before its port is open, and callers would miss it meanwhile."""
+    async with servers() as (server,), running(settings_for(server)) as app:
+        http, catalog = Http(app.http_address, session), server.history.catalog
+        with socket.socket() as port:
+            port.bind(("127.0.0.1", 0))
+            checks = [
+                {"CheckID": "port", "TCP": f"127.0.0.1:{port.getsockname()[1]}", "Interval": "1h"},
+                {"CheckID": f"{SIDECAR_CHECK_PREFIX}proxy", "TTL": "1h"},
+            ]
+            await http("PUT", "/v1/agent/service/register", {"Name": "proxy", "Checks": checks})
+            await eventually(lambda: catalog.check("n1", "port").output)
+            port.listen()
+            await http("PUT", f"/v1/agent/check/pass/{SIDECAR_CHECK_PREFIX}proxy")
+            await eventually(lambda: catalog.check("n1", "port").status is Status.PASSING)
 
 
 async def test_checks_of_services_of_files_are_remembered(session: Any, tmp_path: Path) -> None:

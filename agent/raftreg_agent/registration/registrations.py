@@ -138,6 +138,12 @@ class Registrations:
                     self._state.mirror(row.check_id, unknown, self._clock.monotonic())
                 self._scheduler.hurry(row.check_id)
 
+    def probe_failed(self, service_id: str) -> None:
+        """Repeat the failed probes of a sidecar now, as it has opened its port."""
+        for row in self._state.checks_of(service_id):
+            if row.status is Status.CRITICAL:
+                self._scheduler.hurry(row.check_id)
+
     def put_check(self, check: CheckDefinition, source: Source) -> None:
         """Register a check, or change it. As in `put_service`, the caller stores it.
 

@@ -10,7 +10,7 @@ from typing import Any
 from raftreg.clock import Clock
 from raftreg.core.results import quoted
 from raftreg.errors import NotFound, NotProposed, Rejected
-from raftreg.model import Status
+from raftreg.model import SIDECAR_CHECK_PREFIX, Status
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg.schema.catalog.node_sync import RowCause, check_key, service_key
 from raftreg.schema.catalog.service_definition import ServiceDefinition
@@ -249,6 +249,8 @@ class RegistrationRequests:
         self._scheduler.expect(check_id, check.machine.ttl_deadline_s)
         if self.programs.heard(check_id) and edge and status is Status.PASSING:
             self._registrations.probe_anew(check.definition.service_id)
+        elif edge and status is Status.PASSING and check_id.startswith(SIDECAR_CHECK_PREFIX):
+            self._registrations.probe_failed(check.definition.service_id)
         return self._settle() if edge else None
 
     async def set_maintenance(
