@@ -30,7 +30,7 @@ from raftreg.mesh.stats.report import (
     ReportBuffer,
     decode_plans,
 )
-from raftreg.mesh.stats.report_pace import PAUSE_MAX_S, REPORT_EVERY_S, ROUTINE_PER_S
+from raftreg.mesh.stats.report_pace import LEGS_S_MAX, PAUSE_MAX_S, REPORT_EVERY_S, ROUTINE_PER_S
 from raftreg.mesh.stats.traffic import KEYS_MAX
 from raftreg_agent.mesh.problems import ProxyProblems
 
@@ -43,8 +43,6 @@ REPORTERS_BYTES_MAX: Final = 512 * KIB
 WANTED_S: Final = 60.0
 #: Urgent news is sent within this share of the pause. All agents may have it at the same moment.
 EARLY_SHARE: Final = 0.2
-#: Calls by version are not kept for longer: they could count for the next rollout of the service.
-LEGS_S_MAX: Final = 10.0
 _JITTER: Final = 0.1
 
 _log = structlog.get_logger(__name__)

@@ -47,11 +47,13 @@ class Progress:
     Attributes:
         record: What is to be stored.
         objective: Objective of the service; None: it has none.
+        report_age_s: Age of the oldest calls in a report.
     """
 
     def __init__(self, rollout: Rollout, record: StepRecord | None, now_s: float) -> None:
         self._rollout = rollout
         self.objective: ObjectiveSettings | None = None
+        self.report_age_s = 0.0
         self._seen: frozenset[str] = frozenset()
         #: Number of instances of the other versions, and of the new one.
         self._instances = (1, 1)
@@ -106,13 +108,17 @@ class Progress:
             if not healthy:
                 return
             self.record.waiting = False
-            self._seen = instances
-            self._compare_anew(now_s)
+            self._compare_with(instances, now_s)
         elif not self._seen:  # this leader is new
             self._seen = instances
         elif 2 * len(instances & self._seen) < len(instances):
-            self._seen = instances
-            self._compare_anew(now_s)
+            self._compare_with(instances, now_s)
+
+    def _compare_with(self, instances: frozenset[str], now_s: float) -> None:
+        """Begin the comparison with new instances. The next reports have calls that found none."""
+        self._seen = instances
+        self._compare_anew(now_s)
+        self._judged_from_s = max(self._judged_from_s, now_s + self.report_age_s)
 
     def _see_starts(self, instances: frozenset[str], healthy: frozenset[str], now_s: float) -> None:
         """Begin a cold start when an instance is healthy for the first time."""

@@ -24,6 +24,7 @@ from raftreg.mesh.stats.history import CallHistory
 from raftreg.mesh.stats.instance_view import InstanceCallsView
 from raftreg.mesh.stats.report import SERVICES_MAX, MeshPlans, MeshReport
 from raftreg.mesh.stats.report_pace import (
+    LEGS_S_MAX,
     REPORT_EVERY_S,
     ROUTINE_PER_S,
     URGENT_PER_S,
@@ -150,6 +151,12 @@ class CallStatistics:
         self._traffic.cover(longest_s)
         self._breakers.pause_s = self.callers.pause_s = longest_s - REPORT_EVERY_S
         return pause_s
+
+    def legs_age_s(self, now_s: float) -> float:
+        """Return the age of the oldest calls by version in a report that arrives now."""
+        pause_s = min(each.pause_s(now_s) for each in (self._urgent, self._routine))
+        at_agent_s = min(pause_s, LEGS_S_MAX + REPORT_EVERY_S)
+        return at_agent_s + 1.5 * REPORT_EVERY_S  # the interval of a proxy, and jitter
 
     def traffic(self, now_s: float, service: str = "") -> TrafficJson:
         """Return the traffic between services in the last seconds.

@@ -14,6 +14,8 @@ from typing import Final
 REPORT_EVERY_S: Final = 2.0
 #: Agents of earlier versions do not pause, so the schedule needs an end.
 PAUSE_MAX_S: Final = 120.0
+#: Agents keep calls by version no longer: they could count for the next rollout of the service.
+LEGS_S_MAX: Final = 10.0
 ROUTINE_PER_S: Final = 150
 #: Reports for a rollout or chaos experiment, or with a breaker that is not closed.
 URGENT_PER_S: Final = 100

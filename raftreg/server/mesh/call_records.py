@@ -194,6 +194,10 @@ class CallRecords:
         statistics = self._leading()
         return await self.in_thread(lambda: statistics.history.series(service, now_s))
 
+    def legs_age_s(self, now_s: float) -> float:
+        """See `CallStatistics.legs_age_s`; 0 on a follower."""
+        return 0.0 if (statistics := self._statistics) is None else statistics.legs_age_s(now_s)
+
     def callers(self) -> Iterator[Called]:
         """Yield the pairs of services with recent calls; none unless this server leads."""
         if self._statistics is not None:

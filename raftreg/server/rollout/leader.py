@@ -219,6 +219,7 @@ class RolloutLeader:
                 record = _record(seen.record)
                 progress = known[service] = Progress(seen.stored.rollout, record, now_s)
             progress.objective = seen.objective
+            progress.report_age_s = self._records.legs_age_s(now_s)
             progress.follow(seen.stored.rollout, now_s)
             instances = seen.instances
             progress.see_instances(instances.new, instances.healthy, now_s, instances.others)

@@ -103,3 +103,4 @@ async def test_a_rollout_with_many_callers_gets_only_recent_calls(monkeypatch: A
     calls = [row.calls for report in fleet.received for row in report.legs]
     assert 0 < len(calls) <= 4 * 80 * 1.05
     assert max(calls) <= LEGS_S_MAX / FORWARD_S + 2
+    assert max(calls) * FORWARD_S < fleet.leader.legs_age_s(fleet.clock.monotonic())

@@ -17,6 +17,7 @@ from raftreg.mesh.rollout.progress import WATCH_S, Progress, effective_limits
 from raftreg.mesh.rollout.record import StepRecord, decode_record
 from raftreg.mesh.rollout.verdict import compare
 from raftreg.mesh.rollout.watch import MISSED_S
+from raftreg.mesh.stats.call_statistics import CallStatistics
 from raftreg.server.rollout.json import new_rollout
 from tests.mesh.rollout.leg_rows import new, old, spread
 
@@ -101,6 +102,17 @@ def test_few_instances_must_be_slower_to_be_undone(instances, duration_s, event,
 
 def test_errors_in_the_warm_up_do_not_count(leader):
     assert leader.report(old(80), new(20, bad=20), reports=4) is None
+    assert leader.report(old(80), new(20), reports=100) is Event.ALIKE
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_calls_from_before_the_instances_do_not_count_without_a_warm_up(is_replaced):
+    """Such calls found no instance, and their reports are still on the way."""
+    leader = Leader(limits=RolloutLimits(warm_up_s=0.0))
+    leader.see(frozenset({"gone"} if is_replaced else ()))
+    leader.progress.report_age_s = CallStatistics(0.0).legs_age_s(0.0)
+    leader.see()
+    assert leader.report(old(80), new(20, bad=20), reports=2) is None
     assert leader.report(old(80), new(20), reports=100) is Event.ALIKE
 
 
