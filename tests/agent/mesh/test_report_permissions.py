@@ -98,7 +98,8 @@ async def cluster(monkeypatch):
 @pytest.mark.parametrize(
     ("route", "own", "other"), [("proxy", "shop", "blog"), ("agent", "n1", "n2")]
 )
-async def test_only_a_caller_itself_can_undo_a_rollout(cluster, route, own, other):
+async def test_only_a_caller_itself_can_undo_a_rollout(cluster, route, own, other, monkeypatch):
+    monkeypatch.setattr(cluster.found.server.records, "legs_age_s", lambda _: 0.0)
     defaults = {"Kind": "service-defaults", "Name": "pay", "Protocol": "http"}
     await cluster.ask("PUT", "/v1/config", json=defaults)
     await cluster.ask("PUT", "/v1/mesh/rollouts/pay", json=V2)
