@@ -195,7 +195,7 @@ async def test_outages_delete_nothing_and_are_logged_once(host):
             host.writes.clear()
             await host.engine.stop()
             del host.engine.containers["b"]
-            host.engine.broken = {"json"}
+            host.engine.broken = {"json", "b"}  # a list before the stop makes an inspection due
             await host.engine.start()
             host.engine.requests.clear()
             await eventually(lambda: "/containers/json" in host.engine.requests)
