@@ -68,6 +68,7 @@ class KVVerb(enum.Enum):
     LOCK = "lock"
     UNLOCK = "unlock"
     GET = "get"
+    GET_OR_EMPTY = "get-or-empty"
     GET_TREE = "get-tree"
     CHECK_INDEX = "check-index"
     CHECK_SESSION = "check-session"

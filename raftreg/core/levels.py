@@ -100,3 +100,5 @@ NAMED_REPLACEMENTS: Final = 4
 SOURCE_PEERS: Final = 4
 #: Servers send the entries of gateways to agents. Only commands test it; `apply` is the same.
 GATEWAYS: Final = 4
+#: A transaction that writes may have the verb `get-or-empty`.
+GET_OR_EMPTY: Final = 4

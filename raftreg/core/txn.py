@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from itertools import chain
+from operator import attrgetter
 from typing import assert_never
 
 import msgspec
@@ -38,6 +39,12 @@ def operations_max(state: State) -> int:
     if state.level < levels.LONG_TRANSACTIONS:
         return TXN_OPERATIONS_MAX
     return OPERATIONS_MAX
+
+
+def content_level(command: Txn) -> int:
+    """Return the first feature level at which all servers know the verbs of a transaction."""
+    is_new = KVVerb.GET_OR_EMPTY in map(attrgetter("verb"), command.operations)
+    return levels.GET_OR_EMPTY if is_new else levels.FIRST
 
 
 def run(state: State, command: Txn, changes: Changes) -> TxnResult | Refused:
@@ -139,6 +146,11 @@ def _kv_get(state: State, op: KVOp) -> Answer:
     return f"key {quoted(op.key)} doesn't exist" if entry is None else (TxnItem(kv=entry),)
 
 
+def _kv_get_or_empty(state: State, op: KVOp) -> Answer:
+    """Return the entry of a key; for a missing key, an entry without a value and with index 0."""
+    return (TxnItem(kv=state.kv.rows.get(op.key) or KVEntry(key=op.key, value=b"")),)
+
+
 def _kv_get_tree(state: State, op: KVOp) -> Answer:
     """Return the entries with a prefix in the operation's ranges; there may be none."""
     return state.kv.under(op.key) if op.ranges is None else state.kv.select(op.ranges)
@@ -177,6 +189,7 @@ def _kv_check_not_exists(state: State, op: KVOp) -> Answer:
 
 _KV_READS: dict[KVVerb, Callable[[State, KVOp], Answer]] = {
     KVVerb.GET: _kv_get,
+    KVVerb.GET_OR_EMPTY: _kv_get_or_empty,
     KVVerb.GET_TREE: _kv_get_tree,
     KVVerb.CHECK_SESSION: _kv_check_session,
     KVVerb.CHECK_INDEX: _kv_check_index,

@@ -394,7 +394,7 @@ class PlainModel:
         match op.verb:
             case KVVerb.GET:
                 holds = old is not None
-            case KVVerb.GET_TREE:
+            case KVVerb.GET_OR_EMPTY | KVVerb.GET_TREE:
                 holds = True
             case KVVerb.CHECK_INDEX:
                 holds = old is not None and old.modify_index == op.index

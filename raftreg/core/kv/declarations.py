@@ -38,6 +38,7 @@ COMMANDS: Final = (
         Txn,
         txn.run,
         level=FIRST,
+        content_level=txn.content_level,
         refusal=limits.txn_refusal,
         effort=effort.of_txn,
         stores=lambda state, command: growth.of_operations(state, command.operations),

@@ -12,7 +12,7 @@ from raftreg.http.access.permissions import Authorization
 _KEY: Final = Resource.KEY  # attributes of an enum are slow in Python 3.11
 _CHECKS: Final = (KVVerb.CHECK_INDEX, KVVerb.CHECK_SESSION, KVVerb.CHECK_NOT_EXISTS)
 #: These need no permission: their results leave out the keys that the caller may not read.
-_GETS: Final = (KVVerb.GET, KVVerb.GET_TREE)
+_GETS: Final = (KVVerb.GET, KVVerb.GET_OR_EMPTY, KVVerb.GET_TREE)
 #: The verbs that need a permission for exactly their key, with its level.
 KEY_LEVELS: Final[dict[KVVerb, Level]] = {
     verb: Level.READ if verb in _CHECKS else Level.WRITE

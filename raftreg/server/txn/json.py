@@ -23,6 +23,7 @@ class KVOperationBody(TypedDict, total=False):
             "lock",
             "unlock",
             "get",
+            "get-or-empty",
             "get-tree",
             "check-index",
             "check-session",

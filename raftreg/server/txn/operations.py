@@ -26,6 +26,7 @@ _Verb = TypeVar("_Verb", KVVerb, CatalogVerb)
 _READ_VERBS = frozenset(
     {
         KVVerb.GET,
+        KVVerb.GET_OR_EMPTY,
         KVVerb.GET_TREE,
         KVVerb.CHECK_INDEX,
         KVVerb.CHECK_SESSION,

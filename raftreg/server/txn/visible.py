@@ -110,7 +110,8 @@ def _on_shown_keys(access: Authorization, state: State, part: KVOp) -> Operation
         whole = (prefix_range(part.key),)
         ranges = tuple(access.key_ranges(state.kv, whole))
         return part if ranges == whole else replace(part, ranges=ranges)
-    return None if part.verb is KVVerb.GET and not access.shows(Resource.KEY, part.key) else part
+    is_get = part.verb in (KVVerb.GET, KVVerb.GET_OR_EMPTY)
+    return None if is_get and not access.shows(Resource.KEY, part.key) else part
 
 
 def _on_shown_rows(

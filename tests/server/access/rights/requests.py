@@ -118,7 +118,8 @@ class Draw:
 
     def _operation(self, kind: str, verb: str, service_id: str) -> Json:
         if kind == "KV":
-            others = ("get-tree", "check-not-exists") if verb == "get" else ("lock", "delete-tree")
+            reads = ("get-or-empty", "get-tree", "check-not-exists")
+            others = reads if verb == "get" else ("lock", "delete-tree")
             more = {"Verb": self.one(verb, *others), "Key": self.key(), "Session": self.session()}
             return {kind: more}
         if kind == "Node":
