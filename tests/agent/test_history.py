@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from pathlib import Path
 from typing import Any
 
@@ -139,3 +140,23 @@ async def test_only_servers_answer_for_the_past(
         headers = {"Cache-Control": "stale-if-error=600"}
         async with session.get(f"{base}{PAST}&cached", headers=headers) as answer:
             assert answer.status == 500
+
+
+@pytest.mark.parametrize("via", ["server", "agent"])
+async def test_no_route_ignores_a_moment(
+    session: aiohttp.ClientSession, tmp_path: Path, via: str
+) -> None:
+    """Both processes have their fast path. No index is as high as this one."""
+    async with registry(history_dir=tmp_path) as found, running(agent_of(found)) as app:
+        await app.view.ready.wait()
+        base = f"http://{found.address if via == 'server' else app.http_address}"
+        async with session.get(f"{base}/v1/openapi.json") as answer:
+            paths = (await answer.json())["paths"]
+        for path, methods in paths.items():
+            for method, described in methods.items():
+                has_past = any(each.get("name") == "at" for each in described.get("parameters", ()))
+                target = base + re.sub(r"{.*?}", "web", path)
+                for query in ("at=999999", "stale&at=999999"):
+                    async with session.request(method, f"{target}?{query}") as answer:
+                        assert answer.status == 400, (method, path)
+                        assert ("no index" if has_past else "?at") in await answer.text(), path

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Final
 
 import msgspec
@@ -37,6 +38,18 @@ class Moment(msgspec.Struct, frozen=True):
         """Return the index; 0 for a time before all records."""
         return folder.index_at(self.value) if self.is_time else self.value
 
+    def check_reached(self, newest: int, *, is_end: bool = False) -> None:
+        """Raise `InvalidRequest` for an index above the newest one.
+
+        The end of a range may be higher, unless its digits look like a time.
+        """
+        if self.is_time or self.value <= newest:
+            return
+        meant = _time_in_digits(str(self.value))
+        if meant or not is_end:
+            advice = meant and f"; for a time write '{meant:%Y-%m-%dT%H:%M:%SZ}'"
+            raise InvalidRequest(f"there is no index {self.value} yet{advice or ''}")
+
     def past_index(self, folder: Folder, part: Part, present: Present) -> int:
         """Return the index for a read of the past.
 
@@ -44,8 +57,7 @@ class Moment(msgspec.Struct, frozen=True):
             InvalidRequest: The index is not reached yet.
             Gone: The moment lies before the oldest record, a restore or a recovery.
         """
-        if not self.is_time and self.value > present.index:
-            raise InvalidRequest(f"there is no index {self.value} yet")
+        self.check_reached(present.index)
         index, spans = min(self.index(folder), present.index), folder.files[part].head.spans
         if not spans:
             raise Gone("history has no records yet")
@@ -59,6 +71,16 @@ class Moment(msgspec.Struct, frozen=True):
         if index < begin:
             raise Gone(f"history begins at {timestamp(begin_ms)} (index {begin}){why}")
         return index
+
+
+def _time_in_digits(digits: str) -> datetime | None:
+    """Read digits as a Unix time in seconds or smaller units, or as 20270102[1203[00]]."""
+    if re.fullmatch(r"1\d{9}(\d{3})*", digits):
+        return datetime.fromtimestamp(int(digits[:10]), UTC)
+    if re.fullmatch(r"20\d{6}(\d{4}|\d{6})?", digits):
+        with suppress(ValueError):
+            return datetime.fromisoformat(f"{digits[:8]}T{digits[8:] or '00'}Z")
+    return None
 
 
 def parse_moment(text: str, now_ms: int) -> Moment:
