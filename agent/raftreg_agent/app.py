@@ -31,7 +31,7 @@ from raftreg.http.fastpath.router import FastRouter
 from raftreg.http.metrics.meter import HttpMeter
 from raftreg.http.metrics.metrics_page import MetricsPage
 from raftreg.http.middleware import answer_errors
-from raftreg.http.operation import undocumented
+from raftreg.http.operation import routes_of, undocumented
 from raftreg.http.readiness import Readiness
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.http.ui.routes import page_routes
@@ -547,8 +547,7 @@ class AgentApp:
                 proxy_configs=self.proxy_configs,
             )
         )
-        app.add_routes(self._metrics_page.routes())
-        app.add_routes(self.readiness.routes())
+        app.add_routes(routes_of(self._metrics_page, self.readiness))
         app.router.add_post("/v1/internal/acl/authorize", self.forwarder.handle)
         app.router.add_route("*", "/v1/internal/ui/{tail:(?s:.*)}", self.forwarder.handle)
         app.router.add_route("*", "/v1/agent/{tail:(?s:.*)}", _unknown)

@@ -61,6 +61,9 @@ def datacenter_of(request: web.Request) -> str:
 
 
 def _is_about_a_datacenter(request: web.Request) -> bool:
-    has_route = request.match_info.http_exception is None
-    path = request.path
-    return has_route and path.startswith("/v1/") and not path.startswith(_ABOUT_THIS_HOST)
+    return request.match_info.http_exception is None and takes_datacenter(request.path)
+
+
+def takes_datacenter(path: str) -> bool:
+    """Return whether `?dc=` chooses the datacenter that answers a route."""
+    return path.startswith("/v1/") and not path.startswith(_ABOUT_THIS_HOST)

@@ -1,17 +1,12 @@
-"""Descriptions of endpoints, from which the OpenAPI document is made.
+"""Declares routes: method, path, permission and description stand at the handler.
 
-`raftreg.server.openapi` makes the OpenAPI 3.1 document (https://spec.openapis.org/oas/v3.1.1)
-of `/v1/openapi.json` from the descriptions of all mounted routes. A test refuses a route whose
-handler has none.
+    @route("GET /v1/session/list", needs=BY_HANDLER, reads=True, answer=list[SessionJson])
+    async def all(self, request: web.Request) -> Reply:
+        '''Lists the sessions.'''
 
-    @operation(
-        "Lists the sessions",
-        tag="session",
-        reads=True,
-        query=(Param("ttl-below", "only those with a shorter TTL", kind=Duration),),
-        answer=list[SessionJson],
-    )
-    async def list(self, request: web.Request) -> Reply: ...
+The docstring is public: its first paragraph is the summary in `/v1/openapi.json` and in the
+reference, and further ones are details in Markdown. Notes on the code are comments. Routes whose
+paths overlap are tried in the order of their handlers.
 
 Types are those that the code uses: the TypedDicts that handlers return (so that mypy checks them),
 `Literal`s, msgspec structs, or plain `dict[str, X]`, `list[X]`, `str`, `int`, `bool`.
@@ -19,16 +14,18 @@ Types are those that the code uses: the TypedDicts that handlers return (so that
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Annotated, Any, Final, TypedDict, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from typing import Annotated, Any, Final, TypedDict, TypeVar, Unpack
 
 import msgspec
+from aiohttp import web
 from msgspec import Meta
 
 from raftreg.http.access.permissions import UNDECLARED, Needs
 
 _Handler = TypeVar("_Handler", bound=Callable[..., Any])
 _ATTRIBUTE = "__raftreg_operation__"
+_PLACES = "__raftreg_places__"
 _NEEDS = "__raftreg_needs__"
 _SAFE = "__raftreg_safe__"
 
@@ -94,49 +91,29 @@ class Param(msgspec.Struct, frozen=True):
     where: str = "query"
 
 
-#: The datacenter, a parameter of all endpoints.
-DATACENTER: Final = Param("dc", "datacenter; default: this one")
+class Details(TypedDict, total=False):
+    """The keywords of `route`; see `Operation`."""
+
+    about: str
+    reads: bool
+    query: Sequence[Param]
+    body: Any
+    body_required: bool
+    answer: Any
+    also: Mapping[int, Any]
 
 
 class Operation(msgspec.Struct, frozen=True, kw_only=True):
-    """Description of an endpoint; see `operation` for the attributes."""
+    """Description of an endpoint.
 
-    summary: str
-    tag: str
-    needs: Needs | None = None
-    about: str = ""
-    reads: bool = False
-    query: tuple[Param, ...] = ()
-    body: Any = None
-    body_required: bool = True
-    answer: Any = None
-    also: Mapping[int, Any] = {}
-
-
-def operation(  # noqa: PLR0913 - keywords that read as one description
-    summary: str,
-    *,
-    tag: str,
-    needs: Needs | None = None,
-    about: str = "",
-    reads: bool = False,
-    query: tuple[Param, ...] = (),
-    body: Any = None,
-    body_required: bool = True,
-    answer: Any = None,
-    also: Mapping[int, Any] | None = None,
-) -> Callable[[_Handler], _Handler]:
-    """Attach a description to a handler.
-
-    Args:
+    Attributes:
         summary: One line, no full stop: "Lists the sessions".
-        tag: First part of the path (`kv`, `catalog`, `health`).
         needs: The permission that a request needs (`raftreg.http.access.permissions`).
-        about: Details, in Markdown.
+        about: Details, in Markdown. A route passes them only if they are computed.
         reads: The endpoint has the options of all reads of replicated data (`index`, `wait`,
-            `stale`, `consistent`, `cached`, `dc`, `filter`) and their response headers.
-        query: Other parameters, in the query string or (`Param.where`) in headers and the path. A
-            path parameter needs no entry if its name says enough.
+            `stale`, `consistent`, `cached`, `filter`) and their response headers.
+        query: Other parameters than `dc`, in the query string or (`Param.where`) in headers and
+            the path. A path parameter needs no entry if its name says enough.
         body: Type of the JSON body, a `Raw`, or None for an endpoint without a body.
         body_required: A request without a body is refused.
         answer: Type of the JSON of a 200, a `Raw`, or None for an empty body; a tuple if the client
@@ -145,20 +122,67 @@ def operation(  # noqa: PLR0913 - keywords that read as one description
             body (`{409: TxnJson}`). Errors that any endpoint may return (400, 405, 500) need no
             entry.
     """
-    described = Operation(
-        summary=summary,
-        tag=tag,
-        needs=needs,
-        about=about,
-        reads=reads,
-        query=query,
-        body=body,
-        body_required=body_required,
-        answer=answer,
-        also=also or {},
-    )
 
-    return lambda handler: describe(handler, described)
+    summary: str
+    needs: Needs
+    about: str = ""
+    reads: bool = False
+    query: Sequence[Param] = ()
+    body: Any = None
+    body_required: bool = True
+    answer: Any = None
+    also: Mapping[int, Any] = {}
+
+
+def route(
+    *places: str, needs: Needs, head: bool = True, **details: Unpack[Details]
+) -> Callable[[_Handler], _Handler]:
+    """Declare a route of the public API, which the handler's docstring describes.
+
+    Args:
+        *places: Method and path, such as "GET /v1/session/info/{id}".
+        needs: The permission that a request needs.
+        head: A route of GET also serves HEAD.
+        **details: Parameters, body and responses; see `Operation`.
+    """
+
+    def declare(handler: _Handler) -> _Handler:
+        summary, *about = (" ".join(each.split()) for each in (handler.__doc__ or "").split("\n\n"))
+        given: Details = {"about": "\n\n".join(about), **details}
+        setattr(handler, _PLACES, (places, head))
+        return describe(handler, Operation(summary=summary.removesuffix("."), needs=needs, **given))
+
+    return declare
+
+
+def internal_route(
+    *places: str, needs: Needs, head: bool = True, safe: bool = False
+) -> Callable[[_Handler], _Handler]:
+    """Declare a route that the OpenAPI document leaves out; see `route` and `undocumented`."""
+
+    def declare(handler: _Handler) -> _Handler:
+        setattr(handler, _PLACES, (places, head))
+        return undocumented(needs, safe=safe)(handler)
+
+    return declare
+
+
+def routes_of(*groups: object) -> list[web.RouteDef]:
+    """Return the routes that the methods of these objects declare."""
+    return [
+        found
+        for group in groups
+        for name, method in vars(type(group)).items()
+        if hasattr(method, _PLACES)
+        for found in routes_to(getattr(group, name))
+    ]
+
+
+def routes_to(handler: Callable[..., Any]) -> list[web.RouteDef]:
+    """Return the routes that one handler declares."""
+    places, head = getattr(handler, _PLACES)
+    options: dict[str, Any] = {} if head else {"allow_head": False}
+    return [web.route(method, path, handler, **options) for method, path in map(str.split, places)]
 
 
 def describe(handler: _Handler, described: Operation) -> _Handler:

@@ -8,7 +8,7 @@ from aiohttp import web
 
 from raftreg.http.access.permissions import PUBLIC
 from raftreg.http.error_responses import text_response
-from raftreg.http.operation import PLAIN, operation
+from raftreg.http.operation import PLAIN, route
 
 
 class Readiness:
@@ -25,21 +25,18 @@ class Readiness:
         self.is_stopping = False
         self._why_not = why_not
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the route."""
-        return [web.get("/v1/status/ready", self.ready)]
-
-    @operation(
-        "Shows whether this server or agent is ready",
-        tag="status",
-        about="A server is ready if it votes, is in contact with a leader and has caught up. An "
-        "agent is ready if it has a copy of the catalog in which its host is registered.",
+    @route(
+        "GET /v1/status/ready",
         needs=PUBLIC,
         answer=PLAIN,
         also={503: "it is not ready; the body is the reason"},
     )
     async def ready(self, request: web.Request) -> web.Response:
-        """Answer 200, or 503 with the reason."""
+        """Shows whether this server or agent is ready.
+
+        A server is ready if it votes, is in contact with a leader and has caught up. An agent is
+        ready if it has a copy of the catalog in which its host is registered.
+        """
         del request
         reason = "This process is stopping." if self.is_stopping else self._why_not()
         return text_response(reason or "ready", 503 if reason else 200)

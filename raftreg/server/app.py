@@ -30,6 +30,7 @@ from raftreg.http.fastpath.listener import HttpListener, http_listener
 from raftreg.http.metrics.meter import HttpMeter
 from raftreg.http.metrics.metrics_page import MetricsPage
 from raftreg.http.middleware import answer_errors
+from raftreg.http.operation import routes_of
 from raftreg.http.overload.admission import Admission
 from raftreg.http.overload.signs import OverloadSigns
 from raftreg.http.readiness import Readiness
@@ -47,7 +48,10 @@ from raftreg.server.access.absent_hosts import AbsentHosts
 from raftreg.server.access.authority import AuthorityRoutes
 from raftreg.server.access.denials import AccessModes
 from raftreg.server.access.first_tables import FirstTables
+from raftreg.server.access.grants import HostGrants
+from raftreg.server.access.invitations import Invitations
 from raftreg.server.access.joining import Joining
+from raftreg.server.access.policies import Policies, Roles
 from raftreg.server.access.problems import (
     absent_hosts,
     ending_invitations,
@@ -55,7 +59,8 @@ from raftreg.server.access.problems import (
     lost_tokens,
 )
 from raftreg.server.access.reports import AccessReports
-from raftreg.server.access.routes import AccessControl
+from raftreg.server.access.routes import AclExtras
+from raftreg.server.access.tokens import Tokens
 from raftreg.server.access.upkeep import AccessUpkeep
 from raftreg.server.catalog.agent_routes import Internal
 from raftreg.server.catalog.idle_checks import idle_checks
@@ -536,12 +541,12 @@ class RegistryServer:
         )
         app[AUTHORIZER] = self.authorizer
         # During a migration, Consul answers for the keys and sessions that it owns.
-        stored = map(self._store.wrap, KV(context).routes() + Sessions(context).routes())
+        stored = map(self._store.wrap, routes_of(KV(context), Sessions(context)))
         past = PastRoutes(context, self.recorder)
         app.router.add_routes(map(past.wrap, stored))
         logins, joining = Logins(context, self._issuers), Joining(context)
         self.own_problems.add_source(lambda: (*logins.problems(), *joining.problems()))
-        for part in (
+        groups = (
             past,
             guests,
             RemoteRowRoutes(context, remotes),
@@ -563,7 +568,12 @@ class RegistryServer:
             Keyring(context),
             AccessModes(context, self.access_reports),
             AuthorityRoutes(context, self.renew_certificates),
-            AccessControl(context),
+            Tokens(context),
+            Policies(context),
+            Roles(context),
+            Invitations(context),
+            HostGrants(context),
+            AclExtras(context),
             AuthMethods(context, self._issuers),
             logins,
             joining,
@@ -585,8 +595,8 @@ class RegistryServer:
             ChaosExperiments(context),
             MetricsPage(self.metrics, self._clock, self.hub),
             OpenApi(build()),
-        ):
-            app.router.add_routes(part.routes())
+        )
+        app.router.add_routes(routes_of(*groups))
         follow = catalog_follower(context.streams, self.reads)
         near = NearSorter(context.machine, self.settings.node)
         discovery = discovery_routes(self.reads, follow, near, remotes.catalogs)

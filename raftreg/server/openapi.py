@@ -14,22 +14,12 @@ import msgspec
 from aiohttp import web
 
 from raftreg.http.access.permissions import PUBLIC
-from raftreg.http.operation import (
-    DATACENTER,
-    AnyOf,
-    Flag,
-    Operation,
-    Param,
-    Raw,
-    Unsigned,
-    operation,
-    operation_of,
-)
+from raftreg.http.datacenters import takes_datacenter
+from raftreg.http.operation import AnyOf, Flag, Operation, Param, Raw, Unsigned, operation_of, route
 from raftreg.http.reply import Reply, json_reply
 from raftreg.schema.fields import Duration
 from raftreg.schema.json import dumps
 
-PATH = "/v1/openapi.json"
 _SCHEMA_REF = "#/components/schemas/{name}"
 #: Types with equal names are told apart by their modules. Generated clients name their classes
 #: after the schemas, so these keep their released names.
@@ -47,6 +37,14 @@ _REASONS = {
     500: "failure; the text contains the reason, and whether the request may have taken effect",
 }
 
+#: The tag of a route is the first part of its path, except for these.
+_TAGS = {
+    "/v1/datacenters": "datacenter",
+    "/v1/internal/acl/": "acl",
+    "/v1/openapi.json": "openapi",
+    "/v1/problems": "status",
+}
+DATACENTER = Param("dc", "datacenter; default: this one")
 #: Options of all reads of replicated data (`raftreg.http.params.read_options`).
 READ_PARAMETERS = (
     Param("index", "wait until the index of the result is greater than this", Unsigned),
@@ -82,13 +80,10 @@ class OpenApi:
         self._version = version
         self._body = b""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [web.get(PATH, self.show)]
-
-    @operation("Describes this API", tag="openapi", needs=PUBLIC, answer=dict[str, Any])
+    @route("GET /v1/openapi.json", needs=PUBLIC, answer=dict[str, Any])
     async def show(self, request: web.Request) -> Reply:
-        """Return the document. It is made once, as routes do not change."""
+        """Describes this API."""
+        # The routes never change.
         if not self._body:
             self._body = dumps(document(request.app.router.routes(), self._version))
         return json_reply(request, self._body)
@@ -140,14 +135,10 @@ _Schemas = Mapping[int, dict[str, Any]]
 
 def _described(routes: Iterable[web.AbstractRoute]) -> Iterator[tuple[str, str, Operation]]:
     """Yield path, method and description of each route that has one."""
-    for route in routes:
-        described = operation_of(route.handler)
-        if described is not None and route.method in _METHODS:
-            yield _path_of(route), route.method, described
-
-
-def _path_of(route: web.AbstractRoute) -> str:
-    return route.resource.canonical if route.resource is not None else ""
+    for each in routes:
+        described = operation_of(each.handler)
+        if described is not None and each.method in _METHODS and each.resource is not None:
+            yield each.resource.canonical, each.method, described
 
 
 def _schemas(described: Iterable[Operation]) -> tuple[_Schemas, dict[str, Any]]:
@@ -187,6 +178,8 @@ def _operation_object(path: str, method: str, each: Operation, schemas: _Schemas
         _parameter(described.get(name, Param(name, "", where="path")), schemas, where="path")
         for name in in_path
     ]
+    if takes_datacenter(path) and not each.reads:
+        parameters.append(_parameter(DATACENTER, schemas))
     parameters += [_parameter(param, schemas) for param in each.query if param.name not in in_path]
     if each.reads:
         own = {param.name for param in each.query}
@@ -197,7 +190,7 @@ def _operation_object(path: str, method: str, each: Operation, schemas: _Schemas
         ]
     out: dict[str, Any] = {
         "summary": each.summary,
-        "tags": [each.tag],
+        "tags": [next((_TAGS[at] for at in _TAGS if path.startswith(at)), path.split("/")[2])],
         "operationId": _operation_id(path, method),
         "responses": _responses(each, schemas),
     }

@@ -17,7 +17,7 @@ from raftreg.http.access.authorizer import TOKEN_HEADER, WaitingCaller
 from raftreg.http.access.permissions import PUBLIC, Need, authorization_of
 from raftreg.http.error_responses import AclDisabled
 from raftreg.http.middleware import BEGUN, UNTIMED
-from raftreg.http.operation import PLAIN, Flag, Param, operation
+from raftreg.http.operation import PLAIN, Flag, Param, route
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.schema import json
@@ -25,7 +25,7 @@ from raftreg.schema.fields import Fields
 from raftreg.version import CONSUL_API_VERSION
 from raftreg_agent.access.permissions import READ_AGENT, WRITE_AGENT
 from raftreg_agent.access.tokens import KINDS
-from raftreg_agent.api.common import HandlerTable, json_response
+from raftreg_agent.api.common import json_response
 from raftreg_agent.api.host_info import HostJson, host_json
 from raftreg_agent.api.identity_json import BUILD_DATE
 from raftreg_agent.api.monitor import LogStreams, as_json, as_text, level_of
@@ -84,38 +84,26 @@ class Administration:
         self._log_streams = LogStreams()
         local.on_stop(self._log_streams.close)
 
-    def table(self) -> HandlerTable:
-        """Return the handlers."""
-        return [
-            ("GET", "monitor", self.monitor),
-            ("GET", "host", self.host),
-            ("GET", "version", self.version),
-            ("PUT", "reload", self.reload),
-            ("PUT", "leave", self.leave),
-            ("PUT", "force-leave/{node:(?s:.*)}", self.force_leave),
-            ("PUT", "join/{address:(?s:.*)}", self.join),
-            ("PUT", "token/{kind:(?s:.*)}", self.token),
-        ]
-
-    @operation(
-        "Streams the log of this process as it is written",
-        tag="agent",
+    @route(
+        "GET /v1/agent/monitor",
         needs=READ_AGENT,
-        about="One line per event, until the client disconnects or the agent stops. If a slow "
-        "client loses lines, the stream states their number.",
-        query=(
+        query=[
             Param(
                 "loglevel",
                 "lowest level: info by default",
                 Literal["", "trace", "debug", "info", "warn", "err", "error"],
             ),
             Param("logjson", "JSON objects instead of text", Flag),
-        ),
+        ],
         answer=PLAIN,
         also={429: "too many clients follow the log already"},
     )
     async def monitor(self, request: web.Request) -> web.StreamResponse:
-        """Stream the log."""
+        """Streams the log of this process as it is written.
+
+        One line per event, until the client disconnects or the agent stops. If a slow client loses
+        lines, the stream states their number.
+        """
         params = query_of(request)
         level = level_of(params.get("loglevel", ""))
         with self._log_streams.stream(level, as_json if "logjson" in params else as_text) as stream:
@@ -133,22 +121,17 @@ class Administration:
             await response.write_eof()
             return response
 
-    @operation(
-        "Shows memory, CPUs, operating system and disk of this host",
-        tag="agent",
-        needs=Need(Resource.OPERATOR, Level.READ),
-        answer=HostJson,
-    )
+    @route("GET /v1/agent/host", needs=Need(Resource.OPERATOR, Level.READ), answer=HostJson)
     async def host(self, request: web.Request) -> web.Response:
-        """Return memory, processors, system and disk."""
+        """Shows memory, CPUs, operating system and disk of this host."""
         directory = self._local.settings.data_dir or "/"
         return json_response(
             request, await asyncio.to_thread(host_json, directory, self._local.wall())
         )
 
-    @operation("Shows the version of this agent", tag="agent", needs=PUBLIC, answer=VersionJson)
+    @route("GET /v1/agent/version", needs=PUBLIC, answer=VersionJson)
     async def version(self, request: web.Request) -> web.Response:
-        """Return the version."""
+        """Shows the version of this agent."""
         body: VersionJson = {
             "SHA": "",
             "BuildDate": BUILD_DATE,
@@ -157,33 +140,34 @@ class Administration:
         }
         return json_response(request, body)
 
-    @operation("Reloads settings, definitions and tokens", tag="agent", needs=WRITE_AGENT)
+    @route("PUT /v1/agent/reload", needs=WRITE_AGENT)
     async def reload(self, request: web.Request) -> web.Response:
-        """Read settings, definitions and tokens again."""
+        """Reloads settings, definitions and tokens."""
         del request
         await self._local.reload()
         return web.Response()
 
-    @operation("Deregisters this host and stops its agent", tag="agent", needs=WRITE_AGENT)
+    @route("PUT /v1/agent/leave", needs=WRITE_AGENT)
     async def leave(self, request: web.Request) -> web.Response:
-        """Deregister this host; the process ends afterwards."""
+        """Deregisters this host and stops its agent."""
         del request
         await self._local.leave()
         return web.Response()
 
-    @operation(
-        "Deregisters a dead host",
-        tag="agent",
+    @route(
+        "PUT /v1/agent/force-leave/{node:(?s:.*)}",
         needs=Need(Resource.OPERATOR, Level.WRITE),
-        about="Removes a host whose lease has expired, with its services and checks. A live host "
-        "stays, as in Consul.",
-        query=(
+        query=[
             Param("prune", "remove it completely; always done", Flag),
             Param("wan", "the name ends with the datacenter", Flag),
-        ),
+        ],
     )
     async def force_leave(self, request: web.Request) -> web.Response:
-        """Deregister a dead host now, not after 72 hours."""
+        """Deregisters a dead host.
+
+        Removes a host whose lease has expired, with its services and checks. A live host stays, as
+        in Consul.
+        """
         name = request.match_info["node"]
         if not name:
             raise InvalidRequest("Missing node name")
@@ -218,17 +202,18 @@ class Administration:
                 deadline_s=FORCE_LEAVE_DEADLINE_S,
             )
 
-    @operation(
-        "Adds a server to this agent",
-        tag="agent",
+    @route(
+        "PUT /v1/agent/join/{address:(?s:.*)}",
         needs=WRITE_AGENT,
-        about="The address is that of its HTTP API (default port 8500; Consul's gossip "
-        "port 8301 stands for it). The agent learns the other servers from it. Joining a host "
-        "that is a member already succeeds. A server refuses: it joins a cluster when it starts.",
-        query=(Param("wan", "refused: `raftreg datacenter join` joins datacenters", Flag),),
+        query=[Param("wan", "refused: `raftreg datacenter join` joins datacenters", Flag)],
     )
     async def join(self, request: web.Request) -> web.Response:
-        """Add the address of a server."""
+        """Adds a server to this agent.
+
+        The address is that of its HTTP API (default port 8500; Consul's gossip port 8301 stands for
+        it). The agent learns the other servers from it. Joining a host that is a member already
+        succeeds. A server refuses: it joins a cluster when it starts.
+        """
         options_of(request)
         address = request.match_info["address"]
         if not address:
@@ -242,19 +227,20 @@ class Administration:
                 raise
         return web.Response()
 
-    @operation(
-        "Sets a token of this agent",
-        tag="agent",
-        about="It survives a restart, and takes precedence over the token in the settings until it "
-        'is set to "". Kinds: `default`, `agent`, `dns`, `agent_recovery`, `replication` (without '
-        "effect) and `config_file_service_registration`, and Consul's earlier names.",
+    @route(
+        "PUT /v1/agent/token/{kind:(?s:.*)}",
         needs=WRITE_AGENT,
         body=TokenBody,
         body_required=False,
         also={401: "access control is off", 404: "there is no such kind"},
     )
     async def token(self, request: web.Request) -> web.Response:
-        """Set a token of this process."""
+        """Sets a token of this agent.
+
+        It survives a restart, and takes precedence over the token in the settings until it is set
+        to "". Kinds: `default`, `agent`, `dns`, `agent_recovery`, `replication` (without effect)
+        and `config_file_service_registration`, and Consul's earlier names.
+        """
         if authorization_of(request).principal is None:
             raise AclDisabled  # the body is not read, as it contains a secret
         kind = KINDS.get(request.match_info["kind"])

@@ -13,13 +13,13 @@ from raftreg.core.config.entries.chaos import FaultKind
 from raftreg.errors import Forbidden, InvalidRequest, NotFound
 from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.middleware import UNTIMED
-from raftreg.http.operation import Param, operation
+from raftreg.http.operation import Param, route
 from raftreg.http.params import parse_uint, read_options
 from raftreg.http.request_options import query_of
 from raftreg.mesh.chaos.orders import Order
 from raftreg.mesh.histogram import COUNT_MAX
 from raftreg.schema.fields import Duration
-from raftreg_agent.api.common import HandlerTable, json_response
+from raftreg_agent.api.common import json_response
 from raftreg_agent.local import LocalAgent
 
 WAIT_S_MAX: Final = 60.0
@@ -36,31 +36,28 @@ class ChaosRoutes:
     def __init__(self, local: LocalAgent) -> None:
         self._local = local
 
-    def table(self) -> HandlerTable:
-        """Return the handlers."""
-        return [("GET", "chaos/orders", self.orders)]
-
-    @operation(
-        "Returns the faults that chaos experiments currently order for an instance",
-        tag="agent",
+    @route(
+        "GET /v1/agent/chaos/orders",
         needs=BY_HANDLER,
-        about="Only for programs of this host. Responds when the experiments differ from `known`, "
-        "or after the wait. While the request is open, the leader knows that its sender can "
-        "carry out the kinds of faults in `able`. An order is valid for the time in `ForMs` "
-        "from the moment when the request was sent.",
-        query=(
+        query=[
             Param("instance", "id of the instance", required=True),
             Param("able", "kinds of faults, separated by commas"),
             Param("known", "experiments that the caller knows, separated by commas"),
             Param("killed", "the kill order that the caller is carrying out"),
             Param("hits", "`EXPERIMENT:NUMBER` of the calls that its fault has hit so far"),
             Param("wait", "maximum time to wait", Duration),
-        ),
+        ],
         answer=list[Order],
         also={404: "this host does not allow chaos experiments"},
     )
     async def orders(self, request: web.Request) -> web.Response:
-        """Return the orders for an instance."""
+        """Returns the faults that chaos experiments currently order for an instance.
+
+        Only for programs of this host. Responds when the experiments differ from `known`, or after
+        the wait. While the request is open, the leader knows that its sender can carry out the
+        kinds of faults in `able`. An order is valid for the time in `ForMs` from the moment when
+        the request was sent.
+        """
         own = request.transport and request.transport.get_extra_info("sockname")
         if request.remote and not is_local(request.remote, own):
             raise Forbidden("only programs of this host get orders")

@@ -12,8 +12,6 @@ from raftreg.http.access.permissions import authorization_of
 from raftreg.schema import json
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
-#: Rows of a handler table: method, path below `/v1/agent/`, handler.
-HandlerTable = list[tuple[str, str, Handler]]
 
 #: Number of remarks that are remembered. At this limit all are forgotten, and may be logged again.
 REMARKS_MAX = 1000

@@ -10,13 +10,13 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
 from raftreg.http.error_responses import text_response
-from raftreg.http.operation import PLAIN, Param, operation
+from raftreg.http.operation import PLAIN, Param, route
 from raftreg.http.reply import header_value
 from raftreg.model import ServiceInstance
 from raftreg.schema.catalog import json as catalog_json
 from raftreg.schema.catalog.json import AgentHealthJson
 from raftreg_agent.access.permissions import readable_service
-from raftreg_agent.api.common import HandlerTable, id_in_path, json_response
+from raftreg_agent.api.common import id_in_path, json_response
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.registration.routes import visible_services
 
@@ -38,23 +38,15 @@ class HealthRoutes:
     def __init__(self, local: LocalAgent) -> None:
         self._local = local
 
-    def table(self) -> HandlerTable:
-        """Return the handlers."""
-        return [
-            ("GET", "health/service/id/{id:(?s:.*)}", self.by_id),
-            ("GET", "health/service/name/{name:(?s:.*)}", self.by_name),
-        ]
-
-    @operation(
-        "Shows the health of a service instance, also as the HTTP status",
-        tag="agent",
+    @route(
+        "GET /v1/agent/health/service/id/{id:(?s:.*)}",
         needs=BY_HANDLER,
         query=_FORMAT,
         answer=_INSTANCE_HEALTH,
         also=dict.fromkeys((404, 429, 503), _INSTANCE_HEALTH),
     )
     async def by_id(self, request: web.Request) -> web.Response:
-        """Show the health of one instance."""
+        """Shows the health of a service instance, also as the HTTP status."""
         service_id = id_in_path(request, "service ID")
         row = readable_service(authorization_of(request), self._local.state, service_id)
         if row is None:
@@ -65,17 +57,17 @@ class HealthRoutes:
         status = str(info["AggregatedStatus"])
         return _response(request, info, status, _HTTP_STATUS[status])
 
-    @operation(
-        "Shows the health of all instances of a service on this host; the worst one sets the HTTP "
-        "status",
-        tag="agent",
+    @route(
+        "GET /v1/agent/health/service/name/{name:(?s:.*)}",
         needs=Need(Resource.SERVICE, Level.READ, "name"),
         query=_FORMAT,
         answer=_SERVICE_HEALTH,
         also=dict.fromkeys((404, 429, 503), _SERVICE_HEALTH),
     )
     async def by_name(self, request: web.Request) -> web.Response:
-        """Show the health of all instances of a service."""
+        """Shows the health of all instances of a service on this host; the worst one sets the HTTP
+        status.
+        """
         name = request.match_info["name"]
         if not name:
             raise InvalidRequest("Missing service Name")

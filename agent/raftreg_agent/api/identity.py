@@ -15,13 +15,13 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.errors import Rejected
 from raftreg.http.access.authorizer import AUTHORIZER
 from raftreg.http.access.permissions import BY_HANDLER, authorization_of
-from raftreg.http.operation import Flag, Param, operation
+from raftreg.http.operation import Flag, Param, route
 from raftreg.http.request_options import query_of
 from raftreg.model import SERVER_SERVICE
 from raftreg.schema.coordinate_json import coord_json
 from raftreg.version import CONSUL_API_VERSION, build
 from raftreg_agent.access.permissions import READ_AGENT
-from raftreg_agent.api.common import HandlerTable, json_response
+from raftreg_agent.api.common import json_response
 from raftreg_agent.api.identity_json import (
     BUILD_DATE,
     FAILED,
@@ -57,18 +57,9 @@ class IdentityRoutes:
         self._catalog = catalog
         self._stats = stats
 
-    def table(self) -> HandlerTable:
-        """Return the handlers."""
-        return [("GET", "self", self.self_), ("GET", "members", self.members)]
-
-    @operation(
-        "Shows the configuration and identity of this agent",
-        tag="agent",
-        needs=READ_AGENT,
-        answer=dict[str, Any],
-    )
+    @route("GET /v1/agent/self", needs=READ_AGENT, answer=dict[str, Any])
     async def self_(self, request: web.Request) -> web.Response:
-        """Show configuration, identity and statistics."""
+        """Shows the configuration and identity of this agent."""
         settings, node = self._local.settings, self._local.node
         authorizer = request.app.get(AUTHORIZER)
         config = {
@@ -93,18 +84,17 @@ class IdentityRoutes:
         }
         return json_response(request, body)
 
-    @operation(
-        "Lists the hosts whose agent has a lease",
-        tag="agent",
+    @route(
+        "GET /v1/agent/members",
         needs=BY_HANDLER,
-        query=(
+        query=[
             Param("wan", "only servers, of all datacenters", Flag),
             Param("segment", "`_all` or empty: there are no network segments"),
-        ),
+        ],
         answer=list[dict[str, Any]],
     )
     async def members(self, request: web.Request) -> web.Response:
-        """List the hosts with a lease. This host is always included."""
+        """Lists the hosts whose agent has a lease."""
         if query_of(request).get("segment", "") not in {"", "_all"}:
             raise Rejected("Network segments are not supported in this version of Consul")
         shows = authorization_of(request).shows

@@ -10,8 +10,8 @@ from raftreg.core.access.records import Mode
 from raftreg.core.access.rights import Level, Resource
 from raftreg.http.access.authorizer import AUTHORIZER
 from raftreg.http.access.permissions import PUBLIC, AclNotFound
-from raftreg.http.operation import operation
-from raftreg_agent.api.common import HandlerTable, json_response
+from raftreg.http.operation import route
+from raftreg_agent.api.common import json_response
 from raftreg_agent.local import LocalAgent
 
 
@@ -43,20 +43,13 @@ class ProblemRoutes:
     def __init__(self, local: LocalAgent) -> None:
         self._local = local
 
-    def table(self) -> HandlerTable:
-        """Return the handlers."""
-        return [("GET", "problems", self.problems)]
-
-    @operation(
-        "Lists the current problems of this host, with remedies",
-        tag="agent",
-        about="Needs no server. Without `agent` read, or while tokens can't be checked, the list "
-        "only shows whether this process is cut off from the registry, and why.",
-        needs=PUBLIC,
-        answer=ProblemsJson,
-    )
+    @route("GET /v1/agent/problems", needs=PUBLIC, answer=ProblemsJson)
     async def problems(self, request: web.Request) -> web.Response:
-        """List the problems that the caller may read."""
+        """Lists the current problems of this host, with remedies.
+
+        Needs no server. Without `agent` read, or while tokens can't be checked, the list only shows
+        whether this process is cut off from the registry, and why.
+        """
         is_complete = self._may_read_all(request)
         body: ProblemsJson = {
             "Node": self._local.node.name,

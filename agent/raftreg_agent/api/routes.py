@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from functools import cache
 
 from aiohttp import web
@@ -11,7 +11,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC
 from raftreg.http.error_responses import method_not_allowed
-from raftreg.http.operation import undocumented
+from raftreg.http.operation import routes_of, undocumented
 from raftreg.late_imports import late_import
 from raftreg_agent.api.administration import Administration
 from raftreg_agent.api.chaos import ChaosRoutes
@@ -49,22 +49,20 @@ def agent_routes(
         proxy_configs: Builds the configurations of proxies; None leaves the routes for proxies out.
     """
     entries = ConfigTable if proxy_configs is None else proxy_configs.registry.entries
-    table = [
-        *IdentityRoutes(local, catalog, stats or dict).table(),
-        *CheckRoutes(local).table(),
-        *ServiceRoutes(local, watches_max).table(),
-        *HealthRoutes(local).table(),
-        *ProblemRoutes(local).table(),
-        *ChaosRoutes(local).table(),
-        *Administration(local, catalog, join).table(),
-        *ConnectRoutes(local.certificates, local.client, entries).table(),
+    groups: list[object] = [
+        IdentityRoutes(local, catalog, stats or dict),
+        CheckRoutes(local),
+        ServiceRoutes(local, watches_max),
+        HealthRoutes(local),
+        ProblemRoutes(local),
+        ChaosRoutes(local),
+        Administration(local, catalog, join),
+        ConnectRoutes(local.certificates, local.client, entries),
     ]
     if proxy_configs is not None:
         metrics = ProxyMetrics(proxy_configs.proxies, local.node.address)
-        table += MeshRoutes(proxy_configs, local.reports, metrics).table()
-    routes = [
-        route for method, path, handler in table for route in _endpoint(method, path, handler)
-    ]
+        groups.append(MeshRoutes(proxy_configs, local.reports, metrics))
+    routes = [each for route in routes_of(*groups) for each in (route, _other_methods(route))]
     if proxy_configs is not None:
         routes += _envoy_routes(proxy_configs, local)
     return routes
@@ -87,17 +85,12 @@ def _envoy_routes(configs: ProxyConfigService, local: LocalAgent) -> list[web.Ro
     return [web.post(f"/v3/discovery:{kind}", discover) for kind in kinds]
 
 
-def _endpoint(method: str, path: str, handler: Handler) -> Iterable[web.RouteDef]:
-    """Route one method to the handler and answer all others with 405.
-
-    Without the second route, another method would reach a catch-all route that is mounted behind.
-    """
-    allowed = {"GET", "HEAD"} if method == "GET" else {method}
+def _other_methods(route: web.RouteDef) -> web.RouteDef:
+    """Return a route that answers all other methods with 405, before a catch-all route does."""
+    allowed = {"GET", "HEAD"} if route.method == "GET" else {route.method}
 
     @undocumented(needs=PUBLIC)
     async def refuse(request: web.Request) -> web.StreamResponse:
         return method_not_allowed(request.method, allowed)
 
-    path = f"/v1/agent/{path}"
-    yield web.route(method, path, handler)  # aiohttp serves HEAD by the handler of GET
-    yield web.route("*", path, refuse)
+    return web.route("*", route.path, refuse)

@@ -12,7 +12,7 @@ from raftreg.core.access.rights import Resource
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.authorizer import token_of
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, authorization_of
-from raftreg.http.operation import Param, operation
+from raftreg.http.operation import Param, route
 from raftreg.http.request_options import options_of
 from raftreg.model import Status
 from raftreg.problems import installation
@@ -32,7 +32,7 @@ from raftreg_agent.access.permissions import (
     require_check_owner,
     shows_check,
 )
-from raftreg_agent.api.common import HandlerTable, RemarkLog, id_in_path, json_response
+from raftreg_agent.api.common import RemarkLog, id_in_path, json_response
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.registration.routes import FILTER
 
@@ -51,26 +51,9 @@ class CheckRoutes:
         self._local = local
         self._remarks = RemarkLog()
 
-    def table(self) -> HandlerTable:
-        """Return the handlers."""
-        return [
-            ("GET", "checks", self.checks),
-            ("PUT", "check/register", self.register),
-            ("PUT", "check/deregister/{id:(?s:.*)}", self.deregister),
-            ("PUT", "check/{verb:pass|warn|fail}/{id:(?s:.*)}", self.set_status),
-            ("PUT", "check/update/{id:(?s:.*)}", self.update),
-            ("PUT", "check/hold/{id:(?s:.*)}", self.hold),
-        ]
-
-    @operation(
-        "Lists the checks of this host by ID",
-        tag="agent",
-        needs=BY_HANDLER,
-        query=FILTER,
-        answer=dict[str, CheckJson],
-    )
+    @route("GET /v1/agent/checks", needs=BY_HANDLER, query=FILTER, answer=dict[str, CheckJson])
     async def checks(self, request: web.Request) -> web.Response:
-        """List the checks by id."""
+        """Lists the checks of this host by ID."""
         options = options_of(request)
         matches = compile_filter(options.filter, CHECK)
         state = self._local.state
@@ -89,15 +72,14 @@ class CheckRoutes:
         found = await finish(listed(selected(shown, catalog_json.check_json, matches)))
         return json_response(request, {row["CheckID"]: row for row in found})
 
-    @operation(
-        "Registers a check",
-        tag="agent",
+    @route(
+        "PUT /v1/agent/check/register",
         needs=BY_HANDLER,
         body=CheckBody,
         also={404: "there is no such service"},
     )
     async def register(self, request: web.Request) -> web.Response:
-        """Register a check."""
+        """Registers a check."""
         body = json.loads(await request.read())
         access = authorization_of(request)
         require_check_owner(access, self._local.state, Fields(body).text("ServiceID"))
@@ -109,11 +91,13 @@ class CheckRoutes:
         self._remarks.add(check_warnings(body))
         return web.Response()
 
-    @operation(
-        "Removes a check", tag="agent", needs=BY_HANDLER, also={404: "there is no such check"}
+    @route(
+        "PUT /v1/agent/check/deregister/{id:(?s:.*)}",
+        needs=BY_HANDLER,
+        also={404: "there is no such check"},
     )
     async def deregister(self, request: web.Request) -> web.Response:
-        """Remove a check."""
+        """Removes a check."""
         check_id, state = id_in_path(request, "check ID"), self._local.state
         access = authorization_of(request)
         require_check_change(access, state, check_id)
@@ -122,49 +106,46 @@ class CheckRoutes:
         )
         return web.Response()
 
-    @operation(
-        "Sets the status of a TTL check and restarts its TTL",
-        tag="agent",
+    @route(
+        "PUT /v1/agent/check/{verb:pass|warn|fail}/{id:(?s:.*)}",
         needs=BY_HANDLER,
-        query=(
+        query=[
             Param("verb", "the status", Literal["pass", "warn", "fail"]),
             Param("note", "output of the check"),
-        ),
+        ],
         also={404: "there is no such check"},
     )
     async def set_status(self, request: web.Request) -> web.Response:
-        """Set the status that the path names, with `?note=` as output."""
+        """Sets the status of a TTL check and restarts its TTL."""
         status = CHECK_VERBS[request.match_info["verb"]]
         note = request.query.get("note", "")
         await self._set_status(request, status, note)
         return web.Response()
 
-    @operation(
-        "Sets the status and output of a TTL check and restarts its TTL",
-        tag="agent",
+    @route(
+        "PUT /v1/agent/check/update/{id:(?s:.*)}",
         needs=BY_HANDLER,
         body=CheckUpdateBody,
         also={404: "there is no such check"},
     )
     async def update(self, request: web.Request) -> web.Response:
-        """Set the status and output that the body names."""
+        """Sets the status and output of a TTL check and restarts its TTL."""
         status, output = check_update(await request.read())
         await self._set_status(request, status, output)
         return web.Response()
 
-    @operation(
-        "Ties the instance of a `raftreg run` to this request",
-        tag="agent",
+    @route(
+        "PUT /v1/agent/check/hold/{id:(?s:.*)}",
         needs=PUBLIC,
         about=f"`{SECRET_HEADER}` must hold the secret of the `raftreg run` with this check; "
         "otherwise the response is `false` at once, not `true` after the wait. If the connection "
         "closes earlier, and no new request follows within a second, the agent deregisters the "
         "instance.",
-        query=(Param("wait", "time to wait, at most 20 s", Duration),),
+        query=[Param("wait", "time to wait, at most 20 s", Duration)],
         answer=bool,
     )
     async def hold(self, request: web.Request) -> web.Response:
-        """Hold the request of a `raftreg run`."""
+        """Ties the instance of a `raftreg run` to this request."""
         check_id = id_in_path(request, "check ID")
         if check_id != check_id_of(request.headers.get(SECRET_HEADER, "")):
             return json_response(request, False)

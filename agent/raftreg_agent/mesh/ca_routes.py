@@ -21,14 +21,13 @@ from raftreg.core.datacenters.directory import callers_by_domain, directory_of
 from raftreg.core.mesh.spiffe import ServiceIdentity, parse_service
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC
-from raftreg.http.operation import operation
+from raftreg.http.operation import route
 from raftreg.http.params import ReadOptions
 from raftreg.http.request_options import options_of
 from raftreg.schema import json
 from raftreg.schema.certificate_json import AuthorizeJson, LeafJson, RootsJson
 from raftreg.schema.config.body import typed
 from raftreg.schema.fields import name_of
-from raftreg_agent.api.common import HandlerTable
 from raftreg_agent.mesh.certificates import DEADLINE_S, MeshCertificates
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
 
@@ -80,38 +79,25 @@ class ConnectRoutes:
             "last_intentions", KNOWN_BYTES_MAX, expires=False
         )
 
-    def table(self) -> HandlerTable:
-        """Return the handlers."""
-        return [
-            ("GET", "connect/ca/roots", self.roots),
-            ("GET", "connect/ca/leaf/{service:(?s:.*)}", self.leaf),
-            ("POST", "connect/authorize", self.authorize),
-        ]
-
-    @operation(
-        "Lists the root certificates, from the agent's cache",
-        tag="agent",
-        needs=PUBLIC,
-        reads=True,
-        answer=RootsJson,
-    )
+    @route("GET /v1/agent/connect/ca/roots", needs=PUBLIC, reads=True, answer=RootsJson)
     async def roots(self, request: web.Request) -> web.Response:
-        """Return the root certificates."""
+        """Lists the root certificates, from the agent's cache."""
         options = options_of(request)
         found = await self._certificates.roots(options.index, _wait_s(options))
         return self._answer(found.json, found.index, options)
 
-    @operation(
-        "Returns the certificate of a service with its private key",
-        tag="agent",
+    @route(
+        "GET /v1/agent/connect/ca/leaf/{service:(?s:.*)}",
         needs=BY_HANDLER,
-        about="The agent creates the key, keeps it in memory and renews in time; `index` waits for "
-        "the next certificate.",
         reads=True,
         answer=LeafJson,
     )
     async def leaf(self, request: web.Request) -> web.Response:
-        """Return the leaf certificate of a service."""
+        """Returns the certificate of a service with its private key.
+
+        The agent creates the key, keeps it in memory and renews in time; `index` waits for the next
+        certificate.
+        """
         service = request.match_info["service"]
         if not service:
             raise InvalidRequest("Missing service name")
@@ -124,15 +110,14 @@ class ConnectRoutes:
         caller.check()
         return self._answer(leaf, leaf["ModifyIndex"], options)
 
-    @operation(
-        "Authorizes the owner of a certificate to connect to a service",
-        tag="agent",
+    @route(
+        "POST /v1/agent/connect/authorize",
         needs=BY_HANDLER,
         body=AuthorizeBody,
         answer=AuthorizeJson,
     )
     async def authorize(self, request: web.Request) -> web.Response:
-        """Decide by the intentions of the target. Another datacenter needs a grant first."""
+        """Authorizes the owner of a certificate to connect to a service."""
         options = options_of(request)
         body = typed(AuthorizeBody, json.loads(await request.read()))
         target = body.get("Target", "")

@@ -19,7 +19,7 @@ from raftreg.http.access.authorizer import Authorizer
 from raftreg.http.access.permissions import BY_HANDLER, OWN_NODE, Need, authorization_of
 from raftreg.http.connection_kind import connection_kind
 from raftreg.http.middleware import UNTIMED
-from raftreg.http.operation import PLAIN, Param, operation
+from raftreg.http.operation import PLAIN, Param, route
 from raftreg.http.params import read_options
 from raftreg.http.request_options import query_of
 from raftreg.mesh.proxy_config import UPSTREAMS_MAX, ConfigRequest, ProxyConfig, read_request
@@ -35,7 +35,7 @@ from raftreg.mesh.stats.report import (
 )
 from raftreg.schema.fields import Duration, name_of
 from raftreg_agent.access.permissions import READ_AGENT
-from raftreg_agent.api.common import HandlerTable, json_response
+from raftreg_agent.api.common import json_response
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
@@ -87,31 +87,21 @@ class MeshRoutes:
         self._reports = reports
         self._metrics = metrics
 
-    def table(self) -> HandlerTable:
-        """Return the handlers."""
-        return [
-            ("POST", "mesh/config", self.config),
-            ("GET", "mesh/proxies", self.proxies),
-            ("GET", "mesh/sidecars", self.sidecars),
-            ("POST", "mesh/report", self.report),
-            ("GET", "mesh/metrics", self.metrics),
-            ("GET", "mesh/host", self.host),
-        ]
-
-    @operation(
-        "Returns the configuration of a proxy",
-        tag="agent",
+    @route(
+        "POST /v1/agent/mesh/config",
         needs=BY_HANDLER,
-        about="Responds at once if the configuration is neither `Revision` nor `Refused`, "
-        "else when it changes, or with the same one after the wait. A proxy that can't use "
-        "a configuration reports it with `Refused` and `Error`, and keeps the former one.",
-        query=(Param("wait", "maximum time to wait for a change", Duration),),
+        query=[Param("wait", "maximum time to wait for a change", Duration)],
         body=ConfigRequest,
         answer=ProxyConfig,
         also={404: "the sidecar is not registered at this agent"},
     )
     async def config(self, request: web.Request) -> web.Response:
-        """Return the configuration once it is a new one."""
+        """Returns the configuration of a proxy.
+
+        Responds at once if the configuration is neither `Revision` nor `Refused`, else when it
+        changes, or with the same one after the wait. A proxy that can't use a configuration reports
+        it with `Refused` and `Error`, and keeps the former one.
+        """
         wait_s = read_options(query_of(request)).wait_s if "wait" in query_of(request) else 0.0
         if wait_s:
             request[UNTIMED] = True
@@ -120,39 +110,25 @@ class MeshRoutes:
         found = await self._configs.compiled(asked, wait_s, caller)
         return web.Response(body=found.json(), content_type="application/json")
 
-    @operation(
-        "Lists the proxies that get their configuration from this agent",
-        tag="agent",
-        needs=READ_AGENT,
-        answer=list[ProxyJson],
-    )
+    @route("GET /v1/agent/mesh/proxies", needs=READ_AGENT, answer=list[ProxyJson])
     async def proxies(self, request: web.Request) -> web.Response:
-        """List the proxies of readable services with their revisions and errors."""
+        """Lists the proxies that get their configuration from this agent."""
         rows = [self._shown(each) for each in self._configs.proxies()]
         access = authorization_of(request)
         return json_response(request, access.only(Resource.SERVICE, rows, itemgetter("Service")))
 
-    @operation(
-        "Shows how many instances of each service accept TLS",
-        tag="agent",
-        needs=READ_AGENT,
-        answer=list[CoverageJson],
-    )
+    @route("GET /v1/agent/mesh/sidecars", needs=READ_AGENT, answer=list[CoverageJson])
     async def sidecars(self, request: web.Request) -> web.Response:
-        """Return the TLS coverage of the services that the caller may read."""
+        """Shows how many instances of each service accept TLS."""
         return json_response(request, await self._configs.coverage(authorization_of(request)))
 
-    @operation(
-        "Accepts a proxy's report of its calls; returns retry plans from the registry",
-        tag="agent",
-        needs=BY_HANDLER,
-        about="Proxies send one every two seconds; the agent sends the sums to a server. While "
-        "access control is enforced, rows about the calls of other services are ignored.",
-        body=MeshReport,
-        answer=MeshPlans,
-    )
+    @route(f"POST {REPORT_PATH}", needs=BY_HANDLER, body=MeshReport, answer=MeshPlans)
     async def report(self, request: web.Request) -> web.Response:
-        """Add a report."""
+        """Accepts a proxy's report of its calls; returns retry plans from the registry.
+
+        Proxies send one every two seconds; the agent sends the sums to a server. While access
+        control is enforced, rows about the calls of other services are ignored.
+        """
         access = authorization_of(request)
         data = await request.read()
         if len(data) > PROXY_REPORT_BYTES_MAX:
@@ -177,27 +153,25 @@ class MeshRoutes:
             await slices.finish(steps), wanted=tuple(wanted), breakers=report.breakers
         )
 
-    @operation(
-        "Returns the metrics of all proxies of this host, in Prometheus's text format",
-        tag="agent",
-        needs=READ_AGENT,
-        about="Each sample has a label `proxy`. `raftreg_mesh_proxy_up` is 0 if a proxy has none.",
-        answer=PLAIN,
-    )
+    @route("GET /v1/agent/mesh/metrics", needs=READ_AGENT, answer=PLAIN)
     async def metrics(self, request: web.Request) -> web.Response:
-        """Return one page with the metrics of all proxies."""
+        """Returns the metrics of all proxies of this host, in Prometheus's text format.
+
+        Each sample has a label `proxy`. `raftreg_mesh_proxy_up` is 0 if a proxy has none.
+        """
         del request
         return web.Response(body=(await self._metrics.page()).encode(), headers=_TEXT)
 
-    @operation(
-        "Returns the name and address of this host in the registry",
-        tag="agent",
+    @route(
+        "GET /v1/agent/mesh/host",
         needs=Need(Resource.NODE, Level.READ, OWN_NODE),
-        about="A sidecar listens on this address unless its settings name another one.",
         answer=HostAddressJson,
     )
     async def host(self, request: web.Request) -> web.Response:
-        """Return name and address of the node."""
+        """Returns the name and address of this host in the registry.
+
+        A sidecar listens on this address unless its settings name another one.
+        """
         node = self._configs.node
         return json_response(request, HostAddressJson(Node=node.name, Address=node.address))
 

@@ -16,7 +16,7 @@ from raftreg.http.access.authorizer import WaitingCaller, token_of
 from raftreg.http.access.early_refusal import refuse_early
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, authorization_of
 from raftreg.http.connection_kind import connection_kind
-from raftreg.http.operation import DATACENTER, Flag, Param, operation
+from raftreg.http.operation import Flag, Param, route
 from raftreg.http.params import parse_bool
 from raftreg.http.reads.watch import WatchHub
 from raftreg.http.reply import Reply
@@ -42,12 +42,13 @@ from raftreg_agent.access.permissions import (
     require_registration,
     require_service_change,
 )
-from raftreg_agent.api.common import HandlerTable, RemarkLog, id_in_path, json_response
+from raftreg_agent.api.common import RemarkLog, id_in_path, json_response
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.registration.state import LocalState, Source
 
 LOCAL_CHANGE: Topic = ("agent-services", "")
-FILTER = (DATACENTER, Param("filter", "filter expression for the rows"))
+_DATACENTER = Param("dc", "ignored")
+FILTER = [_DATACENTER, Param("filter", "filter expression for the rows")]
 _MAINTENANCE = (
     Param(
         "enable",
@@ -80,26 +81,11 @@ class ServiceRoutes:
         self._remarks = RemarkLog()
         local.on_change(lambda: self._hub.publish([LOCAL_CHANGE]))
 
-    def table(self) -> HandlerTable:
-        """Return the handlers. `service/{id}` comes last: it also matches the other paths."""
-        return [
-            ("GET", "services", self.services),
-            ("PUT", "service/register", self.register),
-            ("PUT", "service/deregister/{id:(?s:.*)}", self.deregister),
-            ("PUT", "service/maintenance/{id:(?s:.*)}", self.service_maintenance),
-            ("PUT", "maintenance", self.node_maintenance),
-            ("GET", "service/{id:(?s:.*)}", self.service),
-        ]
-
-    @operation(
-        "Lists the service instances of this host by ID",
-        tag="agent",
-        needs=BY_HANDLER,
-        query=FILTER,
-        answer=dict[str, AgentServiceJson],
+    @route(
+        "GET /v1/agent/services", needs=BY_HANDLER, query=FILTER, answer=dict[str, AgentServiceJson]
     )
     async def services(self, request: web.Request) -> web.Response:
-        """List the instances by id."""
+        """Lists the service instances of this host by ID."""
         datacenter = self._local.settings.datacenter
         matches = compile_filter(options_of(request).filter, SERVICE)
         shown = authorization_of(request).only(
@@ -109,21 +95,20 @@ class ServiceRoutes:
         rows = await finish(listed(selected(shown, render, matches)))
         return json_response(request, {row["ID"]: row for row in rows})
 
-    @operation(
-        "Shows a service instance of this host",
-        tag="agent",
+    @route(
+        "GET /v1/agent/service/{id:(?s:.*)}",
         needs=BY_HANDLER,
-        query=(
-            DATACENTER,
+        query=[
+            _DATACENTER,
             Param("hash", "wait until the hash of the content differs from this"),
             Param("wait", "maximum time to wait for a change", Duration),
             Param("check-address", "add `AddressProblem` if callers can't use the address", Flag),
-        ),
+        ],
         answer=AgentServiceHashJson,
         also={404: "there is no such instance"},
     )
     async def service(self, request: web.Request) -> web.Response:
-        """Return an instance; with `?hash=`, wait until its content has another hash."""
+        """Shows a service instance of this host."""
         options = options_of(request)
         service_id = id_in_path(request, "service ID")
         known = query_of(request).get("hash", "")
@@ -141,17 +126,14 @@ class ServiceRoutes:
                 body["AddressProblem"] = str(problem)
         return json_response(request, body, headers={"X-Consul-ContentHash": content_hash})
 
-    @operation(
-        "Registers a service instance; responds when the catalog has it",
-        tag="agent",
+    @route(
+        "PUT /v1/agent/service/register",
         needs=BY_HANDLER,
-        query=(
-            Param("replace-existing-checks", "remove checks that the body does not name", Flag),
-        ),
+        query=[Param("replace-existing-checks", "remove checks that the body does not name", Flag)],
         body=ServiceBody,
     )
     async def register(self, request: web.Request) -> Reply:
-        """Register an instance; respond when the catalog has it."""
+        """Registers a service instance; responds when the catalog has it."""
         body = json.loads(await request.read())
         access = authorization_of(request)
         if access is not UNCHECKED and (name := Fields(body).text("Name", "Service")):
@@ -171,14 +153,13 @@ class ServiceRoutes:
         self._remarks.add(service_warnings(body))  # logs probable mistakes
         return Reply(b"", kind=b"")
 
-    @operation(
-        "Removes a service instance",
-        tag="agent",
+    @route(
+        "PUT /v1/agent/service/deregister/{id:(?s:.*)}",
         needs=BY_HANDLER,
         also={404: "there is no such instance"},
     )
     async def deregister(self, request: web.Request) -> web.Response:
-        """Remove an instance."""
+        """Removes a service instance."""
         service_id = id_in_path(request, "service ID")
         access = authorization_of(request)
         require_service_change(access, self._local.state, service_id)
@@ -189,27 +170,21 @@ class ServiceRoutes:
         )
         return web.Response()
 
-    @operation(
-        "Starts or ends maintenance of a service instance; discovery leaves it out meanwhile",
-        tag="agent",
+    @route(
+        "PUT /v1/agent/service/maintenance/{id:(?s:.*)}",
         needs=BY_HANDLER,
         query=_MAINTENANCE,
         also={404: "there is no such instance"},
     )
     async def service_maintenance(self, request: web.Request) -> web.Response:
-        """Start or end the maintenance of an instance."""
+        """Starts or ends maintenance of a service instance; discovery leaves it out meanwhile."""
         service_id = id_in_path(request, "service ID")
         require_service_change(authorization_of(request), self._local.state, service_id)
         return await self._maintenance(request, service_id)
 
-    @operation(
-        "Starts or ends maintenance of this host; discovery leaves its services out meanwhile",
-        tag="agent",
-        needs=WRITE_NODE,
-        query=_MAINTENANCE,
-    )
+    @route("PUT /v1/agent/maintenance", needs=WRITE_NODE, query=_MAINTENANCE)
     async def node_maintenance(self, request: web.Request) -> web.Response:
-        """Start or end the maintenance of this host."""
+        """Starts or ends maintenance of this host; discovery leaves its services out meanwhile."""
         return await self._maintenance(request, "")
 
     async def _maintenance(self, request: web.Request, service_id: str) -> web.Response:

@@ -36,7 +36,7 @@ from raftreg.http.access.permissions import OWN_NODE, Need
 from raftreg.http.metrics.consul_metrics import Recent, translated
 from raftreg.http.metrics.consul_metrics import text as consul_text
 from raftreg.http.middleware import BEGUN, UNTIMED
-from raftreg.http.operation import PLAIN, Flag, Param, operation
+from raftreg.http.operation import PLAIN, Flag, Param, route
 from raftreg.http.reads.watch import WatchHub
 from raftreg.http.reply import Reply, json_reply
 from raftreg.http.request_options import query_of
@@ -152,29 +152,21 @@ class MetricsPage:
         self._runtime = RuntimeCollector()
         self._recent = Recent()
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get("/v1/agent/metrics", self.show),
-            web.get("/v1/agent/metrics/stream", self.stream, allow_head=False),
-        ]
-
-    @operation(
-        "Returns the metrics of this process",
-        tag="agent",
+    @route(
+        "GET /v1/agent/metrics",
         needs=Need(Resource.AGENT, Level.READ, OWN_NODE),
-        query=(
+        query=[
             Param(
                 "format",
                 "`prometheus` for its text format instead of JSON",
                 Literal["", "prometheus"],
             ),
             Param("pretty", "indent the JSON", Flag),
-        ),
+        ],
         answer=(MetricsJson, PLAIN),
     )
     async def show(self, request: web.Request) -> Reply:
-        """Return the metrics, as text with `?format=prometheus`, else as JSON."""
+        """Returns the metrics of this process."""
         params = query_of(request)
         match params.get("format", ""):
             case "prometheus":
@@ -184,16 +176,18 @@ class MetricsPage:
             case other:
                 raise InvalidRequest(f"Unknown format {other[:32]!r}: only prometheus is known")
 
-    @operation(
-        "Streams the metrics of this process",
-        tag="agent",
-        about="A line of JSON at once and every 10 seconds, until the client disconnects or the "
-        "process stops. Each line has the form of `/v1/agent/metrics`.",
+    @route(
+        "GET /v1/agent/metrics/stream",
         needs=Need(Resource.AGENT, Level.READ, OWN_NODE),
         answer=MetricsJson,
+        head=False,
     )
     async def stream(self, request: web.Request) -> web.StreamResponse:
-        """Stream the metrics."""
+        """Streams the metrics of this process.
+
+        A line of JSON at once and every 10 seconds, until the client disconnects or the process
+        stops. Each line has the form of `/v1/agent/metrics`.
+        """
         response = web.StreamResponse()
         response.content_type = "application/json"
         request[UNTIMED] = True

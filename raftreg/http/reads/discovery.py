@@ -26,7 +26,7 @@ from raftreg.http.access.permissions import (
     authorization_of,
 )
 from raftreg.http.middleware import UNTIMED
-from raftreg.http.operation import Flag, Operation, Param, describe, operation
+from raftreg.http.operation import Flag, Operation, Param, describe, route, routes_to
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.catalog_queries import (
     CatalogQuery,
@@ -312,11 +312,10 @@ SIDECARS = Param(
 )
 
 
-def _described(summary: str, tag: str, answer: object, *query_params: Param) -> Operation:
-    """Describe a read endpoint; see `operation` for the arguments."""
+def _described(summary: str, answer: object, *query_params: Param) -> Operation:
+    """Describe a read endpoint; see `Operation` for the arguments."""
     return Operation(
         summary=summary,
-        tag=tag,
         needs=BY_HANDLER,  # rows are left out
         reads=True,
         query=(*query_params, _PEER),
@@ -330,7 +329,7 @@ _READS: tuple[tuple[str, str, MakeQuery, Operation], ...] = (
         "/v1/catalog/nodes",
         "",
         lambda _, options: nodes_query(options),
-        _described("Lists the nodes", "catalog", list[NodeJson], _META, _NEAR),
+        _described("Lists the nodes", list[NodeJson], _META, _NEAR),
     ),
     (
         "/v1/catalog/services",
@@ -338,7 +337,6 @@ _READS: tuple[tuple[str, str, MakeQuery, Operation], ...] = (
         lambda _, options: services_query(options),
         _described(
             "Lists the services with the tags of their instances",
-            "catalog",
             dict[str, list[str]],
             _META,
         ),
@@ -349,7 +347,6 @@ _READS: tuple[tuple[str, str, MakeQuery, Operation], ...] = (
         service_query,
         _described(
             "Lists the instances of a service, healthy or not",
-            "catalog",
             list[CatalogServiceJson],
             _TAG,
             _META,
@@ -360,7 +357,7 @@ _READS: tuple[tuple[str, str, MakeQuery, Operation], ...] = (
         "/v1/catalog/node/{name:(?s:.*)}",
         "Missing node name",
         node_query,
-        _described("Shows a node with its instances", "catalog", CatalogNodeJson | None),
+        _described("Shows a node with its instances", CatalogNodeJson | None),
     ),
     (
         "/v1/health/service/{name:(?s:.*)}",
@@ -368,7 +365,6 @@ _READS: tuple[tuple[str, str, MakeQuery, Operation], ...] = (
         health_service_query,
         _described(
             "Lists the instances of a service with their checks",
-            "health",
             list[SidecarEntryJson],
             _PASSING,
             _TAG,
@@ -381,21 +377,19 @@ _READS: tuple[tuple[str, str, MakeQuery, Operation], ...] = (
         "/v1/health/checks/{name:(?s:.*)}",
         "Missing service name",
         health_checks_query,
-        _described("Lists the checks of a service", "health", list[CheckJson], _META, _NEAR),
+        _described("Lists the checks of a service", list[CheckJson], _META, _NEAR),
     ),
     (
         "/v1/health/node/{name:(?s:.*)}",
         "Missing node name",
         health_node_query,
-        _described("Lists the checks of a node", "health", list[CheckJson]),
+        _described("Lists the checks of a node", list[CheckJson]),
     ),
     (
         "/v1/health/state/{name:(?s:.*)}",
         "Missing check state",
         health_state_query,
-        _described(
-            "Lists the checks with a status, or `any`", "health", list[CheckJson], _META, _NEAR
-        ),
+        _described("Lists the checks with a status, or `any`", list[CheckJson], _META, _NEAR),
     ),
     (
         "/v1/catalog/connect/{name:(?s:.*)}",
@@ -403,7 +397,6 @@ _READS: tuple[tuple[str, str, MakeQuery, Operation], ...] = (
         catalog_connect_query,
         _described(
             "Lists the instances that accept mesh connections for a service",
-            "catalog",
             list[CatalogServiceJson],
             _TAG,
             _META,
@@ -416,7 +409,6 @@ _READS: tuple[tuple[str, str, MakeQuery, Operation], ...] = (
         health_connect_query,
         _described(
             "Lists the instances that accept mesh connections for a service, with their checks",
-            "health",
             list[HealthEntryJson],
             _PASSING,
             _TAG,
@@ -428,7 +420,7 @@ _READS: tuple[tuple[str, str, MakeQuery, Operation], ...] = (
         "/v1/catalog/node-services/{name:(?s:.*)}",
         "Missing node name",
         node_services_query,
-        _described("Shows a node with its instances as a list", "catalog", NodeServicesJson | None),
+        _described("Shows a node with its instances as a list", NodeServicesJson | None),
     ),
 )
 
@@ -471,8 +463,9 @@ def discovery_routes(
 
         return describe(handle, described)
 
-    @operation("Lists the datacenters", tag="catalog", needs=PUBLIC, answer=list[str])
+    @route("GET /v1/catalog/datacenters", needs=PUBLIC, answer=list[str])
     async def datacenters(request: web.Request) -> Reply:
+        """Lists the datacenters."""
         # The names rarely change, so they count as a cache entry that is never old.
         head = b"X-Cache: HIT\r\nAge: 0\r\n" if "cached" in query_of(request) else b""
         return Reply(dumps([source.datacenter, *others()]), head=head)
@@ -481,4 +474,4 @@ def discovery_routes(
         web.get(path, handler(path, missing, make_query, described))
         for path, missing, make_query, described in _READS
     ]
-    return [*routes, web.get("/v1/catalog/datacenters", datacenters)]
+    return [*routes, *routes_to(datacenters)]

@@ -25,7 +25,7 @@ from raftreg.core.catalog.frozen import frozen
 from raftreg.core.catalog.table import Catalog
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER
-from raftreg.http.operation import Flag, Param, Unsigned, operation
+from raftreg.http.operation import Flag, Param, Unsigned, route, routes_to
 from raftreg.http.params import Query, ReadOptions, parse_bool, parse_uint
 from raftreg.http.reads.catalog_queries import CatalogQuery, Rows, health_json
 from raftreg.http.reads.delta_queries import follow_query
@@ -207,18 +207,9 @@ def service_pages_routes(source: CatalogSource, streams: DeltaStreams) -> list[w
         streams: The streams of this process.
     """
 
-    @operation(
-        "Lists all services with their health, tags and metadata, page by page",
-        tag="health",
+    @route(
+        f"GET {PATH}",
         needs=BY_HANDLER,
-        about=(
-            "The options select instances, and the result has the services of these instances. "
-            '`filter` selects among the rows, by the fields of the response: `"v2" in Tags and '
-            'Critical == 0 and "prod" in Meta.env`. For the next page, pass `After` as `after`, '
-            "unless it is empty. A page may be shorter than `page-size`. With `Accept: "
-            "text/event-stream`, the response is a stream of all services and their changes, "
-            "without pages."
-        ),
         reads=True,
         query=(
             Param("page-size", f"services per page; maximum {PAGE_SIZE_MAX}", Unsigned),
@@ -234,6 +225,14 @@ def service_pages_routes(source: CatalogSource, streams: DeltaStreams) -> list[w
         answer=ServicePageJson,
     )
     async def services(request: web.Request) -> web.StreamResponse:
+        """Lists all services with their health, tags and metadata, page by page.
+
+        The options select instances, and the result has the services of these instances. `filter`
+        selects among the rows, by the fields of the response: `"v2" in Tags and Critical == 0 and
+        "prod" in Meta.env`. For the next page, pass `After` as `after`, unless it is empty. A page
+        may be shorter than `page-size`. With `Accept: text/event-stream`, the response is a stream
+        of all services and their changes, without pages.
+        """
         options = options_of(request)
         page = read_page(query_of(request), options)
         if wants_events(request):
@@ -241,4 +240,4 @@ def service_pages_routes(source: CatalogSource, streams: DeltaStreams) -> list[w
             return await follow_query(streams, source, request, options, query, _meet_instances)
         return await answer(source, request, options, page_query(page))
 
-    return [web.get(PATH, services)]
+    return routes_to(services)

@@ -16,17 +16,16 @@ from raftreg.decoding import JsonDecoder
 from raftreg.errors import Conflict
 from raftreg.http.access.authorizer import WaitingCaller
 from raftreg.http.access.permissions import authorization_of
-from raftreg.http.operation import DATACENTER, operation
 from raftreg.http.reply import Reply
 from raftreg.schema.access.joining import ABSENT_PATH, AbsentHostJson, ForgetBody
-from raftreg.server.access.base import OFF, READ, WRITE, AclEndpoints, rendered, while_on
+from raftreg.server.access.base import READ, WRITE, AclEndpoints, acl_route, rendered
 from raftreg.server.access.invitations import decoded_body
 from raftreg.server.history.actors import actor_of
 
 #: Time for a returning agent to register its host.
 RETURN_S: Final = 2.0
 _POLL_S: Final = 0.05
-_ALSO: Final = {**OFF, 409: "the cluster's feature level is below 4"}
+_ALSO: Final = {409: "the cluster's feature level is below 4"}
 
 _forget_decoder = JsonDecoder[ForgetBody](ForgetBody)
 
@@ -34,21 +33,9 @@ _forget_decoder = JsonDecoder[ForgetBody](ForgetBody)
 class AbsentHosts(AclEndpoints):
     """Endpoints for the option `--absent-for` of `raftreg forget`."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [web.get(ABSENT_PATH, self.list_all), web.put(ABSENT_PATH + "/forget", self.forget)]
-
-    @operation(
-        "Lists the hosts that have joined by an invitation, and are dead or stopped",
-        tag="acl",
-        needs=READ,
-        query=(DATACENTER,),
-        answer=list[AbsentHostJson],
-        also=_ALSO,
-    )
-    @while_on
+    @acl_route(f"GET {ABSENT_PATH}", needs=READ, answer=list[AbsentHostJson], also=_ALSO)
     async def list_all(self, request: web.Request) -> Reply:
-        """List the absent hosts, other than servers."""
+        """Lists the hosts that have joined by an invitation, and are dead or stopped."""
         await self._ready(request)
         since = self._context.machine.state.absent_since.copy()
         tokens, now_ms = self.table.tokens.copy(), self._context.replica.cluster_time_ms()
@@ -57,18 +44,12 @@ class AbsentHosts(AclEndpoints):
         )
         return Reply(msgspec.json.encode([host for host in hosts if host.node]))
 
-    @operation(
-        "Removes absent hosts and their tokens; returns the names that still have tokens",
-        tag="acl",
-        needs=WRITE,
-        query=(DATACENTER,),
-        body=ForgetBody,
-        answer=list[str],
-        also=_ALSO,
+    @acl_route(
+        f"PUT {ABSENT_PATH}/forget", needs=WRITE, body=ForgetBody, answer=list[str], also=_ALSO
     )
-    @while_on
     async def forget(self, request: web.Request) -> Reply:
-        """Forget hosts. A host in the catalog gets its own command, as it may have many rows."""
+        """Removes absent hosts and their tokens; returns the names that still have tokens."""
+        # A host in the catalog gets its own command, as it may have many rows.
         body = await decoded_body(request, _forget_decoder)
         await self._ready(request)
         catalog = self._context.machine.state.catalog

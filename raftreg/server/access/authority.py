@@ -29,12 +29,12 @@ from raftreg.core.changes import fold
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import ConfigurationError, Conflict, InvalidRequest
 from raftreg.http.access.permissions import PUBLIC, Need
-from raftreg.http.operation import PLAIN, Param, operation
+from raftreg.http.operation import PLAIN, Param, route
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.http.request_options import query_of
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.schema.access.authority import AUTHORITY_PATH, HISTORY_PATH, Authority
-from raftreg.server.access.base import OFF, WRITE, AclEndpoints, rendered, while_on
+from raftreg.server.access.base import WRITE, AclEndpoints, acl_route, rendered
 from raftreg.server.access.invitations import decoded_body
 from raftreg.server.cluster.server_list import listed_servers
 from raftreg.server.handlers import Context
@@ -61,39 +61,27 @@ class AuthorityRoutes(AclEndpoints):
         #: Fingerprint of the newest CA that an agent trusts, by its folded name.
         self._trusted: dict[str, str] = {}
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get(AUTHORITY_PATH, self.read),
-            web.put(AUTHORITY_PATH, self.change),
-            web.get(HISTORY_PATH, self.history),
-            web.get(HISTORY_PATH + "/{node}", self.report),
-        ]
-
-    @operation(
-        "Notes the CA that an agent trusts, and returns the history of the CAs",
-        tag="acl",
+    @route(
+        f"GET {AUTHORITY_PATH}/history/{{node}}",
         needs=Need(Resource.NODE, Level.WRITE, "node"),
-        query=(Param("trusts", "the first eight digits of the SHA-256 of that CA"),),
+        query=[Param("trusts", "the first eight digits of the SHA-256 of that CA")],
         answer=PLAIN,
     )
     async def report(self, request: web.Request) -> Reply:
-        """Note the CA that an agent `?trusts`, and answer as `history`."""
+        """Notes the CA that an agent trusts, and returns the history of the CAs."""
         if self._has_joined(node := request.match_info["node"]):
             if len(self._trusted) > len(self.table.tokens):  # most of these hosts have left
                 self._trusted.clear()
             self._trusted[fold(node)] = query_of(request).get("trusts", "")[:64]
         return await self.history(request)
 
-    @operation(
-        "Returns the history of the CAs of HTTPS, with their cross-certificates",
-        tag="acl",
-        needs=PUBLIC,
-        about="It is empty before the first rotation, and during each.",
-        answer=PLAIN,
-    )
+    @route(f"GET {HISTORY_PATH}", needs=PUBLIC, answer=PLAIN)
     async def history(self, request: web.Request) -> Reply:
-        """Return the CAs for `succession.followed`; none while a server may use an old one."""
+        """Returns the history of the CAs of HTTPS, with their cross-certificates.
+
+        It is empty before the first rotation, and during each.
+        """
+        # The list is for `succession.followed`, and empty while a server may use an old CA.
         del request
         files = await self._files()
         rotation = rotation_of(files)
@@ -101,16 +89,9 @@ class AuthorityRoutes(AclEndpoints):
             return Reply(b"", 200, TEXT)
         return Reply(rotation.history + certificates_only(files[HTTPS_CA]), 200, TEXT)
 
-    @operation(
-        "Returns the CAs of this server with their keys, for `raftreg tls ca`",
-        tag="acl",
-        needs=WRITE,
-        answer=Authority,
-        also=OFF,
-    )
-    @while_on
+    @acl_route(f"GET {AUTHORITY_PATH}", needs=WRITE, answer=Authority)
     async def read(self, request: web.Request) -> Reply:
-        """Return an `Authority`."""
+        """Returns the CAs of this server with their keys, for `raftreg tls ca`."""
         await self._read(request)
         context, files = self._context, await self._files()
         status, catalog = context.replica.status(), context.machine.state.catalog
@@ -132,20 +113,16 @@ class AuthorityRoutes(AclEndpoints):
         )
         return Reply(msgspec.json.encode(found))
 
-    @operation(
-        "Lets this server take a step of `raftreg tls ca rotate`; false if it has taken another",
-        tag="acl",
+    @acl_route(
+        f"PUT {AUTHORITY_PATH}",
         needs=WRITE,
         body=dict[str, bytes],
         answer=bool,
-        also={**OFF, 409: "the CAs must not be changed now"},
+        also={409: "the CAs must not be changed now"},
     )
-    @while_on
     async def change(self, request: web.Request) -> Reply:
-        """Store and use the files of a later step; false if another caller was faster.
-
-        The present files are put to use again, since an earlier request may have failed half way.
-        """
+        """Lets this server take a step of `raftreg tls ca rotate`; false if it took another."""
+        # The present files are put to use again, since an earlier request may have failed half way.
         files = await decoded_body(request, _files_decoder)
         step = _checked_step(files)
         await self._read(request)

@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from functools import wraps
-from typing import Any, Final, Literal, TypeVar
+from typing import Final, Literal, TypeVar, Unpack
 
 from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.access.table import AclTable
 from raftreg.errors import InvalidRequest
-from raftreg.http.access.permissions import Need
+from raftreg.http.access.permissions import Need, Needs
 from raftreg.http.error_responses import AclDisabled
-from raftreg.http.operation import Param
+from raftreg.http.operation import Details, Param, route
 from raftreg.http.request_options import query_of
 from raftreg.schema import json
 from raftreg.schema.config.ignored_limits import TENANCY_PARAMETERS, in_fields, refuse_ignored
@@ -24,9 +24,9 @@ from raftreg.server.handlers import Endpoints, ReadRequest, read_body
 
 READ: Final = Need(Resource.ACL, Level.READ)
 WRITE: Final = Need(Resource.ACL, Level.WRITE)
-OFF: Final = {401: "access control is disabled"}
+_OFF: Final = {401: "access control is disabled"}
 _RENDERED_TOGETHER: Final = 500
-MISSING: Final = {**OFF, 404: "it does not exist"}
+MISSING: Final = {404: "it does not exist"}
 #: Lets objects keep their ids when they are copied from another registry.
 CREATES: Final = Param("cas", "create the object with the id in the path", Literal["0"])
 
@@ -36,19 +36,26 @@ _Row = TypeVar("_Row")
 _Handler = Callable[[_Endpoints, web.Request], Awaitable[_Response]]
 
 
-def while_on(handler: _Handler[_Endpoints, _Response]) -> _Handler[_Endpoints, _Response]:
-    """Make a handler refuse all requests while access control is off.
+def acl_route(
+    *places: str, needs: Needs, **details: Unpack[Details]
+) -> Callable[[_Handler[_Endpoints, _Response]], _Handler[_Endpoints, _Response]]:
+    """Declare a `route` that refuses all requests while access control is off.
 
     The body is not read then, since it may contain a secret.
     """
+    details["also"] = {**_OFF, **details.get("also", {})}
 
-    @wraps(handler)
-    async def checked(self: _Endpoints, request: web.Request) -> _Response:
-        if not self.table.is_on:
-            raise AclDisabled
-        return await handler(self, request)
+    def declare(handler: _Handler[_Endpoints, _Response]) -> _Handler[_Endpoints, _Response]:
+        @route(*places, needs=needs, **details)
+        @wraps(handler)
+        async def checked(self: _Endpoints, request: web.Request) -> _Response:
+            if not self.table.is_on:
+                raise AclDisabled
+            return await handler(self, request)
 
-    return checked
+        return checked
+
+    return declare
 
 
 class AclEndpoints(Endpoints):
@@ -130,12 +137,3 @@ def check_id(fields: Fields, name: str, path_id: str, kind: str) -> None:
     if given and given != path_id:
         label = "Token Accessor" if kind == "Token" else kind
         raise InvalidRequest(f"{label} ID in URL and payload do not match")
-
-
-Routes = dict[str, Callable[[web.Request], Awaitable[Any]]]
-
-
-def route_table(handlers: Routes) -> list[web.RouteDef]:
-    """Return routes from handlers by "METHOD path", with paths below /v1/acl/."""
-    named = ((name.split(" ", 1), handler) for name, handler in handlers.items())
-    return [web.route(method, f"/v1/acl/{path}", handler) for (method, path), handler in named]

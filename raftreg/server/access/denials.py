@@ -15,7 +15,7 @@ from raftreg.errors import Conflict, InvalidRequest
 from raftreg.http.access.denials import REPORT_BYTES_MAX, Denial, read_report
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
 from raftreg.http.error_responses import AclDisabled
-from raftreg.http.operation import DATACENTER, Flag, Param, operation, undocumented
+from raftreg.http.operation import Flag, Param, internal_route, route
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import agent_of
@@ -75,29 +75,18 @@ class AccessModes(Endpoints):
         super().__init__(context)
         self._reports = reports
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get("/v1/acl/denials", self.denials),
-            web.delete("/v1/acl/denials", self.clear),
-            web.get("/v1/acl/mode", self.mode),
-            web.put("/v1/acl/mode", self.switch),
-            web.put("/v1/internal/denials", self.report),
-        ]
-
-    @operation(
-        "Lists the requests that lacked a permission",
-        tag="acl",
-        about="The list covers the last day on all servers and agents, the newest first. In audit "
-        "mode these requests were allowed. Permissions that the token has by now are left "
-        "out.",
+    @route(
+        "GET /v1/acl/denials",
         needs=Need(Resource.ACL, Level.READ),
-        query=(DATACENTER,),
         answer=list[DenialJson],
         also={401: "ACL support disabled"},
     )
     async def denials(self, request: web.Request) -> Reply:
-        """Return the denials of all nodes."""
+        """Lists the requests that lacked a permission.
+
+        The list covers the last day on all servers and agents, the newest first. In audit mode
+        these requests were allowed. Permissions that the token has by now are left out.
+        """
         self._check(request)
         known = await self._reports.known()
         rows = (row for row in known.denials if not self._is_granted(row[1]))
@@ -112,31 +101,27 @@ class AccessModes(Endpoints):
         allows = principal.rights.allows_below if denial.below else principal.rights.allows
         return allows(denial.resource, denial.name, denial.level)
 
-    @operation(
-        "Clears the list of requests that lacked a permission",
-        tag="acl",
-        about="A denial is listed again when it recurs. Denials marked `Lasting` stay.",
+    @route(
+        "DELETE /v1/acl/denials",
         needs=Need(Resource.ACL, Level.WRITE),
-        query=(DATACENTER,),
         answer=bool,
         also={401: "ACL support disabled"},
     )
     async def clear(self, request: web.Request) -> Reply:
-        """Leave the denials until now out of the list."""
+        """Clears the list of requests that lacked a permission.
+
+        A denial is listed again when it recurs. Denials marked `Lasting` stay.
+        """
         self._check(request)
         await self._reports.clear()
         return Reply(TRUE)
 
-    @operation(
-        "Shows the mode of access control",
-        tag="acl",
-        about="`OldAgents` names the nodes of agents that are too old to check permissions.",
-        needs=Need(Resource.OPERATOR, Level.READ),
-        query=(DATACENTER,),
-        answer=StateJson,
-    )
+    @route("GET /v1/acl/mode", needs=Need(Resource.OPERATOR, Level.READ), answer=StateJson)
     async def mode(self, request: web.Request) -> Reply:
-        """Return the mode, the default policy, and agents that prevent enforcement."""
+        """Shows the mode of access control.
+
+        `OldAgents` names the nodes of agents that are too old to check permissions.
+        """
         known = await self._reports.known()
         present = self._context.machine.state.acl.settings
         body: StateJson = {
@@ -148,20 +133,21 @@ class AccessModes(Endpoints):
             body["LoginTokens"], body["MostLoginTokensOfASubject"] = sum(counts), max(counts)
         return Reply(dumps(body))
 
-    @operation(
-        "Switches between audit mode and enforcement",
-        tag="acl",
-        about="The mode applies to the whole cluster. `enforce` is refused while a connected agent "
-        "is too old to check permissions, since it would allow all requests, and while a "
-        "live agent would lose registrations.",
+    @route(
+        "PUT /v1/acl/mode",
         needs=Need(Resource.ACL, Level.WRITE),
-        query=(DATACENTER, Param("force", "enforce although agents lack permissions", Flag)),
+        query=[Param("force", "enforce although agents lack permissions", Flag)],
         body=ModeJson,
         answer=bool,
         also={401: "ACL support disabled", 409: "an agent is too old, or lacks a permission"},
     )
     async def switch(self, request: web.Request) -> Reply:
-        """Change the mode. The result is true if it already was the wanted one."""
+        """Switches between audit mode and enforcement.
+
+        The mode applies to the whole cluster. `enforce` is refused while a connected agent is too
+        old to check permissions, since it would allow all requests, and while a live agent would
+        lose registrations.
+        """
         self._check(request)
         wanted = Mode(typed(ModeJson, await self._json_body(request))["Mode"])
         await self._access(request)
@@ -176,7 +162,7 @@ class AccessModes(Endpoints):
             raise Conflict("the mode was changed by another request meanwhile: try again")
         return Reply(TRUE)
 
-    @undocumented(BY_HANDLER)
+    @internal_route("PUT /v1/internal/denials", needs=BY_HANDLER)
     async def report(self, request: web.Request) -> Reply:
         """Take the denials of an agent."""
         node = agent_of(request)

@@ -19,13 +19,11 @@ from raftreg.core.results import quoted
 from raftreg.decoding import JsonDecoder
 from raftreg.http.access.authorizer import WaitingCaller
 from raftreg.http.access.permissions import BY_HANDLER, PermissionDenied
-from raftreg.http.operation import DATACENTER, operation
 from raftreg.http.reply import FALSE, TRUE, Reply
 from raftreg.schema.access.joining import HOSTS_PATH, GrantBody, GrantJson
-from raftreg.server.access.base import OFF, AclEndpoints, while_on
+from raftreg.server.access.base import AclEndpoints, acl_route
 from raftreg.server.access.invitations import decoded_body
 
-_PATH: Final = HOSTS_PATH + "/{node}/grants"
 _OWN: Final = "The request needs the token that this host got when it joined."
 
 _log = structlog.get_logger("raftreg.server.acl.grants")
@@ -35,27 +33,16 @@ _decoder = JsonDecoder[GrantBody](GrantBody)
 class HostGrants(AclEndpoints):
     """Endpoints for `raftreg grant`."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.put(_PATH, self.grant),
-            web.get(_PATH, self.list_all),
-            web.delete(_PATH + "/{user}", self.revoke),
-        ]
-
-    @operation(
-        "Creates or replaces the token of a local user of a host",
-        tag="acl",
+    @acl_route(
+        f"PUT {HOSTS_PATH}/{{node}}/grants",
         needs=BY_HANDLER,
         about=f"{_OWN} The new token never has more rights than that one, and ends with it.",
-        query=(DATACENTER,),
         body=GrantBody,
         answer=GrantJson,
-        also={**OFF, 409: "the tokens of the host have changed meanwhile"},
+        also={409: "the tokens of the host have changed meanwhile"},
     )
-    @while_on
     async def grant(self, request: web.Request) -> Reply:
-        """Write a grant. A service that the host may not register can't be added."""
+        """Creates or replaces the token of a local user of a host."""
         _host_of(request)
         node, body = request.match_info["node"], await decoded_body(request, _decoder)
         await self._read(request)
@@ -79,35 +66,21 @@ class HostGrants(AclEndpoints):
         _log.info("granted", node=node, user=body.user, services=services)
         return Reply(msgspec.json.encode(_grant_json(token, host, has_new_secret=not is_kept)))
 
-    @operation(
-        "Lists the tokens of the local users of a host",
-        tag="acl",
-        needs=BY_HANDLER,
-        about=_OWN,
-        query=(DATACENTER,),
-        answer=list[GrantJson],
-        also=OFF,
+    @acl_route(
+        f"GET {HOSTS_PATH}/{{node}}/grants", needs=BY_HANDLER, about=_OWN, answer=list[GrantJson]
     )
-    @while_on
     async def list_all(self, request: web.Request) -> Reply:
-        """List the grants, sorted by user."""
+        """Lists the tokens of the local users of a host."""
         await self._read(request)
         host = _host_of(request)
         tokens = sorted(self.table.children(host.accessor), key=lambda row: row.origin.holder)
         return Reply(msgspec.json.encode([_grant_json(token, host) for token in tokens]))
 
-    @operation(
-        "Deletes the token of a local user of a host; false if there is none",
-        tag="acl",
-        needs=BY_HANDLER,
-        about=_OWN,
-        query=(DATACENTER,),
-        answer=bool,
-        also=OFF,
+    @acl_route(
+        f"DELETE {HOSTS_PATH}/{{node}}/grants/{{user}}", needs=BY_HANDLER, about=_OWN, answer=bool
     )
-    @while_on
     async def revoke(self, request: web.Request) -> Reply:
-        """Delete a grant."""
+        """Deletes the token of a local user of a host; false if there is none."""
         await self._read(request)
         _host_of(request)
         accessor = grant_accessor(request.match_info["node"], request.match_info["user"])

@@ -18,7 +18,6 @@ from raftreg.core.access.records import hash_secret
 from raftreg.core.results import quoted
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import Conflict, InvalidRequest, NotFound
-from raftreg.http.operation import DATACENTER, operation
 from raftreg.http.reply import TRUE, Reply
 from raftreg.schema.access.joining import (
     ADDRESSES_MAX,
@@ -27,7 +26,7 @@ from raftreg.schema.access.joining import (
     InviteBody,
     Word,
 )
-from raftreg.server.access.base import MISSING, OFF, READ, WRITE, AclEndpoints, while_on
+from raftreg.server.access.base import MISSING, READ, WRITE, AclEndpoints, acl_route
 from raftreg.server.access.problems import server_addresses, servers_left
 from raftreg.server.cluster.server_list import listed_servers
 from raftreg.server.handlers import Context, read_body
@@ -46,28 +45,20 @@ _invite_decoder = JsonDecoder[InviteBody](InviteBody)
 class Invitations(AclEndpoints):
     """Endpoints of invitations."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.put(INVITATIONS_PATH, self.create),
-            web.get(INVITATIONS_PATH, self.list_all),
-            web.delete(INVITATIONS_PATH + "/{id}", self.revoke),
-        ]
-
-    @operation(
-        "Creates an invitation for `raftreg join`",
-        tag="acl",
+    @acl_route(
+        f"PUT {INVITATIONS_PATH}",
         needs=WRITE,
-        about="This response is the only one that has the invitation itself.",
-        query=(DATACENTER,),
         body=InviteBody,
         body_required=False,
         answer=InvitationJson,
-        also={**OFF, 409: "the settings of this server permit no such invitation"},
+        also={409: "the settings of this server permit no such invitation"},
     )
-    @while_on
     async def create(self, request: web.Request) -> Reply:
-        """Create an invitation. A repeated request makes another one: the first secret is gone."""
+        """Creates an invitation for `raftreg join`.
+
+        This response is the only one that has the invitation itself.
+        """
+        # A repeated request makes another invitation: the first secret is gone.
         body = await decoded_body(request, _invite_decoder)
         _check_terms(body)
         await self._read(request)
@@ -86,17 +77,9 @@ class Invitations(AclEndpoints):
         await self._context.writes.propose(InvitationCreate(invitation=row), actor_of(request))
         return Reply(msgspec.json.encode(invitation_json(row, row.created_ms, word.text())))
 
-    @operation(
-        "Lists the invitations, also those that are no longer valid",
-        tag="acl",
-        needs=READ,
-        query=(DATACENTER,),
-        answer=list[InvitationJson],
-        also=OFF,
-    )
-    @while_on
+    @acl_route(f"GET {INVITATIONS_PATH}", needs=READ, answer=list[InvitationJson])
     async def list_all(self, request: web.Request) -> Reply:
-        """List the invitations, the oldest first."""
+        """Lists the invitations, also those that are no longer valid."""
         await self._read(request)
         rows, now_ms = self._context.machine.state.invitations.values(), self._now_ms()
         holders: defaultdict[str, list[str]] = defaultdict(list)
@@ -110,17 +93,9 @@ class Invitations(AclEndpoints):
         ]
         return Reply(msgspec.json.encode(listed))
 
-    @operation(
-        "Revokes an invitation; hosts that have used it stay, and a person loses the token",
-        tag="acl",
-        needs=WRITE,
-        query=(DATACENTER,),
-        answer=bool,
-        also=MISSING,
-    )
-    @while_on
+    @acl_route(f"DELETE {INVITATIONS_PATH}/{{id}}", needs=WRITE, answer=bool, also=MISSING)
     async def revoke(self, request: web.Request) -> Reply:
-        """Revoke an invitation."""
+        """Revokes an invitation; hosts that have used it stay, and a person loses the token."""
         await self._read(request)
         wanted = request.match_info["id"].lower()
         if wanted not in self._context.machine.state.invitations:

@@ -31,13 +31,13 @@ from raftreg.http.access.permissions import (
     PermissionDenied,
     authorization_of,
 )
-from raftreg.http.operation import DATACENTER, PLAIN, operation
+from raftreg.http.operation import PLAIN, route
 from raftreg.http.params import DEFAULT_READ
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
 from raftreg.schema.access.joining import CA_PATH, HOSTS_PATH, JOIN_PATH, JoinBody, Welcome
-from raftreg.server.access.base import OFF, AclEndpoints, while_on
+from raftreg.server.access.base import AclEndpoints, acl_route
 from raftreg.server.access.invitations import ca_of, check_can_admit, decoded_body, https_addresses
 from raftreg.server.access.recent_counts import RecentCounts
 from raftreg.server.handlers import Context
@@ -81,44 +81,28 @@ class Joining(AclEndpoints):
     def _admitted(self) -> int:
         return sum(row.uses for row in self._context.machine.state.invitations.values())
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get(CA_PATH, self.ca),
-            web.put(JOIN_PATH, self.join),
-            web.delete(JOIN_PATH, self.leave),
-            web.delete(HOSTS_PATH + "/{node}", self.revoke),
-        ]
-
-    @operation(
-        "Returns the CAs of the servers' certificates, and the former ones",
-        tag="acl",
-        needs=PUBLIC,
-        answer=PLAIN,
-    )
+    @route(f"GET {CA_PATH}", needs=PUBLIC, answer=PLAIN)
     async def ca(self, request: web.Request) -> Reply:
-        """Return the certificates in PEM format; a host compares them with its invitation."""
+        """Returns the CAs of the servers' certificates, and the former ones."""
         del request
         settings = self._context.settings
         former = rotation_of(read_authority(settings.authority_dir, settings.data_dir)).history
         return Reply(certificates_only(ca_of(settings)) + former, 200, TEXT)
 
-    @operation(
-        "Joins a host or a person to the cluster with an invitation",
-        tag="acl",
+    @acl_route(
+        f"PUT {JOIN_PATH}",
         needs=PUBLIC,
         body=JoinBody,
         answer=Welcome,
         also={
-            **OFF,
             403: "the invitation is unknown, or no longer valid",
             409: "the name is taken",
             429: "too many unknown invitations from this address",
         },
     )
-    @while_on
     async def join(self, request: web.Request) -> Reply:
-        """Create the tokens of a host, unless it has them already. A refusal makes no log entry."""
+        """Joins a host or a person to the cluster with an invitation."""
+        # A refusal makes no log entry.
         body, client = await decoded_body(request, _join_decoder), request.remote or ""
         # Hosts behind one address must not lock each other out, and no secret can be guessed.
         if self._refusals.is_full(client) and not (self._token(body) or self._invitation(body)):
@@ -212,17 +196,9 @@ class Joining(AclEndpoints):
         has_keys = any(each.template == HOST_SESSIONS for each in token.grants.templated_policies)
         return own not in token.grants.policies or (has_keys and not row.keys)
 
-    @operation(
-        "Deletes the token of the request, which a person got by an invitation",
-        tag="acl",
-        needs=BY_HANDLER,
-        query=(DATACENTER,),
-        answer=bool,
-        also=OFF,
-    )
-    @while_on
+    @acl_route(f"DELETE {JOIN_PATH}", needs=BY_HANDLER, answer=bool)
     async def leave(self, request: web.Request) -> Reply:
-        """Delete the token of a person, also a read-only one."""
+        """Deletes the token of the request, which a person got by an invitation."""
         await self._read(request)
         caller = authorization_of(request).principal
         token = None if caller is None else self.table.tokens.get(caller.accessor)
@@ -231,18 +207,14 @@ class Joining(AclEndpoints):
         await self._context.writes.run(request, AclTokenDelete(accessors=(token.accessor,)))
         return Reply(TRUE)
 
-    @operation(
-        "Deletes the tokens that a host got when it joined; false if it has none",
-        tag="acl",
-        needs=Need(Resource.NODE, Level.WRITE, "node"),
-        about="Deleting the tokens of a server also needs `acl:write`.",
-        query=(DATACENTER,),
-        answer=bool,
-        also=OFF,
+    @acl_route(
+        f"DELETE {HOSTS_PATH}/{{node}}", needs=Need(Resource.NODE, Level.WRITE, "node"), answer=bool
     )
-    @while_on
     async def revoke(self, request: web.Request) -> Reply:
-        """Delete the tokens of a host, which frees its name."""
+        """Deletes the tokens that a host got when it joined; false if it has none.
+
+        Deleting the tokens of a server also needs `acl:write`.
+        """
         await self._read(request)
         node = request.match_info["node"]
         if self._is_server(node):

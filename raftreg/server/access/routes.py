@@ -23,25 +23,14 @@ from raftreg.http.access.permissions import (
     AclNotFound,
     authorization_of,
 )
-from raftreg.http.operation import DATACENTER, PLAIN, operation
+from raftreg.http.operation import PLAIN
 from raftreg.http.reply import TEXT, Reply
 from raftreg.schema import json
 from raftreg.schema.fields import Fields
-from raftreg.server.access.base import (
-    MISSING,
-    OFF,
-    READ,
-    AclEndpoints,
-    route_table,
-    while_on,
-)
+from raftreg.server.access.base import MISSING, READ, AclEndpoints, acl_route
 from raftreg.server.access.bodies import BODY_BYTES_MAX, has_variable, template_of
-from raftreg.server.access.grants import HostGrants
-from raftreg.server.access.invitations import Invitations
 from raftreg.server.access.json import PolicyJson, TemplateVariablesJson, policy_json
-from raftreg.server.access.policies import Policies, Roles
-from raftreg.server.access.tokens import Tokens
-from raftreg.server.handlers import Context, read_body
+from raftreg.server.handlers import read_body
 
 QUESTIONS_MAX: Final = 64
 
@@ -97,58 +86,20 @@ class AnswerJson(QuestionJson):
     Allow: bool
 
 
-class AccessControl:
-    """All endpoints of access control.
-
-    Args:
-        context: The parts of the server.
-    """
-
-    def __init__(self, context: Context) -> None:
-        self._parts = [
-            kind(context) for kind in (Tokens, Policies, Roles, Invitations, HostGrants, _Others)
-        ]
-
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [route for part in self._parts for route in part.routes()]
-
-
-class _Others(AclEndpoints):
+class AclExtras(AclEndpoints):
     """Templates, questions about permissions, and what Consul has and this registry has not."""
-
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.post("/v1/internal/acl/authorize", self.authorize),
-            *route_table(
-                {
-                    "POST authorize": self.authorize,
-                    "GET replication": self.replication,
-                    "POST rules/translate": self.translate,
-                    "GET rules/translate/{id}": self.translate_token,
-                    "GET templated-policies": self.templates,
-                    "GET templated-policy/name/{name:.+}": self.template,
-                    "POST templated-policy/preview/{name:.+}": self.preview,
-                    **dict.fromkeys(_FORMER, self.former),
-                }
-            ),
-        ]
 
     # -- questions and rules -----------------------------------------------------------------
 
-    @operation(
-        "Checks which permissions the caller has",
-        tag="acl",
+    @acl_route(
+        "POST /v1/internal/acl/authorize",
+        "POST /v1/acl/authorize",
         needs=BY_HANDLER,
-        query=(DATACENTER,),
         body=list[QuestionJson],
         answer=list[AnswerJson],
-        also=OFF,
     )
-    @while_on
     async def authorize(self, request: web.Request) -> Reply:
-        """Return each question with the decision."""
+        """Checks which permissions the caller has."""
         asked = json.loads(await read_body(request, BODY_BYTES_MAX))
         if not isinstance(asked, list) or len(asked) > QUESTIONS_MAX:
             raise InvalidRequest(f"the body must be a list of at most {QUESTIONS_MAX} permissions")
@@ -169,78 +120,44 @@ class _Others(AclEndpoints):
             )
         return Reply(json.dumps(answers))
 
-    @operation(
-        "Translates rules from before Consul 1.4",
-        tag="acl",
-        needs=READ,
-        body=PLAIN,
-        answer=PLAIN,
-        also=OFF,
-    )
-    @while_on
+    @acl_route("POST /v1/acl/rules/translate", needs=READ, body=PLAIN, answer=PLAIN)
     async def translate(self, request: web.Request) -> Reply:
-        """Return the rules with a prefix rule in place of each old one."""
+        """Translates rules from before Consul 1.4."""
         body = await read_body(request, BODY_BYTES_MAX)
         return Reply(translated(body.decode("utf-8", "replace")).encode(), kind=TEXT)
 
-    @operation(
-        "Refused: no token has rules of its own",
-        tag="acl",
-        needs=READ,
-        query=(DATACENTER,),
-        answer=PLAIN,
-        also=OFF,
-    )
-    @while_on
+    @acl_route("GET /v1/acl/rules/translate/{id}", needs=READ, answer=PLAIN)
     async def translate_token(self, request: web.Request) -> NoReturn:
-        """Raise InvalidRequest."""
+        """Refused: no token has rules of its own."""
         del request
         raise InvalidRequest("The specified token does not have any rules set")
 
     # -- templates ---------------------------------------------------------------------------
 
-    @operation(
-        "Lists the templates for policies",
-        tag="acl",
-        needs=READ,
-        query=(DATACENTER,),
-        answer=dict[str, TemplateJson],
-        also=OFF,
-    )
-    @while_on
+    @acl_route("GET /v1/acl/templated-policies", needs=READ, answer=dict[str, TemplateJson])
     async def templates(self, request: web.Request) -> Reply:
-        """Return all templates by name."""
+        """Lists the templates for policies."""
         return Reply(json.dumps({name: _template_json(name) for name in TEMPLATES}))
 
-    @operation(
-        "Shows a template for policies",
-        tag="acl",
-        needs=READ,
-        query=(DATACENTER,),
-        answer=TemplateJson,
-        also=MISSING,
+    @acl_route(
+        "GET /v1/acl/templated-policy/name/{name:.+}", needs=READ, answer=TemplateJson, also=MISSING
     )
-    @while_on
     async def template(self, request: web.Request) -> Reply:
-        """Return a template."""
+        """Shows a template for policies."""
         name = request.match_info["name"]
         if name not in TEMPLATES:
             raise NotFound(f"templated policy {quoted(name)} not found")
         return Reply(json.dumps(_template_json(name)))
 
-    @operation(
-        "Shows the policy that a template makes",
-        tag="acl",
+    @acl_route(
+        "POST /v1/acl/templated-policy/preview/{name:.+}",
         needs=READ,
-        query=(DATACENTER,),
         body=TemplateVariablesJson,
         body_required=False,
         answer=PolicyJson,
-        also=OFF,
     )
-    @while_on
     async def preview(self, request: web.Request) -> Reply:
-        """Return the policy for the variables in the body. Nothing is stored."""
+        """Shows the policy that a template makes."""
         fields = Fields(await self._json_body(request, optional=True))
         made = template_of(fields, request.match_info["name"])
         policy = AclPolicy(
@@ -253,17 +170,9 @@ class _Others(AclEndpoints):
 
     # -- what does not exist here ------------------------------------------------------------
 
-    @operation(
-        "Shows that replication between datacenters is off",
-        tag="acl",
-        needs=PUBLIC,
-        query=(DATACENTER,),
-        answer=ReplicationJson,
-        also=OFF,
-    )
-    @while_on
+    @acl_route("GET /v1/acl/replication", needs=PUBLIC, answer=ReplicationJson)
     async def replication(self, request: web.Request) -> Reply:
-        """Return the state of a datacenter that does not replicate."""
+        """Shows that replication between datacenters is off."""
         shown: ReplicationJson = {
             "Enabled": False,
             "Running": False,
@@ -277,15 +186,13 @@ class _Others(AclEndpoints):
         }
         return Reply(json.dumps(shown))
 
-    @operation(
-        "Removed: a route from before Consul 1.4",
-        tag="acl",
+    @acl_route(
+        *(place.replace(" ", " /v1/acl/") for place in _FORMER),
         needs=PUBLIC,
-        also={**OFF, 404: "names the route that replaces it"},
+        also={404: "names the route that replaces it"},
     )
-    @while_on
     async def former(self, request: web.Request) -> NoReturn:
-        """Raise NotFound with the name of the present route."""
+        """Removed: a route from before Consul 1.4."""
         resource = request.match_info.route.resource
         assert resource is not None
         path = resource.canonical.removeprefix("/v1/acl/")

@@ -27,22 +27,20 @@ from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.authorizer import token_of as token_of_request
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, AclNotFound, authorization_of
-from raftreg.http.operation import DATACENTER, Param, operation
+from raftreg.http.operation import Param
 from raftreg.http.reply import Reply
 from raftreg.http.request_options import query_of
 from raftreg.schema import json
 from raftreg.schema.fields import Duration, Fields
 from raftreg.server.access.base import (
     MISSING,
-    OFF,
     READ,
     WRITE,
     AclEndpoints,
+    acl_route,
     check_id,
     id_of,
     rendered,
-    route_table,
-    while_on,
 )
 from raftreg.server.access.bodies import expires_ms_of, not_found, time_ms_of, token_of, uuid_of
 from raftreg.server.access.bootstrap_reset import BootstrapReset
@@ -77,42 +75,24 @@ class Tokens(AclEndpoints):
         self._secrets = RecentSecrets(context.leader, context.clock)
         self._reset = BootstrapReset(context.settings.data_dir)
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return route_table(
-            {
-                "PUT bootstrap": self.bootstrap,
-                "GET tokens": self.all,
-                "PUT token": self.create,
-                "GET token/self": self.own,
-                "PUT token/{id}/clone": self.clone,
-                "GET token/{id:[^/]*}": self.one,
-                "PUT token/{id:[^/]*}": self.update,
-                "DELETE token/{id:[^/]*}": self.delete,
-            }
-        )
-
     # -- writes ------------------------------------------------------------------------------
 
-    @operation(
-        "Creates the first management token",
-        tag="acl",
+    @acl_route(
+        "PUT /v1/acl/bootstrap",
         needs=PUBLIC,
-        about="It works once. After the loss of all management tokens, `raftreg acl reset` on the "
-        "host of a server allows another bootstrap at that server.",
-        query=(DATACENTER,),
         body=BootstrapBody,
         body_required=False,
         answer=BootstrapJson,
-        also={**OFF, 403: "the cluster is bootstrapped already"},
+        also={403: "the cluster is bootstrapped already"},
     )
-    @while_on
     async def bootstrap(self, request: web.Request) -> Reply:
-        """Create a management token.
+        """Creates the first management token.
 
-        The request id is ignored: everybody may call this, and a repetition must not return the
-        secret again.
+        It works once. After the loss of all management tokens, `raftreg acl reset` on the host of a
+        server allows another bootstrap at that server.
         """
+        # The request id is ignored: everybody may call this, and a repetition must not return the
+        # secret again.
         fields = Fields(await self._json_body(request, optional=True))
         given = fields.text("BootstrapSecret")
         secret = uuid_of(given, "BootstrapSecret") if given else self._context.new_id()
@@ -137,19 +117,12 @@ class Tokens(AclEndpoints):
         shown = {"ID": secret, **token_json(token, self.table, secret)}
         return Reply(json.dumps(shown), head=write_head(outcome))
 
-    @operation(
-        "Creates a token",
-        tag="acl",
-        needs=WRITE,
-        about="This response is the only one that always has the secret.",
-        query=(DATACENTER,),
-        body=TokenBody,
-        answer=TokenJson,
-        also=OFF,
-    )
-    @while_on
+    @acl_route("PUT /v1/acl/token", needs=WRITE, body=TokenBody, answer=TokenJson)
     async def create(self, request: web.Request) -> Reply:
-        """Create a token."""
+        """Creates a token.
+
+        This response is the only one that always has the secret.
+        """
         fields = await self._fields(request)
         accessor, secret = fields.text("AccessorID"), fields.text("SecretID")
         accessor = uuid_of(accessor, "AccessorID") if accessor else self._context.new_id()
@@ -162,18 +135,11 @@ class Tokens(AclEndpoints):
         )
         return await self._created(request, token, secret)
 
-    @operation(
-        "Creates a token with the permissions of another one",
-        tag="acl",
-        needs=WRITE,
-        query=(DATACENTER,),
-        body=TokenBody,
-        answer=TokenJson,
-        also=MISSING,
+    @acl_route(
+        "PUT /v1/acl/token/{id}/clone", needs=WRITE, body=TokenBody, answer=TokenJson, also=MISSING
     )
-    @while_on
     async def clone(self, request: web.Request) -> Reply:
-        """Create a copy of a token. The body may have another description."""
+        """Creates a token with the permissions of another one."""
         fields = await self._fields(request)
         old = self._existing(request)
         secret = self._context.new_id()
@@ -200,19 +166,14 @@ class Tokens(AclEndpoints):
             secret = await self._secrets.find(row.secret_hash) or HIDDEN
         return Reply(json.dumps(token_json(row, self.table, secret)), head=write_head(outcome))
 
-    @operation(
-        "Replaces the permissions and the description of a token",
-        tag="acl",
-        needs=WRITE,
-        about="A `SecretID` of `<hidden>`, as in responses, means that it stays.",
-        query=(DATACENTER,),
-        body=TokenBody,
-        answer=TokenJson,
-        also=MISSING,
+    @acl_route(
+        "PUT /v1/acl/token/{id:[^/]*}", needs=WRITE, body=TokenBody, answer=TokenJson, also=MISSING
     )
-    @while_on
     async def update(self, request: web.Request) -> Reply:
-        """Replace a token. Secret, times and `Local` can't change."""
+        """Replaces the permissions and the description of a token.
+
+        A `SecretID` of `<hidden>`, as in responses, means that it stays.
+        """
         if not request.match_info["id"]:
             return await self.create(request)
         fields = await self._fields(request)
@@ -225,17 +186,12 @@ class Tokens(AclEndpoints):
         shown = token_json(row, self.table, await self._secret(request, row))
         return Reply(json.dumps(shown), head=write_head(outcome))
 
-    @operation(
-        "Deletes a token; it need not exist",
-        tag="acl",
-        needs=WRITE,
-        query=(DATACENTER,),
-        answer=bool,
-        also=OFF,
-    )
-    @while_on
+    @acl_route("DELETE /v1/acl/token/{id:[^/]*}", needs=WRITE, answer=bool)
     async def delete(self, request: web.Request) -> Reply:
-        """Delete a token, but not the caller's own."""
+        """Deletes a token; it need not exist.
+
+        A token can't delete itself.
+        """
         accessor = id_of(request, "token")
         principal = authorization_of(request).principal
         if principal is not None and principal.accessor == accessor != ANONYMOUS_ID:
@@ -245,17 +201,9 @@ class Tokens(AclEndpoints):
 
     # -- reads -------------------------------------------------------------------------------
 
-    @operation(
-        "Lists the tokens, without secrets",
-        tag="acl",
-        needs=READ,
-        query=(DATACENTER, *_FILTERS),
-        answer=list[TokenJson],
-        also=OFF,
-    )
-    @while_on
+    @acl_route("GET /v1/acl/tokens", needs=READ, query=_FILTERS, answer=list[TokenJson])
     async def all(self, request: web.Request) -> Reply:
-        """Return all tokens that have not expired."""
+        """Lists the tokens, without secrets."""
         reading, index = await self._read(request)
         query, now_ms = query_of(request), self._now_ms()
         used_ms, before_ms = self._context.machine.state.logins.used_ms, math.inf
@@ -273,35 +221,23 @@ class Tokens(AclEndpoints):
         table = self.table
         return reading.reply(index, await rendered(found, lambda row: token_stub_json(row, table)))
 
-    @operation(
-        "Shows a token",
-        tag="acl",
-        needs=READ,
-        about="The secret is shown for some minutes after its creation, to callers with "
-        "`acl:write`.",
-        query=(DATACENTER,),
-        answer=TokenJson,
-        also=MISSING,
-    )
-    @while_on
+    @acl_route("GET /v1/acl/token/{id:[^/]*}", needs=READ, answer=TokenJson, also=MISSING)
     async def one(self, request: web.Request) -> Reply:
-        """Return a token."""
+        """Shows a token.
+
+        The secret is shown for some minutes after its creation, to callers with `acl:write`.
+        """
         reading, index = await self._read(request)
         row = self._existing(request)
         shown = token_json(row, self.table, await self._secret(request, row))
         return reading.reply(index, shown)
 
-    @operation(
-        "Shows the token of the request",
-        tag="acl",
-        needs=BY_HANDLER,
-        query=(DATACENTER,),
-        answer=TokenJson,
-        also=OFF,
-    )
-    @while_on
+    @acl_route("GET /v1/acl/token/self", needs=BY_HANDLER, answer=TokenJson)
     async def own(self, request: web.Request) -> Reply:
-        """Return the caller's token. The secret is hidden if it is a default token."""
+        """Shows the token of the request.
+
+        The secret of a default token is hidden.
+        """
         reading, index = await self._read(request)
         principal = authorization_of(request).principal
         row = None if principal is None else self.table.tokens.get(principal.accessor)

@@ -24,7 +24,7 @@ from raftreg.http.access.permissions import (
     denial_text,
 )
 from raftreg.http.middleware import UNTIMED
-from raftreg.http.operation import undocumented
+from raftreg.http.operation import internal_route
 from raftreg.http.params import parse_uint
 from raftreg.http.reads.source_age import CURRENT_S
 from raftreg.http.reply import TRUE, Reply
@@ -61,16 +61,7 @@ class Internal(Endpoints):
         super().__init__(context)
         self._views = views
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.put("/v1/internal/node-sync", self.node_sync),
-            web.get("/v1/internal/view", self.view, allow_head=False),
-            web.get("/v1/internal/view-index", self.view_index, allow_head=False),
-            web.get(IDENTITY_PATH, self.identity, allow_head=False),
-        ]
-
-    @undocumented(needs=BY_HANDLER)
+    @internal_route("PUT /v1/internal/node-sync", needs=BY_HANDLER)
     async def node_sync(self, request: web.Request) -> Reply:
         """Replace the registrations of an agent's node.
 
@@ -112,7 +103,7 @@ class Internal(Endpoints):
         if replaced is not None and replaced.name != node.name:
             agent.require(Resource.NODE, replaced.name, Level.WRITE, (Resource.NODE, node.id))
 
-    @undocumented(needs=BY_HANDLER)
+    @internal_route("GET /v1/internal/view", needs=BY_HANDLER, head=False)
     async def view(self, request: web.Request) -> web.StreamResponse:
         """Stream the content of a view (see `raftreg.server.view`).
 
@@ -142,14 +133,14 @@ class Internal(Endpoints):
                 stack.enter_context(reports.followed_without_uses())
             return await self._views.respond(request, self._context.reads.hub, check, resumes_at)
 
-    @undocumented(needs=BY_HANDLER)
+    @internal_route("GET /v1/internal/view-index", needs=BY_HANDLER, head=False)
     async def view_index(self, request: web.Request) -> Reply:
         """Return the index that a view needs to hold everything written before this request."""
         self._require_agent(request)
         await self._context.reads.read_index()
         return Reply(dumps({"index": self._context.feed.newest}))
 
-    @undocumented(needs=PUBLIC)
+    @internal_route(f"GET {IDENTITY_PATH}", needs=PUBLIC, head=False)
     async def identity(self, request: web.Request) -> Reply:
         """Tell an agent which server it has found, before it sends a token there."""
         del request

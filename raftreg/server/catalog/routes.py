@@ -14,7 +14,7 @@ from raftreg.dns.labels import NameWarnings
 from raftreg.errors import NotFound
 from raftreg.http.access.early_refusal import refuse_early, writes_on_node
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
-from raftreg.http.operation import DATACENTER, Param, operation
+from raftreg.http.operation import Param, route
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_options import query_of
 from raftreg.model import Status
@@ -50,24 +50,9 @@ class Catalog(Endpoints):
         self._ttls = ttls
         self._name_warnings = NameWarnings()
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.put(REGISTER_PATH, self.register),
-            web.put("/v1/catalog/deregister", self.deregister),
-            web.put("/v1/health/external/{verb}/{node}/{check:(?s:.+)}", self.heartbeat),
-        ]
-
-    @operation(
-        "Registers a node, optionally with a service instance and checks",
-        tag="catalog",
-        needs=BY_HANDLER,
-        query=(DATACENTER,),
-        body=CatalogRegistrationBody,
-        answer=bool,
-    )
+    @route(f"PUT {REGISTER_PATH}", needs=BY_HANDLER, body=CatalogRegistrationBody, answer=bool)
     async def register(self, request: web.Request) -> Reply:
-        """Write a node, and the instance and checks in the body."""
+        """Registers a node, optionally with a service instance and checks."""
         body, access = await self._json_body(request), authorization_of(request)
         fields = self._own_fields(body)
         if access is not UNCHECKED:
@@ -93,16 +78,11 @@ class Catalog(Endpoints):
             self._name_warnings.look_at(command.service.name)
         return Reply(TRUE, head=write_head(outcome))
 
-    @operation(
-        "Deregisters an instance, a check, or a node with everything on it",
-        tag="catalog",
-        needs=BY_HANDLER,
-        query=(DATACENTER,),
-        body=CatalogDeregistrationBody,
-        answer=bool,
+    @route(
+        "PUT /v1/catalog/deregister", needs=BY_HANDLER, body=CatalogDeregistrationBody, answer=bool
     )
     async def deregister(self, request: web.Request) -> Reply:
-        """Delete an instance, a check, or a node with everything on it. It need not exist."""
+        """Deregisters an instance, a check, or a node with everything on it."""
         body = await self._json_body(request)
         self._own_fields(body)
         command = catalog_deregistration(body)
@@ -137,25 +117,23 @@ class Catalog(Endpoints):
         self._context.check_datacenter(fields.text("Datacenter"))
         return fields
 
-    @operation(
-        "Reports the status of a TTL check of a node without an agent",
-        tag="health",
+    @route(
+        "PUT /v1/health/external/{verb}/{node}/{check:(?s:.+)}",
         needs=BY_HANDLER,
-        about=(
-            "Not in Consul. The check is registered through the catalog with a `Definition` that "
-            "has a `TTL`, on a node with `external-node: true` in its metadata. Without a report "
-            "for that long it becomes critical. Only a change of the status is written."
-        ),
-        query=(
-            DATACENTER,
+        query=[
             Param("verb", "`pass`, `warn` or `fail`", where="path"),
             Param("note", "output of the check, written when the status changes"),
-        ),
+        ],
         answer=bool,
         also={404: "no such check"},
     )
     async def heartbeat(self, request: web.Request) -> Reply:
-        """Set the status of a TTL check and restart its TTL; 404 for an unknown check or verb."""
+        """Reports the status of a TTL check of a node without an agent.
+
+        Not in Consul. The check is registered through the catalog with a `Definition` that has a
+        `TTL`, on a node with `external-node: true` in its metadata. Without a report for that long
+        it becomes critical. Only a change of the status is written.
+        """
         note = query_of(request).get("note", "")[:OUTPUT_BYTES_MAX]
         status = _STATUSES.get(request.match_info["verb"])
         if status is None:

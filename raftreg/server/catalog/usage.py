@@ -9,7 +9,7 @@ from aiohttp import web
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.state import State
 from raftreg.http.access.permissions import Need
-from raftreg.http.operation import Flag, Param, operation
+from raftreg.http.operation import Flag, Param, route
 from raftreg.http.params import Consistency
 from raftreg.http.reply import Reply
 from raftreg.http.request_options import options_of
@@ -52,22 +52,17 @@ class UsageJson(TypedDict):
 class Usage(Endpoints):
     """Endpoint that counts nodes, services and instances."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [web.get("/v1/operator/usage", self.usage)]
-
-    @operation(
-        "Counts nodes, services and instances",
-        tag="operator",
+    @route(
+        "GET /v1/operator/usage",
         needs=Need(Resource.OPERATOR, Level.READ),
-        query=(
+        query=[
             *READ_PARAMS,
             Param("global", "all datacenters; without effect, since a cluster has one", Flag),
-        ),
+        ],
         answer=UsageJson,
     )
     async def usage(self, request: web.Request) -> Reply:
-        """Return the size of the catalog."""
+        """Counts nodes, services and instances."""
         options = options_of(request)
         await self._context.reads.ready(options)
         state = self._context.machine.state

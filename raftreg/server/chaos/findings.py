@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from raftreg.http.access.permissions import BY_HANDLER
-from raftreg.http.operation import DATACENTER, Param, operation
+from raftreg.http.operation import Param, route
 from raftreg.http.reply import Reply
 from raftreg.http.request_options import query_of
 from raftreg.mesh.chaos.findings import FindingsJson, findings
@@ -17,25 +17,21 @@ from raftreg.slices import finish
 class Findings(Endpoints):
     """Endpoint of findings about services."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [web.get("/v1/mesh/findings", self.findings)]
-
-    @operation(
-        "Lists weaknesses of services, each with its remedy",
-        tag="mesh",
+    @route(
+        "GET /v1/mesh/findings",
         needs=BY_HANDLER,
-        about="Not in Consul. Examples are services with one instance, and keys that were not "
-        "written for 90 days. The request changes nothing.",
-        query=(
-            DATACENTER,
+        query=[
             Param("service", "only findings about this service"),
             Param("kind", "only findings of this kind"),
-        ),
+        ],
         answer=FindingsJson,
     )
     async def findings(self, request: web.Request) -> Reply:
-        """Return the findings about services and keys that the caller may read."""
+        """Lists weaknesses of services, each with its remedy.
+
+        Not in Consul. Examples are services with one instance, and keys that were not written for
+        90 days. The request changes nothing.
+        """
         params = query_of(request)
         service, kind = params.get("service", ""), params.get("kind", "")
         reading = ReadRequest(self._context, request, cacheable=False)

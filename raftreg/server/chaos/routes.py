@@ -24,7 +24,7 @@ from raftreg.http.access.permissions import (
     Need,
     authorization_of,
 )
-from raftreg.http.operation import DATACENTER, AnyOf, Flag, Param, Raw, operation
+from raftreg.http.operation import AnyOf, Flag, Param, Raw, route
 from raftreg.http.params import ReadOptions
 from raftreg.http.reply import Reply
 from raftreg.http.request_options import query_of
@@ -50,7 +50,6 @@ from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.history.actors import actor_of
 from raftreg.server.writes import repeatable_id, stored_request_id, write_head
 
-PREFIX: Final = "/v1/mesh/chaos"
 #: A command is tried again if the leader changes the experiment at the same moment.
 ATTEMPTS: Final = 10
 OPEN_TO_ALL: Final = (
@@ -64,28 +63,9 @@ _MISSING: Final = {404: "there is no such experiment"}
 class ChaosExperiments(Endpoints):
     """Endpoints of chaos experiments."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get(PREFIX, self.all),
-            web.put(PREFIX, self.start),
-            web.get(f"{PREFIX}/{CLUSTER}", self.agreement),
-            web.put(f"{PREFIX}/{CLUSTER}", self.agree),
-            web.put(f"{PREFIX}/stop", self.stop_all),
-            web.get(f"{PREFIX}/{{id}}", self.read),
-            web.get(f"{PREFIX}/{{id}}/report.svg", self.picture),
-            web.put(f"{PREFIX}/{{id}}/stop", self.stop),
-        ]
-
-    @operation(
-        "Lists the last 500 chaos experiments, the newest first",
-        tag="mesh",
-        needs=BY_HANDLER,
-        reads=True,
-        answer=list[ExperimentJson],
-    )
+    @route("GET /v1/mesh/chaos", needs=BY_HANDLER, reads=True, answer=list[ExperimentJson])
     async def all(self, request: web.Request) -> Reply:
-        """Return the experiments."""
+        """Lists the last 500 chaos experiments, the newest first."""
         reading = ReadRequest(self._context, request)
 
         def ask(state: State) -> Found[Any]:
@@ -97,16 +77,15 @@ class ChaosExperiments(Endpoints):
         rows = reading.access.only(Resource.SERVICE, found.value, lambda row: str(row["Service"]))
         return reading.reply(found.index, [_visible(reading.access, row) for row in rows])
 
-    @operation(
-        "Reads an experiment, with what the callers of the service saw",
-        tag="mesh",
+    @route(
+        "GET /v1/mesh/chaos/{id}",
         needs=BY_HANDLER,
         reads=True,
         answer=ExperimentJson,
         also=_MISSING,
     )
     async def read(self, request: web.Request) -> Reply:
-        """Return the experiment."""
+        """Reads an experiment, with what the callers of the service saw."""
         number, reading = request.match_info["id"], ReadRequest(self._context, request)
 
         def ask(state: State) -> Found[Experiment | None]:
@@ -117,30 +96,24 @@ class ChaosExperiments(Endpoints):
         body = experiment_json(number, _readable(reading.access, number, found.value))
         return reading.reply(found.index, _visible(reading.access, body))
 
-    @operation(
-        "Returns the chart of an experiment's report",
-        tag="mesh",
+    @route(
+        "GET /v1/mesh/chaos/{id}/report.svg",
         needs=BY_HANDLER,
-        query=(DATACENTER,),
         answer=Raw("image/svg+xml"),
         also=_MISSING,
     )
     async def picture(self, request: web.Request) -> web.Response:
-        """Return what callers saw as an SVG document."""
+        """Returns the chart of an experiment's report."""
         await self._context.reads.ready(ReadOptions())
         number = request.match_info["id"]
         found = experiment(self._context.reads.state.config, number)
         body = experiment_json(number, _readable(authorization_of(request), number, found))
         return web.Response(text=svg(body), content_type="image/svg+xml")
 
-    @operation(
-        "Starts a chaos experiment, which injects a fault into an instance",
-        tag="mesh",
+    @route(
+        "PUT /v1/mesh/chaos",
         needs=BY_HANDLER,
-        about="Experiments must be allowed for the cluster, on the host, and for the service. The "
-        "fault begins after 30 seconds in which a baseline is measured, and expires by "
-        "itself.",
-        query=(DATACENTER, Param("dry-run", "only return the plan", Flag), *STAMP),
+        query=[Param("dry-run", "only return the plan", Flag), *STAMP],
         body=ExperimentStartJson,
         answer=AnyOf((ExperimentJson, PlanJson)),
         also={
@@ -150,7 +123,11 @@ class ChaosExperiments(Endpoints):
         },
     )
     async def start(self, request: web.Request) -> Reply:
-        """Let the leader plan the experiment, and start it."""
+        """Starts a chaos experiment, which injects a fault into an instance.
+
+        Experiments must be allowed for the cluster, on the host, and for the service. The fault
+        begins after 30 seconds in which a baseline is measured, and expires by itself.
+        """
         params = query_of(request)
         body = typed(ExperimentStartJson, await self._json_body(request))
         authorization_of(request).require(Resource.SERVICE, body["Service"], Level.WRITE)
@@ -167,18 +144,19 @@ class ChaosExperiments(Endpoints):
         found = experiments(self._context.reads.state.config)[started.number]
         return Reply(dumps(experiment_json(started.number, found)))
 
-    @operation(
-        "Stops an experiment",
-        tag="mesh",
+    @route(
+        "PUT /v1/mesh/chaos/{id}/stop",
         needs=BY_HANDLER,
-        about="The fault ends within two seconds. Any valid token may do this. Without the "
-        "permission to read the service, the response has only the id and the state.",
-        query=(DATACENTER, *STAMP),
+        query=STAMP,
         answer=AnyOf((ExperimentJson, EndedJson)),
         also=_MISSING,
     )
     async def stop(self, request: web.Request) -> Reply:
-        """End the experiment; one that has ended stays as it is."""
+        """Stops an experiment.
+
+        The fault ends within two seconds. Any valid token may do this. Without the permission to
+        read the service, the response has only the id and the state.
+        """
         number = request.match_info["id"]
         self._require_token(request)
         found = await self._stop(request, number)
@@ -186,16 +164,17 @@ class ChaosExperiments(Endpoints):
             raise _unknown(number)
         return Reply(dumps(_ended(authorization_of(request), number, found)))
 
-    @operation(
-        "Stops all experiments, or those of a service",
-        tag="mesh",
+    @route(
+        "PUT /v1/mesh/chaos/stop",
         needs=BY_HANDLER,
-        about="The response has an entry for each experiment, as if it were stopped alone.",
-        query=(DATACENTER, Param("service", "only experiments of this service"), *STAMP),
+        query=[Param("service", "only experiments of this service"), *STAMP],
         answer=AnyOf((list[ExperimentJson], list[EndedJson])),
     )
     async def stop_all(self, request: web.Request) -> Reply:
-        """End the experiments that have not ended, and return them."""
+        """Stops all experiments, or those of a service.
+
+        The response has an entry for each experiment, as if it were stopped alone.
+        """
         service = query_of(request).get("service", "")
         self._require_token(request)
         await self._context.reads.ready(ReadOptions())
@@ -206,15 +185,14 @@ class ChaosExperiments(Endpoints):
                 rows += [] if found is None else [_ended(access, number, found)]
         return Reply(dumps(rows))
 
-    @operation(
-        "Shows whether and when the cluster allows chaos experiments",
-        tag="mesh",
+    @route(
+        "GET /v1/mesh/chaos/cluster",
         needs=Need(Resource.OPERATOR, Level.READ),
         reads=True,
         answer=ClusterJson,
     )
     async def agreement(self, request: web.Request) -> Reply:
-        """Return the agreement."""
+        """Shows whether and when the cluster allows chaos experiments."""
         reading = ReadRequest(self._context, request)
         found = await reading.find(
             reads.topics_config(EXPERIMENT),
@@ -225,17 +203,18 @@ class ChaosExperiments(Endpoints):
         )
         return reading.reply(found.index, found.value)
 
-    @operation(
-        "Turns experiments in this cluster on or off",
-        tag="mesh",
+    @route(
+        "PUT /v1/mesh/chaos/cluster",
         needs=Need(Resource.OPERATOR, Level.WRITE),
-        about="Turning them off ends all faults within two seconds.",
-        query=(DATACENTER, *STAMP),
+        query=STAMP,
         body=ClusterJson,
         answer=ClusterJson,
     )
     async def agree(self, request: web.Request) -> Reply:
-        """Write the agreement."""
+        """Turns experiments in this cluster on or off.
+
+        Turning them off ends all faults within two seconds.
+        """
         body = typed(ClusterJson, await self._json_body(request))
         now_ms = int(self._context.clock.wall() * 1000)
         for_s = parse_duration(body.get("For", "0s"))

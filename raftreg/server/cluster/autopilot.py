@@ -23,7 +23,7 @@ from raftreg.core.state import State
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest, RaftregError
 from raftreg.http.access.permissions import Need
-from raftreg.http.operation import DATACENTER, Param, Unsigned, operation
+from raftreg.http.operation import Param, Unsigned, route
 from raftreg.http.params import Consistency, ReadOptions, parse_uint
 from raftreg.http.reply import FALSE, TRUE, Reply
 from raftreg.http.request_options import options_of, query_of
@@ -42,7 +42,6 @@ from raftreg.version import CONSUL_API_VERSION
 
 #: Kind and name of the configuration entry that holds the settings.
 SETTINGS_ENTRY = ("raftreg-registry", "autopilot")
-_CONFIGURATION = "/v1/operator/autopilot/configuration"
 _NUMBER_MAX = 1 << 31
 
 
@@ -135,41 +134,32 @@ class Autopilot(Endpoints):
         super().__init__(context)
         self._disks = disks
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get(_CONFIGURATION, self.settings),
-            web.put(_CONFIGURATION, self.change_settings),
-            web.get("/v1/operator/autopilot/health", self.health),
-            web.get("/v1/operator/autopilot/state", self.state),
-        ]
-
-    @operation(
-        "Reads the autopilot settings",
-        tag="operator",
+    @route(
+        "GET /v1/operator/autopilot/configuration",
         needs=Need(Resource.OPERATOR, Level.READ),
         query=READ_PARAMS,
         answer=AutopilotJson,
     )
     async def settings(self, request: web.Request) -> Reply:
-        """Return the settings in force."""
+        """Reads the autopilot settings."""
         options = options_of(request)
         await self._context.reads.ready(options)
         entry = self._state.config.get(SETTINGS_ENTRY)
         body = settings_json(settings_of(self._state), entry)
         return Reply(dumps(body, pretty=options.pretty))
 
-    @operation(
-        "Replaces the autopilot settings",
-        tag="operator",
+    @route(
+        "PUT /v1/operator/autopilot/configuration",
         needs=Need(Resource.OPERATOR, Level.WRITE),
-        about="`LastContactThreshold` and `MaxTrailingLogs` have an effect; the others are stored.",
-        query=(DATACENTER, Param("cas", "only if this is the current ModifyIndex", Unsigned)),
+        query=[Param("cas", "only if this is the current ModifyIndex", Unsigned)],
         body=AutopilotBody,
         answer=bool,
     )
     async def change_settings(self, request: web.Request) -> Reply:
-        """Replace all settings. A setting that is missing in the body gets its default."""
+        """Replaces the autopilot settings.
+
+        `LastContactThreshold` and `MaxTrailingLogs` have an effect; the others are stored.
+        """
         options_of(request)
         cas_text = query_of(request).get("cas")
         cas = None if cas_text is None else parse_uint(cas_text, "Error parsing cas value")
@@ -179,16 +169,15 @@ class Autopilot(Endpoints):
         outcome = await self._context.writes.run(request, ConfigSet(entry=entry, cas=cas))
         return Reply(TRUE if outcome.result else FALSE)
 
-    @operation(
-        "Reports the health of the servers",
-        tag="operator",
+    @route(
+        "GET /v1/operator/autopilot/health",
         needs=Need(Resource.OPERATOR, Level.READ),
         query=READ_PARAMS,
         answer=ClusterHealthJson,
         also={429: ClusterHealthJson},
     )
     async def health(self, request: web.Request) -> Reply:
-        """Return the health of each server; status 429 if any is unhealthy, as in Consul."""
+        """Reports the health of the servers."""
         options = options_of(request)
         body = await self._health(options)
         stale = options.consistency is Consistency.STALE
@@ -200,15 +189,14 @@ class Autopilot(Endpoints):
                 _add_silence(body, await self._context.leader.send(SILENCE, None))
         return Reply(dumps(body, pretty=options.pretty), 200 if body["Healthy"] else 429)
 
-    @operation(
-        "Reports the health and role of the servers, by id",
-        tag="operator",
+    @route(
+        "GET /v1/operator/autopilot/state",
         needs=Need(Resource.OPERATOR, Level.READ),
         query=READ_PARAMS,
         answer=AutopilotStateJson,
     )
     async def state(self, request: web.Request) -> Reply:
-        """Return the health of the servers with their roles."""
+        """Reports the health and role of the servers, by id."""
         options = options_of(request)
         health = await self._health(options)
         return Reply(dumps(state_json(health), pretty=options.pretty))

@@ -15,18 +15,17 @@ from aiohttp import web
 from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest, Rejected
 from raftreg.http.access.permissions import Need
-from raftreg.http.operation import DATACENTER, Param, operation
+from raftreg.http.operation import Param, route
 from raftreg.http.params import parse_bool, parse_uint
 from raftreg.http.request_options import options_of, query_of
 from raftreg.schema import json
 from raftreg.schema.fields import Fields
 from raftreg.server.handlers import Endpoints
 
-PATH = "/v1/operator/keyring"
 RELAY_FACTOR_MAX = 5
 _EMPTY = "Keyring is empty (encryption not enabled)"
 _NOTHING_TO_CHANGE = "No keyring to modify (encryption not enabled)"
-_QUERY = (DATACENTER, Param("relay-factor", "0 to 5; ignored"))
+_QUERY = [Param("relay-factor", "0 to 5; ignored")]
 
 
 class KeyBody(TypedDict):
@@ -38,35 +37,26 @@ class KeyBody(TypedDict):
 class Keyring(Endpoints):
     """Endpoints of the keyring."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get(PATH, self.list_keys),
-            web.post(PATH, self.change),
-            web.put(PATH, self.change),
-            web.delete(PATH, self.change),
-        ]
-
-    @operation(
-        "Lists gossip encryption keys: always an error, since there is no gossip",
-        tag="operator",
+    @route(
+        "GET /v1/operator/keyring",
         needs=Need(Resource.KEYRING, Level.READ),
-        query=(*_QUERY, Param("local-only", "only this datacenter: `true` or `false`")),
+        query=[*_QUERY, Param("local-only", "only this datacenter: `true` or `false`")],
     )
     async def list_keys(self, request: web.Request) -> web.Response:
-        """Raise the error of an empty keyring."""
+        """Lists gossip encryption keys: always an error, since there is no gossip."""
         self._check(request)
         raise self._failed(_EMPTY)
 
-    @operation(
-        "Installs (POST), uses (PUT) or removes (DELETE) a gossip encryption key: always an error",
-        tag="operator",
+    @route(
+        "POST /v1/operator/keyring",
+        "PUT /v1/operator/keyring",
+        "DELETE /v1/operator/keyring",
         needs=Need(Resource.KEYRING, Level.WRITE),
         query=_QUERY,
         body=KeyBody,
     )
     async def change(self, request: web.Request) -> web.Response:
-        """Validate the request and raise an error, which does not contain the key."""
+        """Installs (POST), uses (PUT) or removes (DELETE) a gossip key: always an error."""
         self._check(request)
         if "local-only" in query_of(request):
             raise InvalidRequest(

@@ -7,7 +7,7 @@ from aiohttp import web
 from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http.access.permissions import PUBLIC, Need
-from raftreg.http.operation import DATACENTER, Flag, Param, operation
+from raftreg.http.operation import Flag, Param, route
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_options import options_of, query_of
@@ -20,7 +20,6 @@ from raftreg.server.handlers import Context, Endpoints
 PROTOCOL_VERSION = "3"
 
 READ_PARAMS = (
-    DATACENTER,
     Param("stale", "the view of this server, even without a leader", Flag),
     Param("pretty", "indent the JSON", Flag),
 )
@@ -35,31 +34,12 @@ class NoSuchServer(NotFound):
 class Operator(Endpoints):
     """Endpoints of the cluster."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        transfer = "/v1/operator/raft/transfer-leader"
-        return [
-            web.get("/v1/status/leader", self.leader),
-            web.get("/v1/status/peers", self.peers),
-            web.get("/v1/operator/raft/configuration", self.configuration),
-            web.delete("/v1/operator/raft/peer", self.remove),
-            web.put("/v1/operator/raft/add", self.add),
-            web.put(transfer, self.transfer),
-            web.post(transfer, self.transfer),
-        ]
-
     def _status(self) -> ReplicaStatus:
         return self._context.replica.status()
 
-    @operation(
-        "Returns the leader's host:port; empty if there is none",
-        tag="status",
-        needs=PUBLIC,
-        query=(DATACENTER,),
-        answer=str,
-    )
+    @route("GET /v1/status/leader", needs=PUBLIC, answer=str)
     async def leader(self, request: web.Request) -> Reply:
-        """Return `"ip:port"` of the leader; `""` if there is none."""
+        """Returns the leader's host:port; empty if there is none."""
         options_of(request)
         status = self._status()
         for server in status.servers:
@@ -67,28 +47,21 @@ class Operator(Endpoints):
                 return Reply(dumps(server.address))
         return Reply(b'""')
 
-    @operation(
-        "Lists host:port of all voters",
-        tag="status",
-        needs=PUBLIC,
-        query=(DATACENTER,),
-        answer=list[str],
-    )
+    @route("GET /v1/status/peers", needs=PUBLIC, answer=list[str])
     async def peers(self, request: web.Request) -> Reply:
-        """Return `"ip:port"` of all voters."""
+        """Lists host:port of all voters."""
         options_of(request)
         addresses = sorted(server.address for server in self._status().servers if server.voter)
         return Reply(dumps(addresses))
 
-    @operation(
-        "Lists the servers of the Raft cluster",
-        tag="operator",
+    @route(
+        "GET /v1/operator/raft/configuration",
         needs=Need(Resource.OPERATOR, Level.READ),
         query=READ_PARAMS,
         answer=RaftConfigurationJson,
     )
     async def configuration(self, request: web.Request) -> Reply:
-        """Return the members of the cluster. The list is linearizable unless `?stale` is given."""
+        """Lists the servers of the Raft cluster."""
         options = options_of(request)
         if options.consistency is not Consistency.STALE:  # a server without data has members too
             await self._context.reads.ready(options)
@@ -99,41 +72,32 @@ class Operator(Endpoints):
         }
         return Reply(dumps(body, pretty=options.pretty))
 
-    @operation(
-        "Removes a server from the Raft cluster",
-        tag="operator",
+    @route(
+        "DELETE /v1/operator/raft/peer",
         needs=Need(Resource.OPERATOR, Level.WRITE),
-        query=(
-            DATACENTER,
-            Param("id", "the server's id or name"),
-            Param("address", "the server's host:port"),
-        ),
+        query=[Param("id", "the server's id or name"), Param("address", "the server's host:port")],
         also={500: "there is no such member"},
     )
     async def remove(self, request: web.Request) -> Reply:
-        """Remove the member named by `?id=` or `?address=`. The response has no body."""
+        """Removes a server from the Raft cluster."""
         options_of(request)
         server = self._named(request)
         await self._context.replica.remove_server(server.id)
         return Reply(b"", kind=b"text/plain; charset=utf-8")
 
-    @operation(
-        "Adds a server to the Raft cluster, which votes once it has caught up",
-        tag="operator",
+    @route(
+        "PUT /v1/operator/raft/add",
         needs=Need(Resource.OPERATOR, Level.WRITE),
-        query=(
-            DATACENTER,
+        query=[
             Param("id", "the server's id", required=True),
             Param("address", "the server's host:port", required=True),
             Param("name", "the server's name"),
-        ),
+        ],
         answer=bool,
     )
     async def add(self, request: web.Request) -> Reply:
-        """Add a member: `?id=`, `?address=host:port`, `?name=`. It votes once it has caught up.
-
-        See `ReplicaAPI.add_server` for the errors.
-        """
+        """Adds a server to the Raft cluster, which votes once it has caught up."""
+        # See `ReplicaAPI.add_server` for the errors.
         options_of(request)
         params = query_of(request)
         server_id, address = params.get("id", ""), params.get("address", "")
@@ -146,20 +110,16 @@ class Operator(Endpoints):
         await self._context.replica.add_server(Server(id=server_id, name=name, address=address))
         return Reply(TRUE)
 
-    @operation(
-        "Transfers the leadership",
-        tag="operator",
+    @route(
+        "PUT /v1/operator/raft/transfer-leader",
+        "POST /v1/operator/raft/transfer-leader",
         needs=Need(Resource.OPERATOR, Level.WRITE),
-        query=(
-            DATACENTER,
-            Param("id", "the server's id or name"),
-            Param("address", "the server's host:port"),
-        ),
+        query=[Param("id", "the server's id or name"), Param("address", "the server's host:port")],
         answer=TransferJson,
         also={500: "there is no such member"},
     )
     async def transfer(self, request: web.Request) -> Reply:
-        """Transfer the leadership to `?id=` or `?address=`, or to the most up-to-date member."""
+        """Transfers the leadership."""
         options_of(request)
         params = query_of(request)
         target = self._named(request).id if "id" in params or "address" in params else None

@@ -17,7 +17,7 @@ from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import Need
-from raftreg.http.operation import Param, operation
+from raftreg.http.operation import Param, route
 from raftreg.http.params import Consistency
 from raftreg.http.reply import Reply
 from raftreg.http.request_options import query_of
@@ -56,35 +56,28 @@ class DiscoveryChains(Endpoints):
         super().__init__(context)
         self._issuer = issuer
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        path = "/v1/discovery-chain/{service:(?s:.+)}"
-        return [web.get(path, self.show), web.post(path, self.compile)]
-
-    @operation(
-        "Compiles the discovery chain of a service",
-        tag="discovery-chain",
+    @route(
+        "GET /v1/discovery-chain/{service:(?s:.+)}",
         needs=Need(Resource.SERVICE, Level.READ, "service"),
         reads=True,
-        query=(_COMPILE_DC,),
+        query=[_COMPILE_DC],
         answer=ChainJson,
     )
     async def show(self, request: web.Request) -> Reply:
-        """Return the chain that the configuration entries give."""
+        """Compiles the discovery chain of a service."""
         return await self._answer(request, Overrides())
 
-    @operation(
-        "Compiles the discovery chain of a service with overrides",
-        tag="discovery-chain",
+    @route(
+        "POST /v1/discovery-chain/{service:(?s:.+)}",
         needs=Need(Resource.SERVICE, Level.READ, "service"),
         reads=True,
-        query=(_COMPILE_DC,),
+        query=[_COMPILE_DC],
         body=ChainBody,
         body_required=False,
         answer=ChainJson,
     )
     async def compile(self, request: web.Request) -> Reply:
-        """Return the chain with the overrides of the body."""
+        """Compiles the discovery chain of a service with overrides."""
         data = await read_body(request, self._context.settings.http.body_bytes_max)
         body = typed(ChainBody, json.loads(data) if data.strip() else {})
         timeout = body.get("OverrideConnectTimeout", "")

@@ -23,7 +23,7 @@ from raftreg.core.results import Outcome, Refused, quoted
 from raftreg.core.state import State
 from raftreg.errors import Conflict, InvalidRequest, NotFound
 from raftreg.http.access.permissions import BY_HANDLER, Authorization, Need, authorization_of
-from raftreg.http.operation import DATACENTER, Flag, Param, Unsigned, operation
+from raftreg.http.operation import Flag, Param, Unsigned, route
 from raftreg.http.params import ReadOptions, parse_uint
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.http.request_options import query_of
@@ -57,8 +57,6 @@ from raftreg.server.handlers import Context, Endpoints, ReadRequest
 from raftreg.server.mesh.reach import MeshReach
 from raftreg.server.writes import RefusedByRules, write_head
 
-PREFIX = "/v1/mesh/config"
-_ENTRY = f"{PREFIX}/{{kind}}/{{name}}"
 _CAS = Param(
     "cas", "only if the entry has this ModifyIndex; 0: only if it does not exist", Unsigned
 )
@@ -132,34 +130,23 @@ class ConfigHistory(Endpoints):
         super().__init__(context)
         self._reach = reach
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.put(PREFIX, self.write),
-            web.get(f"{PREFIX}/versions", self.recent),
-            web.get(f"{PREFIX}/warnings", self.warnings),
-            web.get(f"{_ENTRY}/versions", self.versions),
-            web.get(f"{_ENTRY}/versions/{{revision}}", self.version),
-            web.put(f"{_ENTRY}/restore", self.restore),
-            web.put("/v1/mesh/rollback/{service}", self.rollback),
-        ]
-
-    @operation(
-        "Lists the newest changes of all configuration entries",
-        tag="mesh",
+    @route(
+        "GET /v1/mesh/config/versions",
         needs=BY_HANDLER,
-        about="The newest first. Entries that the caller may not read are left out.",
         reads=True,
-        query=(
+        query=[
             Param(
                 "limit", f"number of changes: {CHANGES_DEFAULT}, at most {CHANGES_MAX}", Unsigned
             ),
             Param("name", "only changes of entries with this name"),
-        ),
+        ],
         answer=list[RecentVersionJson],
     )
     async def recent(self, request: web.Request) -> Reply:
-        """Return the newest versions of all entries, with their authors, times and reasons."""
+        """Lists the newest changes of all configuration entries.
+
+        The newest first. Entries that the caller may not read are left out.
+        """
         reading = ReadRequest(self._context, request)
         query = query_of(request)
         name, text = query.get("name", ""), query.get("limit", str(CHANGES_DEFAULT))
@@ -179,36 +166,35 @@ class ConfigHistory(Endpoints):
             ],
         )
 
-    @operation(
-        "Names the calls that a write of entries or intentions has cut off",
-        tag="mesh",
+    @route(
+        "GET /v1/mesh/config/warnings",
         needs=BY_HANDLER,
-        about="Compares the present entries with their versions before the write, for the present "
-        "instances and callers. Services that the caller may not read are left out.",
-        query=(
-            DATACENTER,
-            Param("revision", "`X-Consul-Index` of the write", Unsigned, required=True),
-        ),
+        query=[Param("revision", "`X-Consul-Index` of the write", Unsigned, required=True)],
         answer=WriteWarningsJson,
     )
     async def warnings(self, request: web.Request) -> Reply:
-        """Return the warnings; none if no entry has this revision."""
+        """Names the calls that a write of entries or intentions has cut off.
+
+        Compares the present entries with their versions before the write, for the present instances
+        and callers. Services that the caller may not read are left out.
+        """
         revision = _revision(query_of(request).get("revision", ""))
         await self._context.reads.ready(ReadOptions())
         found = await self._reach.of_revision(revision, authorization_of(request).rights)
         return Reply(dumps(WriteWarningsJson(Warnings=found)))
 
-    @operation(
-        "Lists the versions of a configuration entry",
-        tag="mesh",
+    @route(
+        "GET /v1/mesh/config/{kind}/{name}/versions",
         needs=BY_HANDLER,
-        about="The newest first: up to 100 besides the current one, fewer if the whole history is "
-        "large. A write that changes nothing makes no version.",
         reads=True,
         answer=list[EntryVersionJson],
     )
     async def versions(self, request: web.Request) -> Reply:
-        """Return author, time and reason of each version; empty if the entry never existed."""
+        """Lists the versions of a configuration entry.
+
+        The newest first: up to 100 besides the current one, fewer if the whole history is large. A
+        write that changes nothing makes no version.
+        """
         kind, name = _key(request)
         reading = ReadRequest(self._context, request)
         require_entry_read(reading, kind, name)
@@ -220,17 +206,18 @@ class ConfigHistory(Endpoints):
             found.index, [listed_version_json(one, entries) for one in found.value]
         )
 
-    @operation(
-        "Reads a version of a configuration entry",
-        tag="mesh",
+    @route(
+        "GET /v1/mesh/config/{kind}/{name}/versions/{revision}",
         needs=BY_HANDLER,
-        about="The version in force at this index. Private keys are not shown.",
         reads=True,
         answer=VersionWithEntryJson,
         also={404: "no such version, or it is no longer kept"},
     )
     async def version(self, request: web.Request) -> Reply:
-        """Return the version in force at an index, with its entry; 404 if it is unknown."""
+        """Reads a version of a configuration entry.
+
+        The version in force at this index. Private keys are not shown.
+        """
         kind, name = _key(request)
         revision = _revision(request.match_info["revision"])
         reading = ReadRequest(self._context, request)
@@ -250,23 +237,23 @@ class ConfigHistory(Endpoints):
             return Reply(found.value.message.encode(), 404, TEXT, reading.head(found.index))
         return reading.reply(found.index, found.value)
 
-    @operation(
-        "Restores a version of a configuration entry",
-        tag="mesh",
+    @route(
+        "PUT /v1/mesh/config/{kind}/{name}/restore",
         needs=BY_HANDLER,
-        about="Writes the entry again as it was at this index, if it is valid together with the "
-        "current entries. If it was deleted then, it is deleted.",
-        query=(
-            DATACENTER,
+        query=[
             Param("revision", "the version in force at this index", Unsigned, required=True),
             _CAS,
             *STAMP,
-        ),
+        ],
         answer=bool,
         also={404: "no such version, or it is no longer kept"},
     )
     async def restore(self, request: web.Request) -> Reply:
-        """Write an old version again; false if the `cas` condition does not hold."""
+        """Restores a version of a configuration entry.
+
+        Writes the entry again as it was at this index, if it is valid together with the current
+        entries. If it was deleted then, it is deleted.
+        """
         params = query_of(request)
         (kind, name), revision = _key(request), _revision(params.get("revision", ""))
         require_entry(authorization_of(request), kind, name, Level.WRITE)
@@ -283,19 +270,14 @@ class ConfigHistory(Endpoints):
             raise RefusedByRules(Refused(error.code, text, error.http_status)) from error
         return Reply(TRUE if outcome.result else FALSE, head=write_head(outcome))
 
-    @operation(
-        "Writes, deletes and restores several configuration entries",
-        tag="mesh",
+    @route(
+        "PUT /v1/mesh/config",
         needs=BY_HANDLER,
-        about="All operations take effect, or none. The rules apply to the result of all "
-        "operations together, so their order does not matter. An error names the operation by "
-        "its position, from 0.",
-        query=(
-            DATACENTER,
+        query=[
             Param("dry-run", "validate and return the changes, but write nothing", Flag),
             Param("warnings", "with `dry-run`: name the calls that would be cut off", Flag),
             *STAMP,
-        ),
+        ],
         body=BatchBody,
         answer=BatchJson,
         also={
@@ -304,7 +286,12 @@ class ConfigHistory(Endpoints):
         },
     )
     async def write(self, request: web.Request) -> Reply:
-        """Apply a batch, or return the changes that it would make."""
+        """Writes, deletes and restores several configuration entries.
+
+        All operations take effect, or none. The rules apply to the result of all operations
+        together, so their order does not matter. An error names the operation by its position, from
+        0.
+        """
         params = query_of(request)
         body = await self._json_body(request)
         access = authorization_of(request)
@@ -318,19 +305,14 @@ class ConfigHistory(Endpoints):
         answer, head = await self._write(request, batch, is_trial="dry-run" in params)
         return Reply(dumps(answer), head=head)
 
-    @operation(
-        "Rolls back the last change of a service's router, splitter and resolver",
-        tag="mesh",
+    @route(
+        "PUT /v1/mesh/rollback/{service}",
         needs=Need(Resource.SERVICE, Level.WRITE, "service"),
-        about="Entries that were written together are restored together. Each further rollback "
-        "goes back one more change. The first split stays, with all traffic on the old "
-        "version.",
-        query=(
-            DATACENTER,
+        query=[
             Param("dry-run", "return the changes, but write nothing", Flag),
             Param("cas", "only if the newest change has this revision (`LastChange`)", Unsigned),
             *STAMP,
-        ),
+        ],
         answer=RollbackJson,
         also={
             404: "no earlier version is known",
@@ -338,7 +320,11 @@ class ConfigHistory(Endpoints):
         },
     )
     async def rollback(self, request: web.Request) -> Reply:
-        """Restore the versions before the last change, or return what that would change."""
+        """Rolls back the last change of a service's router, splitter and resolver.
+
+        Entries that were written together are restored together. Each further rollback goes back
+        one more change. The first split stays, with all traffic on the old version.
+        """
         params, service = query_of(request), request.match_info["service"]
         cas = parse_uint(params["cas"], "Invalid cas value") if params.get("cas") else None
         await self._context.reads.ready(ReadOptions())

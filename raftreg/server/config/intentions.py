@@ -28,7 +28,7 @@ from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.early_refusal import refuse_early
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
-from raftreg.http.operation import DATACENTER, Flag, IdJson, Param, operation
+from raftreg.http.operation import Flag, IdJson, Param, route
 from raftreg.http.reply import TEXT, TRUE, Reply
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
@@ -100,32 +100,11 @@ class IntentionCheckJson(TypedDict):
 class Intentions(Endpoints):
     """Endpoints of intentions."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get(PREFIX, self.all),
-            web.post(PREFIX, self.create),
-            web.get(f"{PREFIX}/match", self.match),
-            web.get(f"{PREFIX}/check", self.check),
-            web.get(f"{PREFIX}/exact", self.read_exact),
-            web.put(f"{PREFIX}/exact", self.write_exact),
-            web.delete(f"{PREFIX}/exact", self.delete_exact),
-            web.get(f"{PREFIX}/{{id}}", self.read),
-            web.put(f"{PREFIX}/{{id}}", self.update),
-            web.delete(f"{PREFIX}/{{id}}", self.delete),
-        ]
-
     # -- reads ---------------------------------------------------------------------------------
 
-    @operation(
-        "Lists the intentions",
-        tag="connect",
-        needs=BY_HANDLER,
-        reads=True,
-        answer=list[IntentionJson],
-    )
+    @route("GET /v1/connect/intentions", needs=BY_HANDLER, reads=True, answer=list[IntentionJson])
     async def all(self, request: web.Request) -> Reply:
-        """Return all intentions, in order of precedence."""
+        """Lists the intentions."""
         reading = ReadRequest(self._context, request)
         matches = compile_filter(reading.options.filter, _FIELDS)
         found = await self._find(reading, intentions.all_intentions)
@@ -138,30 +117,31 @@ class Intentions(Endpoints):
         rows = await finish(listed(selected(shown, intention_json, matches)))
         return reading.reply(found.index, rows)
 
-    @operation(
-        "Reads an intention by its id",
-        tag="connect",
+    @route(
+        "GET /v1/connect/intentions/{id}",
         needs=BY_HANDLER,
         reads=True,
         answer=IntentionJson,
         also={404: "there is none with this id"},
     )
     async def read(self, request: web.Request) -> Reply:
-        """Return an intention by id."""
+        """Reads an intention by its id."""
         intention_id = _id_of(request)
         return await self._read_one(request, lambda table: intentions.by_id(table, intention_id))
 
-    @operation(
-        "Reads the intention of a source and a destination",
-        tag="connect",
+    @route(
+        "GET /v1/connect/intentions/exact",
         needs=BY_HANDLER,
         reads=True,
-        query=(_SOURCE, _DESTINATION),
+        query=[_SOURCE, _DESTINATION],
         answer=IntentionJson,
         also={404: "no such intention"},
     )
     async def read_exact(self, request: web.Request) -> Reply:
-        """Return the intention with this source and destination; `*` matches only itself."""
+        """Reads the intention of a source and a destination.
+
+        `*` matches only itself.
+        """
         source, destination, peer = _pair(request)
         require_intention(authorization_of(request), source, destination)
 
@@ -171,14 +151,11 @@ class Intentions(Endpoints):
 
         return await self._read_one(request, exact)
 
-    @operation(
-        "Lists the intentions for calls from or to services",
-        tag="connect",
+    @route(
+        "GET /v1/connect/intentions/match",
         needs=BY_HANDLER,
-        about="Without `peers`, the result is safe for clients that ignore `SourcePeer`: an "
-        "intention with that field is left out if it allows all calls, and denies otherwise.",
         reads=True,
-        query=(
+        query=[
             Param(
                 "by",
                 "side of the call that `name` is on",
@@ -192,11 +169,15 @@ class Intentions(Endpoints):
                 repeats=True,
             ),
             Param("peers", "list the intentions with `SourcePeer` unchanged", Flag),
-        ),
+        ],
         answer=dict[str, list[IntentionJson]],
     )
     async def match(self, request: web.Request) -> Reply:
-        """Return the intentions for each service, in order of precedence."""
+        """Lists the intentions for calls from or to services.
+
+        Without `peers`, the result is safe for clients that ignore `SourcePeer`: an intention with
+        that field is left out if it allows all calls, and denies otherwise.
+        """
         reading = ReadRequest(self._context, request)
         params = query_of(request)
         by = params.get("by", "")
@@ -225,23 +206,24 @@ class Intentions(Endpoints):
         rows = {name: map(intention_json, each) for name, each in zip(asked, lists, strict=True)}
         return reading.reply(found.index, rows)
 
-    @operation(
-        "Checks whether a service may call another",
-        tag="connect",
+    @route(
+        "GET /v1/connect/intentions/check",
         needs=BY_HANDLER,
-        about="`Allowed` is false if the intention has permissions, which decide for each request. "
-        "Without an intention it is true, whatever the default policy of access control is. "
-        "A source without `peer:` is local. Another datacenter also needs a grant.",
         reads=True,
-        query=(
+        query=[
             _SOURCE,
             _DESTINATION,
             Param("source-type", "the only type is `consul`", Literal["consul"]),
-        ),
+        ],
         answer=IntentionCheckJson,
     )
     async def check(self, request: web.Request) -> Reply:
-        """Report whether a connection is allowed."""
+        """Checks whether a service may call another.
+
+        `Allowed` is false if the intention has permissions, which decide for each request. Without
+        an intention it is true, whatever the default policy of access control is. A source without
+        `peer:` is local. Another datacenter also needs a grant.
+        """
         reading = ReadRequest(self._context, request)
         source, destination, peer = _pair(request)
         reading.require(Resource.SERVICE, destination)
@@ -250,16 +232,15 @@ class Intentions(Endpoints):
 
     # -- writes --------------------------------------------------------------------------------
 
-    @operation(
-        "Creates an intention",
-        tag="connect",
+    @route(
+        "POST /v1/connect/intentions",
         needs=BY_HANDLER,
-        query=(DATACENTER, *STAMP),
+        query=STAMP,
         body=IntentionBody,
         answer=IdJson,
     )
     async def create(self, request: web.Request) -> Reply:
-        """Create an intention with a new id."""
+        """Creates an intention."""
         body = await self._body(request)
         names = _names_in(body)
         new_id = repeatable_id(request, *names) or self._context.new_id()
@@ -267,44 +248,39 @@ class Intentions(Endpoints):
         outcome = await self._write(request, command)
         return Reply(dumps(IdJson(ID=command.id)), head=write_head(outcome))
 
-    @operation(
-        "Changes an intention by its id",
-        tag="connect",
+    @route(
+        "PUT /v1/connect/intentions/{id}",
         needs=BY_HANDLER,
-        query=(DATACENTER, *STAMP),
+        query=STAMP,
         body=IntentionBody,
         answer=IdJson,
         also={404: "there is none with this id"},
     )
     async def update(self, request: web.Request) -> Reply:
-        """Replace an intention. Its destination can't change."""
+        """Changes an intention by its id.
+
+        Its destination can't change.
+        """
         intention_id = _id_of(request)
         body = await self._body(request)
         command = self._command(body, *_names_in(body), id=intention_id, update=True)
         outcome = await self._write(request, command)
         return Reply(dumps(IdJson(ID=intention_id)), head=write_head(outcome))
 
-    @operation(
-        "Deletes an intention by its id",
-        tag="connect",
-        needs=BY_HANDLER,
-        query=(DATACENTER, *STAMP),
-        answer=bool,
-    )
+    @route("DELETE /v1/connect/intentions/{id}", needs=BY_HANDLER, query=STAMP, answer=bool)
     async def delete(self, request: web.Request) -> Reply:
-        """Delete an intention. It need not exist."""
+        """Deletes an intention by its id."""
         return await self._delete(request, IntentionDelete(id=_id_of(request)))
 
-    @operation(
-        "Writes the intention of a source and a destination",
-        tag="connect",
+    @route(
+        "PUT /v1/connect/intentions/exact",
         needs=BY_HANDLER,
-        query=(DATACENTER, _SOURCE, _DESTINATION, *STAMP),
+        query=[_SOURCE, _DESTINATION, *STAMP],
         body=IntentionBody,
         answer=bool,
     )
     async def write_exact(self, request: web.Request) -> Reply:
-        """Create or replace the intention of a source and a destination."""
+        """Writes the intention of a source and a destination."""
         source, destination, peer = _pair(request)
         body = await self._body(request, destination, peer)
         if body.get("Meta"):
@@ -313,15 +289,14 @@ class Intentions(Endpoints):
         outcome = await self._write(request, command)
         return Reply(TRUE, head=write_head(outcome))
 
-    @operation(
-        "Deletes the intention of a source and a destination",
-        tag="connect",
+    @route(
+        "DELETE /v1/connect/intentions/exact",
         needs=BY_HANDLER,
-        query=(DATACENTER, _SOURCE, _DESTINATION, *STAMP),
+        query=[_SOURCE, _DESTINATION, *STAMP],
         answer=bool,
     )
     async def delete_exact(self, request: web.Request) -> Reply:
-        """Delete the intention of a source and a destination. It need not exist."""
+        """Deletes the intention of a source and a destination."""
         source, destination, peer = _pair(request)
         command = IntentionDelete(source=source, destination=destination, peer=peer)
         return await self._delete(request, command)

@@ -13,7 +13,7 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import ConfigDelete, ConfigSet
 from raftreg.core.config.entries import KINDS
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
-from raftreg.http.operation import DATACENTER, AnyOf, Param, Unsigned, operation
+from raftreg.http.operation import AnyOf, Param, Unsigned, route
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.http.request_options import options_of, query_of
@@ -64,28 +64,13 @@ def require_entry_read(reading: ReadRequest, kind: str, name: str) -> None:
 class ConfigEntries(Endpoints):
     """Endpoints of configuration entries."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.put("/v1/config", self.write),
-            web.get("/v1/config/{kind}", self.list),
-            web.get("/v1/config/{kind}/{name:(?s:.+)}", self.read),
-            web.delete("/v1/config/{kind}/{name:(?s:.+)}", self.delete),
-            web.get(VERSIONS_PATH, self.versions),
-        ]
-
-    @operation(
-        "Writes a configuration entry",
-        tag="config",
-        needs=BY_HANDLER,
-        about="Keys may be in CamelCase or snake_case. A change that would make a discovery chain "
-        "incomplete or contradictory is refused.",
-        query=(DATACENTER, _CAS, *STAMP),
-        body=_ENTRY,
-        answer=bool,
-    )
+    @route("PUT /v1/config", needs=BY_HANDLER, query=[_CAS, *STAMP], body=_ENTRY, answer=bool)
     async def write(self, request: web.Request) -> Reply:
-        """Validate and write an entry; false if the `cas` condition does not hold."""
+        """Writes a configuration entry.
+
+        Keys may be in CamelCase or snake_case. A change that would make a discovery chain
+        incomplete or contradictory is refused.
+        """
         data = await read_body(request, self._context.settings.http.body_bytes_max)
         body, access = json.loads(data), authorization_of(request)
         refuse_entry_early(access, body)
@@ -100,15 +85,9 @@ class ConfigEntries(Endpoints):
             log_ineffective(entry)
         return Reply(TRUE if outcome.result else FALSE, head=write_head(outcome))
 
-    @operation(
-        "Lists the configuration entries of a kind",
-        tag="config",
-        needs=BY_HANDLER,
-        reads=True,
-        answer=list[dict[str, Any]],
-    )
+    @route("GET /v1/config/{kind}", needs=BY_HANDLER, reads=True, answer=list[dict[str, Any]])
     async def list(self, request: web.Request) -> Reply:
-        """Return the entries of a kind, by name."""
+        """Lists the configuration entries of a kind."""
         kind = known_kind(request.match_info["kind"])
         reading = ReadRequest(self._context, request)
         matches = entry_filter(kind, reading.options.filter)
@@ -119,16 +98,15 @@ class ConfigEntries(Endpoints):
         rows = await finish(listed(selected(shown, config_entry_json, matches)))
         return reading.reply(found.index, rows)
 
-    @operation(
-        "Reads a configuration entry",
-        tag="config",
+    @route(
+        "GET /v1/config/{kind}/{name:(?s:.+)}",
         needs=BY_HANDLER,
         reads=True,
         answer=_ENTRY,
         also={404: "no such entry"},
     )
     async def read(self, request: web.Request) -> Reply:
-        """Return an entry; 404 if it does not exist. Its name matches in any letter case."""
+        """Reads a configuration entry."""
         kind, name = known_kind(request.match_info["kind"]), request.match_info["name"]
         reading = ReadRequest(self._context, request)
         require_entry_read(reading, kind, name)
@@ -141,20 +119,19 @@ class ConfigEntries(Endpoints):
             return Reply(text.encode(), 404, TEXT, reading.head(found.index))
         return reading.reply(found.index, config_entry_json(found.value))
 
-    @operation(
-        "Deletes a configuration entry; it need not exist",
-        tag="config",
+    @route(
+        "DELETE /v1/config/{kind}/{name:(?s:.+)}",
         needs=BY_HANDLER,
-        about="An entry that other entries need is not deleted. With `cas` the response says "
-        "whether the entry was deleted; without `cas` it is an empty object.",
-        query=(DATACENTER, _CAS, *STAMP),
+        query=[_CAS, *STAMP],
         answer=bool | dict[str, Any],
     )
     async def delete(self, request: web.Request) -> Reply:
-        """Delete an entry, which need not exist. It is an error if another entry needs it.
+        """Deletes a configuration entry; it need not exist.
 
-        The body is `{}`, or with `?cas` whether the condition held.
+        An entry that other entries need is not deleted. With `cas` the response says whether the
+        entry was deleted; without `cas` it is an empty object.
         """
+        # The body is `{}`, or with `?cas` whether the condition held.
         kind, name = known_kind(request.match_info["kind"]), request.match_info["name"]
         require_entry(authorization_of(request), kind, name, Level.WRITE)
         cas = self._cas(request)
@@ -165,21 +142,21 @@ class ConfigEntries(Endpoints):
         answer = b"{}" if cas is None else TRUE if outcome.result else FALSE
         return Reply(answer, head=write_head(outcome))
 
-    @operation(
-        "Shows whether all processes know edges and outside services",
-        tag="mesh",
+    @route(
+        f"GET {VERSIONS_PATH}",
         needs=Need(Resource.MESH, Level.WRITE),
-        about="Not in Consul. `raftreg edge add` and `raftreg external` ask before their first "
-        "write. `OldAgents` are the nodes of connected agents before version 0.5.",
-        query=(
-            DATACENTER,
+        query=[
             Param("node", "also require write on this node"),
             Param("service", "also require write on this service"),
-        ),
+        ],
         answer=Versions,
     )
     async def versions(self, request: web.Request) -> Reply:
-        """Return the feature level, and the agents that apply no entries of gateways."""
+        """Shows whether all processes know edges and outside services.
+
+        Not in Consul. `raftreg edge add` and `raftreg external` ask before their first write.
+        `OldAgents` are the nodes of connected agents before version 0.5.
+        """
         for resource in (Resource.NODE, Resource.SERVICE):
             if name := query_of(request).get(resource.value):
                 authorization_of(request).require(resource, name, Level.WRITE)

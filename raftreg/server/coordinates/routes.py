@@ -10,7 +10,7 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.coordinates import operations as coordinates
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
-from raftreg.http.operation import Param, operation
+from raftreg.http.operation import Param, route
 from raftreg.http.reply import TEXT, Reply, json_reply
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import SERVER_SERVICE, NodeCoordinate
@@ -45,24 +45,11 @@ class CoordinateRoutes(Endpoints):
         super().__init__(context)
         self._queue = queue
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get("/v1/coordinate/datacenters", self.datacenters),
-            web.get("/v1/coordinate/nodes", self.nodes),
-            web.get("/v1/coordinate/node/{node:.*}", self.node),
-            web.put(UPDATE_PATH, self.update),
-            web.get(PING_PATH, self.ping),
-        ]
-
-    @operation(
-        "Lists the coordinates of the servers by datacenter",
-        tag="coordinate",
-        needs=BY_HANDLER,
-        answer=list[DatacenterCoordinatesJson],
+    @route(
+        "GET /v1/coordinate/datacenters", needs=BY_HANDLER, answer=list[DatacenterCoordinatesJson]
     )
     async def datacenters(self, request: web.Request) -> Reply:
-        """Return the coordinates of the servers of this datacenter only."""
+        """Lists the coordinates of the servers by datacenter."""
         options = options_of(request)
         await self._context.reads.ready(options)
         state = self._context.reads.state
@@ -78,32 +65,30 @@ class CoordinateRoutes(Endpoints):
         ]
         return json_reply(request, dumps(body, pretty=options.pretty))
 
-    @operation(
-        "Lists the coordinates of all nodes",
-        tag="coordinate",
+    @route(
+        "GET /v1/coordinate/nodes",
         needs=BY_HANDLER,
         reads=True,
-        query=(_SEGMENT,),
+        query=[_SEGMENT],
         answer=list[NodeCoordinateJson],
     )
     async def nodes(self, request: web.Request) -> Reply:
-        """Return the coordinates of all nodes that have one."""
+        """Lists the coordinates of all nodes."""
         reading = ReadRequest(self._context, request)
         found = await reading.find(coordinates.topics_coordinates(), coordinates.coordinates)
         rows = _readable(request, _of_segment(request, found.value))
         return reading.reply(found.index, (coordinates_json((row,))[0] for row in rows))
 
-    @operation(
-        "Shows the coordinates of a node",
-        tag="coordinate",
+    @route(
+        "GET /v1/coordinate/node/{node:.*}",
         needs=Need(Resource.NODE, Level.READ, "node"),
         reads=True,
-        query=(_SEGMENT,),
+        query=[_SEGMENT],
         answer=list[NodeCoordinateJson],
         also={404: "no such coordinate"},
     )
     async def node(self, request: web.Request) -> Reply:
-        """Return the coordinates of a node; 404 if it has none."""
+        """Shows the coordinates of a node."""
         name = request.match_info["node"]
         if not name:
             raise InvalidRequest("Missing node name")
@@ -117,17 +102,18 @@ class CoordinateRoutes(Endpoints):
             return Reply(b"", 404, TEXT, reading.head(found.index))
         return reading.reply(found.index, coordinates_json(rows))
 
-    @operation(
-        "Updates the coordinate of a node",
-        tag="coordinate",
+    @route(
+        f"PUT {UPDATE_PATH}",
         needs=BY_HANDLER,
-        about="Updates are written in batches, within about a second. An update for an unknown "
-        "node is ignored.",
-        query=(Param("dc", "datacenter; default: this one"),),
+        query=[Param("dc", "datacenter; default: this one")],
         body=CoordinateBody,
     )
     async def update(self, request: web.Request) -> Reply:
-        """Queue an update, which is written in the next batch."""
+        """Updates the coordinate of a node.
+
+        Updates are written in batches, within about a second. An update for an unknown node is
+        ignored.
+        """
         fields = Fields(json.loads(await read_body(request, BODY_BYTES_MAX)))
         self._context.check_datacenter(fields.text("Datacenter"))
         row = node_coordinate_of(fields)
@@ -135,15 +121,14 @@ class CoordinateRoutes(Endpoints):
         self._queue.put(row)
         return Reply(b"", kind=TEXT)
 
-    @operation(
-        "Responds at once, for measuring the round-trip time",
-        tag="internal",
+    @route(
+        f"GET {PING_PATH}",
         needs=BY_HANDLER,
-        query=(Param("node", "the client's node"),),
+        query=[Param("node", "the client's node")],
         answer=PingJson,
     )
     async def ping(self, request: web.Request) -> Reply:
-        """Return this server's coordinate, and whether the client's node has one."""
+        """Responds at once, for measuring the round-trip time."""
         client = query_of(request).get("node", "")
         sees_client = authorization_of(request).rights.allows(Resource.NODE, client, Level.READ)
         return Reply(ping_body(self._context, client, sees_client=sees_client))

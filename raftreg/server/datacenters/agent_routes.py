@@ -18,7 +18,7 @@ from raftreg.http.access.authorizer import WaitingCaller
 from raftreg.http.access.permissions import BY_HANDLER
 from raftreg.http.error_responses import NoPathToDatacenter
 from raftreg.http.middleware import UNTIMED
-from raftreg.http.operation import undocumented
+from raftreg.http.operation import internal_route
 from raftreg.http.reply import Reply
 from raftreg.http.request_origin import address_of, agent_of
 from raftreg.schema.remote_rows import ROWS_PATH, PackedRows, RowsQuery, RowsReply
@@ -47,11 +47,7 @@ class RemoteRowRoutes(Endpoints):
         self._remotes = remotes
         self._names = PackedNames()
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [web.post(ROWS_PATH + "{datacenter}", self.rows)]
-
-    @undocumented(needs=BY_HANDLER, safe=True)
+    @internal_route(f"POST {ROWS_PATH}{{datacenter}}", needs=BY_HANDLER, safe=True)
     async def rows(self, request: web.Request) -> Reply:
         """Answer a `RowsQuery`. Rows are not filtered, so it needs the permissions of a view."""
         caller, name = WaitingCaller(request), request.match_info["datacenter"]

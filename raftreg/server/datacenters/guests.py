@@ -22,7 +22,7 @@ from raftreg.http.access.authorizer import TOKEN, TOKEN_HEADER, Token
 from raftreg.http.access.permissions import PUBLIC, PermissionDenied
 from raftreg.http.error_responses import TooManyWatches
 from raftreg.http.middleware import UNTIMED, Handler, route_of
-from raftreg.http.operation import undocumented
+from raftreg.http.operation import internal_route
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import Reply
 from raftreg.server.datacenters import protocol
@@ -51,13 +51,6 @@ class Guests(Endpoints):
         # From the join on, so that a stream can resume at a server that it has not used yet.
         remotes.on_start = self._feeds.update
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes. Both check the secret themselves, also without access control."""
-        return [
-            web.get(POLL_PATH, self.poll, allow_head=False),
-            web.get(FEED_PATH, self.feed, allow_head=False),
-        ]
-
     async def handle(self, local: Handler, request: web.Request) -> web.StreamResponse:
         """Answer any request that names its datacenter. It is never forwarded again."""
         if route_of(request) in (POLL_PATH, FEED_PATH):
@@ -70,7 +63,7 @@ class Guests(Endpoints):
         with self._counted(row, REQUESTS_MAX):
             return await local(request)
 
-    @undocumented(needs=PUBLIC)
+    @internal_route(f"GET {POLL_PATH}", needs=PUBLIC, head=False)
     async def poll(self, request: web.Request) -> Reply:
         """Return a `Polled`, and note the addresses of the sender."""
         row, context = await self._authenticate(request), self._context
@@ -97,7 +90,7 @@ class Guests(Endpoints):
         )
         return Reply(msgspec.json.encode(polled))
 
-    @undocumented(needs=PUBLIC)
+    @internal_route(f"GET {FEED_PATH}", needs=PUBLIC, head=False)
     async def feed(self, request: web.Request) -> web.StreamResponse:
         """Stream the granted part of the catalog, from a state that a leader has confirmed."""
         row, query = await self._authenticate(request), request.query

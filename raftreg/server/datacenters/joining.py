@@ -39,7 +39,7 @@ from raftreg.errors import (
 )
 from raftreg.http.access.permissions import PUBLIC
 from raftreg.http.error_responses import NoPathToDatacenter
-from raftreg.http.operation import operation, undocumented
+from raftreg.http.operation import internal_route, route
 from raftreg.http.reply import Reply
 from raftreg.schema.access.joining import CA_PATH, InvitationJson, Word, parse_word
 from raftreg.schema.datacenters import (
@@ -96,17 +96,8 @@ class DatacenterJoins(AclEndpoints):
         super().__init__(context)
         self._remotes, self._issuer, self._rng = remotes, issuer, rng
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.put(INVITE_PATH, self.invite),
-            web.put(JOIN_PATH, self.join),
-            web.put(ADMIT_PATH, self.admit),
-        ]
-
-    @operation(
-        "Creates an invitation for another datacenter",
-        tag="datacenter",
+    @route(
+        f"PUT {INVITE_PATH}",
         needs=WRITE,
         body=DatacenterInviteBody,
         body_required=False,
@@ -114,7 +105,7 @@ class DatacenterJoins(AclEndpoints):
         also={409: "this cluster is not secure, or has another public name"},
     )
     async def invite(self, request: web.Request) -> Reply:
-        """Create an invitation for one use within an hour."""
+        """Creates an invitation for another datacenter."""
         context, own = self._context, self._remotes.own
         body = await decoded_body(request, _invite_decoder)
         terms = _replacing(await self._terms(request, body), body, self._replaced(body))
@@ -135,16 +126,15 @@ class DatacenterJoins(AclEndpoints):
         text = replace(word, datacenter=terms.name).text()
         return Reply(msgspec.json.encode(invitation_json(row, now_ms, text)))
 
-    @operation(
-        "Joins the datacenter of an invitation; a repetition resumes an interrupted join",
-        tag="datacenter",
+    @route(
+        f"PUT {JOIN_PATH}",
         needs=WRITE,
         body=DatacenterJoinBody,
         answer=DatacenterJoinedJson,
         also={403: "the invitation is not valid", 409: "a name is taken, or a side is not secure"},
     )
     async def join(self, request: web.Request) -> Reply:
-        """Let the other side add this datacenter, and then add that one."""
+        """Joins the datacenter of an invitation; a repetition resumes an interrupted join."""
         body = await decoded_body(request, _join_decoder)
         word = _word(body.invitation)
         terms = _replacing(await self._terms(request, body), body, word.datacenter)
@@ -173,7 +163,7 @@ class DatacenterJoins(AclEndpoints):
         )
         return Reply(msgspec.json.encode(joined))
 
-    @undocumented(needs=PUBLIC)
+    @internal_route(f"PUT {ADMIT_PATH}", needs=PUBLIC)
     async def admit(self, request: web.Request) -> Reply:
         """Add the datacenter that has an invitation. A refusal makes no log entry."""
         admit = await decoded_body(request, _admit_decoder)

@@ -18,7 +18,7 @@ from raftreg.core.snapshots.lineage import lineage_entry
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import Need
-from raftreg.http.operation import operation
+from raftreg.http.operation import route
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reply import TRUE, Reply
 from raftreg.schema.datacenters import (
@@ -47,35 +47,18 @@ class DatacenterRoutes(AclEndpoints):
         super().__init__(context)
         self._remotes = remotes
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get(DATACENTERS_PATH, self.list_all),
-            web.put(RESUME_PATH, self.resume),
-            web.put(DATACENTER_PATH + "/{name}", self.update),
-            web.delete(DATACENTER_PATH + "/{name}", self.remove),
-        ]
-
-    @operation(
-        "Lists the other datacenters with their state, as this server sees it",
-        tag="datacenter",
-        needs=Need(Resource.OPERATOR, Level.READ),
-        answer=DatacentersJson,
+    @route(
+        f"GET {DATACENTERS_PATH}", needs=Need(Resource.OPERATOR, Level.READ), answer=DatacentersJson
     )
     async def list_all(self, request: web.Request) -> Reply:
-        """List the datacenters, also without a leader."""
+        """Lists the other datacenters with their state, as this server sees it."""
         del request
         await self._context.reads.ready(ReadOptions(consistency=Consistency.STALE))
         return self._list()
 
-    @operation(
-        "Makes a recovered cluster its datacenter again, and lists the others",
-        tag="datacenter",
-        needs=WRITE,
-        answer=DatacentersJson,
-    )
+    @route(f"PUT {RESUME_PATH}", needs=WRITE, answer=DatacentersJson)
     async def resume(self, request: web.Request) -> Reply:
-        """Resume the joins that a recovery has paused."""
+        """Makes a recovered cluster its datacenter again, and lists the others."""
         await self._read(request)
         lineage = self._remotes.own.lineage()
         if lineage.paused:
@@ -88,16 +71,15 @@ class DatacenterRoutes(AclEndpoints):
         others = tuple(datacenter_json(each, self.table) for each in self._remotes.nearest_first())
         return Reply(msgspec.json.encode(DatacentersJson(name=name, datacenters=others)))
 
-    @operation(
-        "Changes what another datacenter may do here",
-        tag="datacenter",
+    @route(
+        f"PUT {DATACENTER_PATH}/{{name}}",
         needs=WRITE,
         body=DatacenterGrantsBody,
         answer=DatacenterJson,
         also=_UNKNOWN,
     )
     async def update(self, request: web.Request) -> Reply:
-        """Replace the services or the policies."""
+        """Changes what another datacenter may do here."""
         body, name = await decoded_body(request, _grants_decoder), fold(request.match_info["name"])
         await self._read(request)
         policies = None if body.policies is None else policy_ids(self.table, body.policies)
@@ -107,15 +89,9 @@ class DatacenterRoutes(AclEndpoints):
             raise self._remotes.unknown(name)
         return Reply(msgspec.json.encode(datacenter_json(remote, self.table)))
 
-    @operation(
-        "Removes another datacenter, without contact to it",
-        tag="datacenter",
-        needs=WRITE,
-        answer=bool,
-        also=_UNKNOWN,
-    )
+    @route(f"DELETE {DATACENTER_PATH}/{{name}}", needs=WRITE, answer=bool, also=_UNKNOWN)
     async def remove(self, request: web.Request) -> Reply:
-        """Remove a datacenter."""
+        """Removes another datacenter, without contact to it."""
         command = DatacenterRemove(name=fold(request.match_info["name"]))
         await self._context.writes.run(request, command)
         return Reply(TRUE)

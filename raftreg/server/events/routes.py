@@ -15,7 +15,7 @@ from raftreg.core.events import EVENT_PAYLOAD_BYTES_MAX, Event
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.authorizer import WaitingCaller
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
-from raftreg.http.operation import BYTES, DATACENTER, Param, operation
+from raftreg.http.operation import BYTES, Param, route
 from raftreg.http.params import ReadOptions
 from raftreg.http.reads.discovery import source_topics
 from raftreg.http.reply import AGENT_HEADER, Reply
@@ -59,22 +59,13 @@ def event_json(event: Event) -> EventJson:
 class Events(Endpoints):
     """Endpoints of user events."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.put("/v1/event/fire/{name:(?s:.*)}", self.fire),
-            web.get("/v1/event/list", self.recent),
-        ]
-
-    @operation(
-        "Fires a user event",
-        tag="event",
+    @route(
+        "PUT /v1/event/fire/{name:(?s:.*)}",
         needs=Need(Resource.EVENT, Level.WRITE, "name"),
         about=f"The body is its payload, at most {EVENT_PAYLOAD_BYTES_MAX} bytes. It is written to "
         "the log like any other change; the newest 256 events are kept. `LTime` is 0 in this "
         "response, as in Consul, and set in the list.",
-        query=(
-            DATACENTER,
+        query=[
             Param("node", "only for nodes whose name matches this regular expression (RE2)"),
             Param(
                 "service",
@@ -85,14 +76,14 @@ class Events(Endpoints):
                 "only if that service has a tag that matches this regular expression; "
                 "needs `service`",
             ),
-        ),
+        ],
         body=BYTES,
         body_required=False,
         answer=EventJson,
         also={413: "the payload is too large"},
     )
     async def fire(self, request: web.Request) -> Reply:
-        """Write an event."""
+        """Fires a user event."""
         options = options_of(request)
         params = query_of(request)
         name = request.match_info["name"]
@@ -110,18 +101,19 @@ class Events(Endpoints):
         outcome = await self._context.writes.run(request, EventFire(event=event))
         return Reply(dumps(event_json(event), pretty=options.pretty), head=write_head(outcome))
 
-    @operation(
-        "Lists the user events for this node, the oldest first",
-        tag="event",
+    @route(
+        "GET /v1/event/list",
         needs=BY_HANDLER,
-        about="`X-Consul-Index` is derived from the id of the last event in the list, so it is not "
-        "monotonic. With `index` the request blocks until the list ends with another event.",
         reads=True,
-        query=(Param("name", "only events of this name"),),
+        query=[Param("name", "only events of this name")],
         answer=list[EventJson],
     )
     async def recent(self, request: web.Request) -> Reply:
-        """Return the events for the node of the forwarding agent, or else for this node."""
+        """Lists the user events for this node, the oldest first.
+
+        `X-Consul-Index` is derived from the id of the last event in the list, so it is not
+        monotonic. With `index` the request blocks until the list ends with another event.
+        """
         reading = ReadRequest(self._context, request)
         name = query_of(request).get("name", "")
         host = unquote(request.headers.get(AGENT_HEADER, "")) or self._context.settings.node

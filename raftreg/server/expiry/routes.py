@@ -19,7 +19,7 @@ from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization
 from raftreg.http.fastpath.gate import ReadGate
 from raftreg.http.fastpath.reads import ReadContext, error_response, send_json, send_written
 from raftreg.http.fastpath.router import Caller
-from raftreg.http.operation import undocumented
+from raftreg.http.operation import internal_route
 from raftreg.http.reply import Reply
 from raftreg.server.expiry.early_renewals import EarlyRenewals
 from raftreg.server.expiry.renewals import BATCH_MAX, NodeRenewal, Renewal, RenewalResponse
@@ -45,11 +45,7 @@ _to_json = msgspec.json.Encoder().encode
 class Renewals(Endpoints):
     """The endpoint for renewals in the framework."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [web.put(PATH, self.renew)]
-
-    @undocumented(needs=BY_HANDLER)
+    @internal_route(f"PUT {PATH}", needs=BY_HANDLER)
     async def renew(self, request: web.Request) -> Reply:
         """Renew the leases of nodes and sessions, up to `BATCH_MAX` of them.
 

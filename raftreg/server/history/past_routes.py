@@ -23,7 +23,7 @@ from raftreg.core.results import quoted
 from raftreg.durations import timestamp
 from raftreg.errors import Gone, InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, Authorization
-from raftreg.http.operation import Param, Unsigned, describe, operation, operation_of
+from raftreg.http.operation import Param, Unsigned, describe, operation_of, route
 from raftreg.http.params import parse_uint
 from raftreg.http.reads.catalog_queries import health_service_query
 from raftreg.http.reply import TEXT, Reply, header
@@ -53,10 +53,6 @@ _HEADER_GAPS_MAX: Final = 16
 
 class PastRoutes(HistoryEndpoints):
     """Endpoints that return former rows."""
-
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [web.get("/v1/history/undo/{change}", self.undo)]
 
     def wrap(self, route: web.RouteDef) -> web.RouteDef:
         """Add `?at=` to the reads of keys and of a service's health; other routes stay."""
@@ -148,22 +144,23 @@ class PastRoutes(HistoryEndpoints):
             raise Gone(f"the former value of {quoted(record.name)} {entry}")
         return entry
 
-    @operation(
-        "Lists the keys that a change has written or deleted, with their former values",
-        tag="history",
+    @route(
+        "GET /v1/history/undo/{change}",
         needs=BY_HANDLER,
-        about="To undo the change, write a deleted key with `cas=0`. Write a changed key, and "
-        "delete a created one, with the index of the change as `cas`.",
         reads=True,
-        query=(
+        query=[
             Param("change", "index of the change", Unsigned, where="path"),
             Param("cursor", "`Cursor` of the page before"),
-        ),
+        ],
         answer=UndoJson,
         also=GONE,
     )
     async def undo(self, request: web.Request) -> Reply:
-        """Return a page of the keys of a command, without those that the caller may not read."""
+        """Lists the keys that a change has written or deleted, with their former values.
+
+        To undo the change, write a deleted key with `cas=0`. Write a changed key, and delete a
+        created one, with the index of the change as `cas`.
+        """
         index = parse_uint(request.match_info["change"], "Invalid index")
         _, position = parse_cursor(query_of(request)) or (index, -1)
         reading = ReadRequest(self._context, request, cacheable=False)

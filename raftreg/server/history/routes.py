@@ -17,7 +17,7 @@ from raftreg.core.kv.key_ranges import key_range, prefix_range
 from raftreg.durations import timestamp
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
-from raftreg.http.operation import DATACENTER, Flag, Param, Unsigned, operation
+from raftreg.http.operation import Flag, Param, Unsigned, route
 from raftreg.http.params import Query, parse_uint
 from raftreg.http.reads.discovery import source_topics
 from raftreg.http.reply import TRUE, Reply, value_reply
@@ -54,23 +54,11 @@ class HistoryRoutes(HistoryEndpoints):
         #: Blocking queries wake together, and must leave room for other queries.
         self._turn = asyncio.Lock()
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get("/v1/history", self.timeline),
-            web.get("/v1/history/status", self.status),
-            web.put("/v1/history/settings", self.configure),
-            web.delete(_VALUES + "{key:(?s:.*)}", self.erase),
-        ]
-
-    @operation(
-        "Lists changes with their times and actors, the newest first",
-        tag="history",
+    @route(
+        "GET /v1/history",
         needs=BY_HANDLER,
-        about="A short or empty page may have a cursor. To follow changes, send `oldest`, and the "
-        "`X-Consul-Index` of the last page as `since` and `index`.",
         reads=True,
-        query=(
+        query=[
             Param("since", f"only changes after this: {MOMENT}"),
             Param("until", "only changes up to this"),
             Param("service", "only changes of this service and of its present hosts"),
@@ -81,17 +69,26 @@ class HistoryRoutes(HistoryEndpoints):
             Param("limit", f"changes on a page; default 100, maximum {PAGE_RECORDS_MAX}", Unsigned),
             Param("oldest", "the oldest first", Flag),
             Param("cursor", "`Cursor` of the page before"),
-        ),
+        ],
         answer=TimelineJson,
         also=GONE,
     )
     async def timeline(self, request: web.Request) -> Reply:
-        """Return a page of changes. A blocking query first waits for a change that it selects."""
+        """Lists changes with their times and actors, the newest first.
+
+        A short or empty page may have a cursor. To follow changes, send `oldest`, and the
+        `X-Consul-Index` of the last page as `since` and `index`.
+        """
         params = query_of(request)
         reading = ReadRequest(self._context, request, cacheable=False)
         if params.get("accessor"):
             reading.require(Resource.ACL, "")
         await reading.ready()
+        if not params.get("cursor"):
+            # After a recovery, a client that follows the changes may be ahead of the cluster.
+            reached = max(self._present().index, reading.options.index)
+            self._moment(params, "since").check_reached(reached)
+            self._moment(params, "until").check_reached(reached, is_end=True)
         if not reading.options.index or params.get("cursor"):
             return await self._page(reading, params)
         if self._blocking.locked():
@@ -184,15 +181,13 @@ class HistoryRoutes(HistoryEndpoints):
             readable=access.key_ranges(state.kv, keys),
         )
 
-    @operation(
-        "Shows how far the history of this server reaches",
-        tag="history",
+    @route(
+        "GET /v1/history/status",
         needs=Need(Resource.OPERATOR, Level.READ),
-        query=(DATACENTER,),
         answer=HistoryStatusJson,
     )
     async def status(self, request: web.Request) -> Reply:
-        """Return the state of the files, without waiting for them or for a leader."""
+        """Shows how far the history of this server reaches."""
         coverage = self._recorder.coverage()
         body: HistoryStatusJson = {
             "Node": self._context.settings.node,
@@ -205,32 +200,32 @@ class HistoryRoutes(HistoryEndpoints):
         }
         return value_reply(request, body)
 
-    @operation(
-        "Turns the keeping of former values on, or turns it off and erases them",
-        tag="history",
+    @route(
+        "PUT /v1/history/settings",
         needs=Need(Resource.OPERATOR, Level.WRITE),
-        query=(DATACENTER,),
         body=HistorySettingsJson,
         answer=bool,
     )
     async def configure(self, request: web.Request) -> Reply:
-        """Change the settings of all servers."""
+        """Turns the keeping of former values on, or turns it off and erases them."""
         keeps_values = Fields(await self._json_body(request)).get("KeepsValues")
         if not isinstance(keeps_values, bool):
             raise InvalidRequest("KeepsValues must be true or false")
         command = HistoryConfigure(keeps_values=keeps_values)
         return Reply(TRUE, head=write_head(await self._context.writes.run(request, command)))
 
-    @operation(
-        "Erases the former values of a key on all servers",
-        tag="history",
+    @route(
+        "DELETE /v1/history/values/{key:(?s:.*)}",
         needs=BY_HANDLER,
-        about="The Raft log, its snapshots and backups may still have them.",
-        query=(DATACENTER, Param("recurse", "all keys with this prefix", Flag)),
+        query=[Param("recurse", "all keys with this prefix", Flag)],
         answer=bool,
     )
     async def erase(self, request: web.Request) -> Reply:
-        """Replicate an erasure. Each server applies it to its files before its next query."""
+        """Erases the former values of a key on all servers.
+
+        The Raft log, its snapshots and backups may still have them.
+        """
+        # Each server applies the erasure to its files before its next query.
         key, params = split_target(request, _VALUES)
         access, recurse = authorization_of(request), "recurse" in params
         (access.require_below if recurse else access.require)(Resource.KEY, key, Level.WRITE)

@@ -20,7 +20,7 @@ from raftreg.core.reads import ServiceEntry
 from raftreg.durations import timestamp
 from raftreg.errors import Gone, InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, Authorization
-from raftreg.http.operation import operation
+from raftreg.http.operation import route
 from raftreg.http.reply import Reply
 from raftreg.model import ServiceInstance, Status
 from raftreg.server.handlers import ReadRequest
@@ -69,19 +69,9 @@ class _Recorded:
 class WhyRoutes(HistoryEndpoints):
     """The endpoint of `raftreg why`."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [web.get(_PREFIX + "{name:(?s:.*)}", self.why)]
-
-    @operation(
-        "Tells why instances of a service are not in discovery, since when, and by whom",
-        tag="history",
-        needs=BY_HANDLER,
-        reads=True,
-        answer=WhyJson,
-    )
+    @route("GET /v1/history/why/{name:(?s:.*)}", needs=BY_HANDLER, reads=True, answer=WhyJson)
     async def why(self, request: web.Request) -> Reply:
-        """Return the reasons; without times and actors if the history does not answer."""
+        """Tells why instances of a service are not in discovery, since when, and by whom."""
         name, _ = split_target(request, _PREFIX)
         if not name:
             raise InvalidRequest("Missing service name")

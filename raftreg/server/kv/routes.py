@@ -16,7 +16,7 @@ from raftreg.core.reads import Found
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, authorization_of
-from raftreg.http.operation import BYTES, DATACENTER, Flag, Param, Unsigned, operation
+from raftreg.http.operation import BYTES, Flag, Param, Unsigned, route
 from raftreg.http.params import NO_QUERY, Query, ReadOptions, query_from, read_options
 from raftreg.http.reads.delta_streams import wants_events
 from raftreg.http.reads.deltas import DeltaQuery
@@ -51,23 +51,11 @@ NOSNIFF = b"X-Content-Type-Options: nosniff\r\n"
 class KV(Endpoints):
     """Endpoints of the key-value store."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        path = PREFIX + "{key:(?s:.*)}"
-        return [
-            web.get(path, self.get),
-            web.put(path, self.put),
-            web.delete(path, self.delete),
-        ]
-
-    @operation(
-        "Reads a key, all keys with a prefix, or key names",
-        tag="kv",
+    @route(
+        "GET /v1/kv/{key:(?s:.*)}",
         needs=BY_HANDLER,
-        about="`keys` returns a list of names. A missing key, or a prefix without keys, gives "
-        "status 404; but `keys` with an empty prefix gives an empty list.",
         reads=True,
-        query=(
+        query=[
             Param("recurse", "all keys with this prefix", Flag),
             Param("keys", "return only the key names", Flag),
             Param(
@@ -75,12 +63,16 @@ class KV(Endpoints):
                 "with `keys`: cut each name after the first separator behind the prefix",
             ),
             Param("raw", "return only the value, unencoded", Flag),
-        ),
+        ],
         answer=list[KVJson | str],
         also={404: "no such key"},
     )
     async def get(self, request: web.Request) -> web.StreamResponse:
-        """Return a key, all keys with a prefix (`?recurse`), or key names (`?keys`)."""
+        """Reads a key, all keys with a prefix, or key names.
+
+        `keys` returns a list of names. A missing key, or a prefix without keys, gives status 404;
+        but `keys` with an empty prefix gives an empty list.
+        """
         key, params = split_target(request, PREFIX)
         options = read_options(params)
         reading = ReadRequest(self._context, request, options, cacheable=False)
@@ -172,17 +164,10 @@ class KV(Endpoints):
         store, topics = self._context.store, reads.topics_kv_prefix(prefix)
         return await reading.find(topics, lambda _: store.tree(prefix, reading.access))
 
-    @operation(
-        "Writes a key",
-        tag="kv",
+    @route(
+        "PUT /v1/kv/{key:(?s:.*)}",
         needs=BY_HANDLER,
-        about=(
-            "The response is `false` if a condition (`cas`, `acquire`, `release`) does not hold, "
-            "or if the key to `renew` does not exist. A write without `ttl` removes the key's "
-            "TTL."
-        ),
-        query=(
-            DATACENTER,
+        query=[
             Param("flags", "a number that is stored with the value", Unsigned),
             Param(
                 "cas",
@@ -195,31 +180,33 @@ class KV(Endpoints):
             Param(
                 "renew", "restart the key's TTL and keep its value; the body must be empty", Flag
             ),
-        ),
+        ],
         body=BYTES,
         body_required=False,
         answer=bool,
     )
     async def put(self, request: web.Request) -> Reply:
-        """Write a key; false if a condition (`?cas`, `?acquire`, `?release`) does not hold."""
+        """Writes a key.
+
+        The response is `false` if a condition (`cas`, `acquire`, `release`) does not hold, or if
+        the key to `renew` does not exist. A write without `ttl` removes the key's TTL.
+        """
         key, params = split_target(request, PREFIX)
         check_put(authorization_of(request), key, params)
         value = await read_body(request, KV_VALUE_BYTES_MAX)
         return await self._write(request, put_operation(key, params, value))
 
-    @operation(
-        "Deletes a key, or all keys with a prefix",
-        tag="kv",
+    @route(
+        "DELETE /v1/kv/{key:(?s:.*)}",
         needs=BY_HANDLER,
-        query=(
-            DATACENTER,
+        query=[
             Param("recurse", "all keys with this prefix", Flag),
             Param("cas", "only if the key has this ModifyIndex", Unsigned),
-        ),
+        ],
         answer=bool,
     )
     async def delete(self, request: web.Request) -> Reply:
-        """Delete a key, or all keys with a prefix (`?recurse`); false if `?cas` does not hold."""
+        """Deletes a key, or all keys with a prefix."""
         key, params = split_target(request, PREFIX)
         return await self._write(request, delete_operation(authorization_of(request), key, params))
 

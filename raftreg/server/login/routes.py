@@ -18,7 +18,6 @@ from raftreg.core.login.records import AuthMethod, BindingRule, Login
 from raftreg.core.results import quoted
 from raftreg.errors import ACL_NOT_FOUND, Conflict, Forbidden, NotProposed, RaftregError
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, PermissionDenied, authorization_of
-from raftreg.http.operation import DATACENTER, operation
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_origin import address_of
 from raftreg.problems import Problem
@@ -27,7 +26,7 @@ from raftreg.raft.api import RequestId
 from raftreg.raft.dedup import owned
 from raftreg.schema import json
 from raftreg.schema.fields import Fields
-from raftreg.server.access.base import OFF, READ, AclEndpoints, route_table, while_on
+from raftreg.server.access.base import READ, AclEndpoints, acl_route
 from raftreg.server.access.json import TokenJson, token_json
 from raftreg.server.access.recent_counts import RecentCounts
 from raftreg.server.access.recent_secrets import RecentSecrets
@@ -48,7 +47,6 @@ _ATTEMPTS: Final = 4
 #: Longer than a client repeats a request.
 _SECRETS_KEPT_S: Final = 60.0
 _ERRORS: Final = {
-    **OFF,
     403: "the JWT is refused, or no rule binds anything",
     413: "the JWT or `Meta` is too long",
     429: "too many tokens, or too many logins with this JWT",
@@ -109,29 +107,12 @@ class Logins(AclEndpoints):
         method = table.method(name)
         return (method.name, method.revision) if method else ("", len(table.methods))
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return route_table(
-            {
-                "POST login": self.login,
-                "POST login/dry-run": self.dry_run,
-                "POST logout": self.logout,
-            }
-        )
-
-    @operation(
-        "Exchanges a JWT for a token",
-        tag="acl",
-        needs=PUBLIC,
-        about="The token of the request is ignored.",
-        query=(DATACENTER,),
-        body=LoginBody,
-        answer=TokenJson,
-        also=_ERRORS,
-    )
-    @while_on
+    @acl_route("POST /v1/acl/login", needs=PUBLIC, body=LoginBody, answer=TokenJson, also=_ERRORS)
     async def login(self, request: web.Request) -> Reply:
-        """Create a token with the rights that the binding rules give."""
+        """Exchanges a JWT for a token.
+
+        The token of the request is ignored.
+        """
         try:
             return await self._login(request)
         except RaftregError as error:
@@ -226,18 +207,9 @@ class Logins(AclEndpoints):
             origin=Origin(holder=identity.subject[:_SUBJECT_CHARS_MAX], method=method.name),
         )
 
-    @operation(
-        "Shows the claims of a JWT and the result of each binding rule",
-        tag="acl",
-        needs=READ,
-        query=(DATACENTER,),
-        body=LoginBody,
-        answer=DryRunJson,
-        also=OFF,
-    )
-    @while_on
+    @acl_route("POST /v1/acl/login/dry-run", needs=READ, body=LoginBody, answer=DryRunJson)
     async def dry_run(self, request: web.Request) -> Reply:
-        """Verify a JWT as a login does, and create no token."""
+        """Shows the claims of a JWT and the result of each binding rule."""
         try:
             _, identity, rules, bindings = await self._decide(await _body(request))
         except Unavailable as error:
@@ -258,17 +230,12 @@ class Logins(AclEndpoints):
         }
         return Reply(json.dumps(shown))
 
-    @operation(
-        "Deletes the token of the request, which a login has created",
-        tag="acl",
-        needs=BY_HANDLER,
-        query=(DATACENTER,),
-        answer=bool,
-        also=OFF,
-    )
-    @while_on
+    @acl_route("POST /v1/acl/logout", needs=BY_HANDLER, answer=bool)
     async def logout(self, request: web.Request) -> Reply:
-        """Delete the caller's token, but never the default token of a host."""
+        """Deletes the token of the request, which a login has created.
+
+        The default token of a host is never deleted.
+        """
         context, caller = self._context, authorization_of(request).principal
         is_default = context.authorizer.token_of(request).source == "default"
         if not caller or is_default or caller.accessor not in context.machine.state.logins.used_ms:

@@ -12,7 +12,7 @@ from raftreg.core.login.records import ANY_TOKEN, LoginUse
 from raftreg.decoding import JsonDecoder
 from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.access.token_uses import USES_PATH, report_uses
-from raftreg.http.operation import undocumented
+from raftreg.http.operation import internal_route
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_origin import agent_of
 from raftreg.server.access.invitations import decoded_body
@@ -24,11 +24,7 @@ _decoder = JsonDecoder[list[str]](list[str])
 class TokenUses(Endpoints):
     """Takes reports of uses, and replicates each token's use about daily."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [web.put(USES_PATH, self.report)]
-
-    @undocumented(BY_HANDLER)
+    @internal_route(f"PUT {USES_PATH}", needs=BY_HANDLER)
     async def report(self, request: web.Request) -> Reply:
         """Take the report of an agent."""
         authorization_of(request).require(Resource.NODE, agent_of(request), Level.WRITE)

@@ -19,7 +19,7 @@ from raftreg.core.mesh.connect_ca import Authority, Root
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, UNCHECKED, Need, authorization_of
-from raftreg.http.operation import DATACENTER, Param, Raw, operation, undocumented
+from raftreg.http.operation import Param, Raw, internal_route, route
 from raftreg.http.params import Consistency, parse_bool
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_options import query_of
@@ -126,26 +126,18 @@ class ConnectAuthority(Endpoints):
         super().__init__(context)
         self._issuer = issuer
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get("/v1/connect/ca/roots", self.roots),
-            web.get("/v1/connect/ca/configuration", self.configuration),
-            web.put("/v1/connect/ca/configuration", self.configure),
-            web.put("/v1/connect/ca/trust-domain", self.change_domain),
-            web.put("/v1/internal/connect/sign", self.sign),
-        ]
-
-    @operation(
-        "Lists the trusted root certificates",
-        tag="connect",
+    @route(
+        "GET /v1/connect/ca/roots",
         needs=PUBLIC,
         reads=True,
-        query=(Param("pem", "`true` or empty: return only the certificates, as PEM", bool),),
+        query=[Param("pem", "`true` or empty: return only the certificates, as PEM", bool)],
         answer=(RootsJson, _PEM),
     )
     async def roots(self, request: web.Request) -> Reply:
-        """Return the trusted roots. The first request creates the authority."""
+        """Lists the trusted root certificates.
+
+        The first request creates the authority.
+        """
         reading = ReadRequest(self._context, request)
         if reading.options.consistency is not Consistency.STALE:
             await self._issuer.ensure()
@@ -156,33 +148,32 @@ class ConnectAuthority(Endpoints):
             return Reply(body, kind=_PEM.media.encode(), head=reading.head(found.index))
         return reading.reply(found.index, roots_json(found.value))
 
-    @operation(
-        "Reads the settings of the certificate authority",
-        tag="connect",
+    @route(
+        "GET /v1/connect/ca/configuration",
         needs=Need(Resource.OPERATOR, Level.READ),
         reads=True,
         answer=AuthorityJson,
     )
     async def configuration(self, request: web.Request) -> Reply:
-        """Return the settings, without private keys."""
+        """Reads the settings of the certificate authority."""
         reading = ReadRequest(self._context, request)
         if reading.options.consistency is not Consistency.STALE:
             await self._issuer.ensure()
         found = await reading.find(reads.topics_authority(), reads.authority)
         return reading.reply(found.index, authority_json(found.value))
 
-    @operation(
-        "Changes the settings of the certificate authority",
-        tag="connect",
+    @route(
+        "PUT /v1/connect/ca/configuration",
         needs=Need(Resource.OPERATOR, Level.WRITE),
-        about="A new root certificate with its key, another key size, or `Rotate` replace the "
-        "active root. Previous roots stay trusted for twice `LeafCertTTL`.",
-        query=(DATACENTER,),
         body=AuthorityBody,
         also={409: "the root was changed by another request at the same time"},
     )
     async def configure(self, request: web.Request) -> Reply:
-        """Change the settings, and replace the root if they ask for it."""
+        """Changes the settings of the certificate authority.
+
+        A new root certificate with its key, another key size, or `Rotate` replace the active root.
+        Previous roots stay trusted for twice `LeafCertTTL`.
+        """
         data = await read_body(request, self._context.settings.http.body_bytes_max)
         body = typed(AuthorityBody, json.loads(data))
         if body.get("State"):
@@ -212,16 +203,16 @@ class ConnectAuthority(Endpoints):
         )
         return Reply(b"", kind=TEXT)
 
-    @operation(
-        "Makes a new trust domain with a new root",
-        tag="connect",
+    @route(
+        "PUT /v1/connect/ca/trust-domain",
         needs=Need(Resource.OPERATOR, Level.WRITE),
-        about="Not in Consul. All former certificates of the mesh become invalid at once.",
-        query=(DATACENTER,),
         also={409: "the feature level is too low, or the root was changed at the same time"},
     )
     async def change_domain(self, request: web.Request) -> Reply:
-        """Part from another cluster that has the same mesh CA."""
+        """Makes a new trust domain with a new root.
+
+        Not in Consul. All former certificates of the mesh become invalid at once.
+        """
         request_id = await self._context.writes.id_of(request)
         await self._issuer.change_domain(actor_of(request), request_id)
         return Reply(b"", kind=TEXT)
@@ -251,7 +242,7 @@ class ConnectAuthority(Endpoints):
             previous=active,
         )
 
-    @undocumented(BY_HANDLER)
+    @internal_route("PUT /v1/internal/connect/sign", needs=BY_HANDLER)
     async def sign(self, request: web.Request) -> Reply:
         """Sign the certificate of a service. The agent has made the private key."""
         data = await read_body(request, CSR_BYTES_MAX, "CSR")

@@ -13,7 +13,7 @@ from raftreg.core.mesh.reads import GatewayService
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, Authorization, Need
-from raftreg.http.operation import Flag, Param, operation
+from raftreg.http.operation import Flag, Param, route
 from raftreg.http.reads.catalog_queries import health_json
 from raftreg.http.reply import Reply
 from raftreg.schema.catalog.json import HealthEntryJson
@@ -50,22 +50,14 @@ class GatewayServiceJson(TypedDict, total=False):
 class Gateways(Endpoints):
     """Endpoints that combine configuration entries and the catalog."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get("/v1/catalog/gateway-services/{gateway:(?s:.*)}", self.services),
-            web.get("/v1/health/ingress/{service:(?s:.*)}", self.ingress),
-        ]
-
-    @operation(
-        "Lists the services behind a gateway",
-        tag="catalog",
+    @route(
+        "GET /v1/catalog/gateway-services/{gateway:(?s:.*)}",
         needs=Need(Resource.SERVICE, Level.READ, "gateway"),
         reads=True,
         answer=list[GatewayServiceJson],
     )
     async def services(self, request: web.Request) -> Reply:
-        """Return the services in the gateway's configuration entry."""
+        """Lists the services behind a gateway."""
         gateway = request.match_info["gateway"]
         if not gateway:
             raise InvalidRequest("Missing gateway name")
@@ -76,16 +68,15 @@ class Gateways(Endpoints):
         rows = await finish(shown_services(found.value, gateway, reading.access))
         return reading.reply(found.index, map(_gateway_service_json, rows))
 
-    @operation(
-        "Lists the instances of the ingress gateways that expose a service",
-        tag="health",
+    @route(
+        "GET /v1/health/ingress/{service:(?s:.*)}",
         needs=BY_HANDLER,
         reads=True,
-        query=(Param("passing", "only instances with all checks passing", Flag),),
+        query=[Param("passing", "only instances with all checks passing", Flag)],
         answer=list[HealthEntryJson],
     )
     async def ingress(self, request: web.Request) -> Reply:
-        """Return the instances of the gateways, with their checks."""
+        """Lists the instances of the ingress gateways that expose a service."""
         service = request.match_info["service"]
         if not service:
             raise InvalidRequest("Missing service name")

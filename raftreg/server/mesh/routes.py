@@ -16,7 +16,7 @@ from raftreg.http.access.permissions import (
     Need,
     authorization_of,
 )
-from raftreg.http.operation import DATACENTER, Flag, Param, operation, undocumented
+from raftreg.http.operation import Flag, Param, internal_route, route
 from raftreg.http.params import ReadOptions
 from raftreg.http.reply import Reply, json_reply
 from raftreg.http.request_options import options_of, query_of
@@ -57,32 +57,22 @@ class CallRecordRoutes(Endpoints):
         self._records = records
         self._history = history
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get("/v1/mesh/traffic", self.traffic),
-            web.get("/v1/mesh/breakers", self.breakers),
-            web.get("/v1/mesh/retries/{service:(?s:.+)}", self.retries),
-            web.get("/v1/mesh/history/{service:(?s:.+)}", self.history),
-            web.put("/v1/internal/mesh/report", self.report),
-        ]
-
-    @operation(
-        "Shows the traffic between services: calls, errors and latency",
-        tag="mesh",
+    @route(
+        "GET /v1/mesh/traffic",
         needs=BY_HANDLER,
-        about="Not in Consul. Totals of the last 20 seconds from the reports of proxies, the "
-        "largest first. They are in the leader's memory, so a new leader starts without any.",
-        query=(
-            DATACENTER,
+        query=[
             _PRETTY,
             Param("service", "only calls from and to this service"),
             Param("denied", "only `Edges` with denied calls, of all services", Flag),
-        ),
+        ],
         answer=TrafficJson,
     )
     async def traffic(self, request: web.Request) -> Reply:
-        """Return the recent traffic."""
+        """Shows the traffic between services: calls, errors and latency.
+
+        Not in Consul. Totals of the last 20 seconds from the reports of proxies, the largest first.
+        They are in the leader's memory, so a new leader starts without any.
+        """
         options = options_of(request)
         service = query_of(request).get("service", "")
         if service:
@@ -93,50 +83,48 @@ class CallRecordRoutes(Endpoints):
             body = _readable_traffic(access, body)
         return _reply(request, body, options)
 
-    @operation(
-        "Shows the circuit breakers and bulkheads of all proxies, the open ones first",
-        tag="mesh",
-        needs=BY_HANDLER,
-        about="Not in Consul. Proxies report the state of each service that they call every two "
-        "seconds. The leader has the reports in memory, so a new leader starts without any.",
-        query=(DATACENTER, _PRETTY),
-        answer=BreakersJson,
-    )
+    @route("GET /v1/mesh/breakers", needs=BY_HANDLER, query=[_PRETTY], answer=BreakersJson)
     async def breakers(self, request: web.Request) -> Reply:
-        """Return the present states."""
+        """Shows the circuit breakers and bulkheads of all proxies, the open ones first.
+
+        Not in Consul. Proxies report the state of each service that they call every two seconds.
+        The leader has the reports in memory, so a new leader starts without any.
+        """
         options = options_of(request)
         body, access = await self._records.breakers(), authorization_of(request)
         if access is not UNCHECKED:
             body = _readable_breakers(access, body)
         return _reply(request, body, options)
 
-    @operation(
-        "Shows the learned retry backoff of a service, with the data behind it",
-        tag="mesh",
+    @route(
+        "GET /v1/mesh/retries/{service:(?s:.+)}",
         needs=Need(Resource.SERVICE, Level.READ, "service"),
-        about="Not in Consul. Proxies measure how long failures last. From their reports the "
-        "leader computes the delays that recover the most calls with the least load.",
-        query=(DATACENTER, _PRETTY),
+        query=[_PRETTY],
         answer=LearnedJson,
     )
     async def retries(self, request: web.Request) -> Reply:
-        """Return the learned retry delays of a service."""
+        """Shows the learned retry backoff of a service, with the data behind it.
+
+        Not in Consul. Proxies measure how long failures last. From their reports the leader
+        computes the delays that recover the most calls with the least load.
+        """
         options = options_of(request)
         service = request.match_info["service"]
         name_of(service, "service name")
         return _reply(request, await self._records.retries(service), options)
 
-    @operation(
-        "Shows the last 15 minutes of a service: calls, errors and healthy instances",
-        tag="mesh",
+    @route(
+        "GET /v1/mesh/history/{service:(?s:.+)}",
         needs=Need(Resource.SERVICE, Level.READ, "service"),
-        about="Not in Consul. The leader has them in memory, so the time before its election is "
-        "null. The numbers of instances need the permission to read all nodes.",
-        query=(DATACENTER, _PRETTY),
+        query=[_PRETTY],
         answer=HistoryJson,
     )
     async def history(self, request: web.Request) -> Reply:
-        """Return the history of a service."""
+        """Shows the last 15 minutes of a service: calls, errors and healthy instances.
+
+        Not in Consul. The leader has them in memory, so the time before its election is null. The
+        numbers of instances need the permission to read all nodes.
+        """
         options = options_of(request)
         service = request.match_info["service"]
         name_of(service, "service name")
@@ -146,7 +134,7 @@ class CallRecordRoutes(Endpoints):
                 point["Healthy"] = point["Instances"] = None
         return _reply(request, json.dumps(found), options)
 
-    @undocumented(BY_HANDLER)
+    @internal_route("PUT /v1/internal/mesh/report", needs=BY_HANDLER)
     async def report(self, request: web.Request) -> Reply:
         """Take the report of an agent's proxies.
 

@@ -17,7 +17,7 @@ from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import Conflict, InvalidRequest, TooLarge
 from raftreg.http.access.permissions import BY_HANDLER, authorization_of
-from raftreg.http.operation import undocumented
+from raftreg.http.operation import internal_route
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import FALSE, TRUE, Reply
 from raftreg.http.request_options import query_of
@@ -27,7 +27,6 @@ from raftreg.server.kv.json import kv_json
 from raftreg.server.migration.consul import UNKNOWN
 
 PATH: Final = "/v1/internal/shared-keys"
-_COPIES: Final = f"{PATH}/copies"
 _BRIDGE_KEYS: Final = f"{RESERVED}bridge/"
 _PREFIXES_MAX: Final = 64
 #: Keys in one request to write or delete copies. A bridge sends far fewer.
@@ -37,16 +36,7 @@ COPIES_MAX: Final = 1_024
 class SharedKeyRoutes(Endpoints):
     """Endpoints for bridges."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get(PATH, self.read),
-            web.put(PATH, self.change),
-            web.get(_COPIES, self.copies),
-            web.put(_COPIES, self.copy),
-        ]
-
-    @undocumented(needs=BY_HANDLER)
+    @internal_route(f"GET {PATH}", needs=BY_HANDLER)
     async def read(self, request: web.Request) -> Reply:
         """Return the owners and the ModifyIndex of their entry; null and 0 if there is none."""
         reading = ReadRequest(self._context, request, cacheable=False)
@@ -60,7 +50,7 @@ class SharedKeyRoutes(Endpoints):
         found = await reading.find(reads.topics_config(KIND), find)
         return reading.reply(found.index, found.value)
 
-    @undocumented(needs=BY_HANDLER)
+    @internal_route(f"PUT {PATH}", needs=BY_HANDLER)
     async def change(self, request: web.Request) -> Reply:
         """Change the owners, or end the sharing with null; false if `?cas` does not match."""
         _require_all(request)
@@ -73,7 +63,7 @@ class SharedKeyRoutes(Endpoints):
         outcome = await self._context.writes.run(request, command)
         return Reply(TRUE if outcome.result is True else FALSE)
 
-    @undocumented(needs=BY_HANDLER)
+    @internal_route("GET /v1/internal/shared-keys/copies", needs=BY_HANDLER)
     async def copies(self, request: web.Request) -> Reply:
         """Return the keys with `?prefix` in raftreg, also copies.
 
@@ -91,7 +81,7 @@ class SharedKeyRoutes(Endpoints):
         found = await reading.find(reads.topics_kv_prefix(prefix), find)
         return reading.reply(found.index, map(kv_json, found.value))
 
-    @undocumented(needs=BY_HANDLER)
+    @internal_route("PUT /v1/internal/shared-keys/copies", needs=BY_HANDLER)
     async def copy(self, request: web.Request) -> Reply:
         """Write copies of Consul's keys; false if the owners have changed since `?cas`."""
         _require_all(request)

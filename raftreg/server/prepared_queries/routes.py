@@ -17,7 +17,7 @@ from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.early_refusal import refuse_early
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
-from raftreg.http.operation import Flag, IdJson, Param, Unsigned, operation
+from raftreg.http.operation import Flag, IdJson, Param, Unsigned, route
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.catalog_queries import health_json
 from raftreg.http.reply import TEXT, Reply
@@ -69,30 +69,11 @@ class PreparedQueries(Endpoints):
         self._runner = runner
         self._remotes = remotes
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes. Names may contain slashes, so paths with a known end come first."""
-        return [
-            web.post("/v1/query", self.create),
-            web.get("/v1/query", self.all),
-            web.get("/v1/query/{id:(?s:.+)}/execute", self.execute),
-            web.get("/v1/query/{id:(?s:.+)}/explain", self.explain),
-            web.get("/v1/query/{id:[^/]*}", self.one),
-            web.put("/v1/query/{id:[^/]*}", self.update),
-            web.delete("/v1/query/{id:[^/]*}", self.delete),
-        ]
-
     # -- writes ------------------------------------------------------------------------------
 
-    @operation(
-        "Creates a prepared query",
-        tag="query",
-        needs=BY_HANDLER,
-        query=(_DC,),
-        body=QueryBody,
-        answer=IdJson,
-    )
+    @route("POST /v1/query", needs=BY_HANDLER, query=[_DC], body=QueryBody, answer=IdJson)
     async def create(self, request: web.Request) -> Reply:
-        """Create a query and return its id."""
+        """Creates a prepared query."""
         fields = await self._body(request)
         if fields.text("ID"):
             raise InvalidRequest("ID must be empty when creating a new prepared query")
@@ -100,17 +81,18 @@ class PreparedQueries(Endpoints):
         outcome = await self._write(request, command)
         return Reply(dumps({"ID": outcome.result}), head=write_head(outcome))
 
-    @operation(
-        "Replaces a prepared query",
-        tag="query",
+    @route(
+        "PUT /v1/query/{id:[^/]*}",
         needs=BY_HANDLER,
-        about="Without `Name` in the body the query keeps its name.",
-        query=(_DC, CREATES),
+        query=[_DC, CREATES],
         body=QueryBody,
         also=_UNKNOWN,
     )
     async def update(self, request: web.Request) -> Reply:
-        """Replace a query, or create it with this id. Without `Name` an old one keeps its own."""
+        """Replaces a prepared query.
+
+        Without `Name` in the body the query keeps its name.
+        """
         query_id = _id_of(request)
         fields = await self._body(request)
         query = prepared_query_of(fields, query_id)
@@ -119,11 +101,9 @@ class PreparedQueries(Endpoints):
         outcome = await self._write(request, command)
         return Reply(b"", kind=TEXT, head=write_head(outcome))
 
-    @operation(
-        "Deletes a prepared query", tag="query", needs=BY_HANDLER, query=(_DC,), also=_UNKNOWN
-    )
+    @route("DELETE /v1/query/{id:[^/]*}", needs=BY_HANDLER, query=[_DC], also=_UNKNOWN)
     async def delete(self, request: web.Request) -> Reply:
-        """Delete a query."""
+        """Deletes a prepared query."""
         outcome = await self._write(request, QueryDelete(id=_id_of(request)))
         return Reply(b"", kind=TEXT, head=write_head(outcome))
 
@@ -156,30 +136,23 @@ class PreparedQueries(Endpoints):
 
     # -- reads -------------------------------------------------------------------------------
 
-    @operation(
-        "Lists the prepared queries",
-        tag="query",
-        needs=BY_HANDLER,
-        reads=True,
-        answer=list[QueryJson],
-    )
+    @route("GET /v1/query", needs=BY_HANDLER, reads=True, answer=list[QueryJson])
     async def all(self, request: web.Request) -> Reply:
-        """Return all queries."""
+        """Lists the prepared queries."""
         reading = ReadRequest(self._context, request)
         found = await reading.find(prepared_queries.topics_queries(), prepared_queries.query_list)
         rows = [row for row in found.value if _is_listed(reading.access, row)]
         return reading.reply(found.index, map(query_json, rows))
 
-    @operation(
-        "Shows a prepared query",
-        tag="query",
+    @route(
+        "GET /v1/query/{id:[^/]*}",
         needs=BY_HANDLER,
         reads=True,
         answer=list[QueryJson],
         also=_UNKNOWN,
     )
     async def one(self, request: web.Request) -> Reply:
-        """Return a query, in a list."""
+        """Shows a prepared query."""
         query_id = _id_of(request)
         reading = ReadRequest(self._context, request)
         found = await reading.find(
@@ -193,20 +166,17 @@ class PreparedQueries(Endpoints):
             reading.access.require(Resource.QUERY, found.value.name, Level.READ, told)
         return reading.reply(found.index, [query_json(found.value)])
 
-    @operation(
-        "Executes a prepared query, by id or name",
-        tag="query",
+    @route(
+        "GET /v1/query/{id:(?s:.+)}/execute",
         needs=BY_HANDLER,
         reads=True,
-        query=(_NEAR, _LIMIT, Param("connect", "only Connect-capable instances", Flag)),
+        query=[_NEAR, _LIMIT, Param("connect", "only Connect-capable instances", Flag)],
         answer=ExecuteJson,
         also=_UNKNOWN,
     )
     async def execute(self, request: web.Request) -> Reply:
-        """Return the instances that a query finds.
-
-        The index is that of the whole registry: as in Consul, an execution can't block.
-        """
+        """Executes a prepared query, by id or name."""
+        # The index is that of the whole registry: as in Consul, an execution can't block.
         reading = ReadRequest(self._context, request)
         limit = _limit_of(request)
         index = await reading.ready()
@@ -229,16 +199,15 @@ class PreparedQueries(Endpoints):
             return reading.reply(index, body, *heads)
         return Reply(_NOT_FOUND, 404, TEXT, reading.head(index))
 
-    @operation(
-        "Shows the query that a name matches, with its template filled in",
-        tag="query",
+    @route(
+        "GET /v1/query/{id:(?s:.+)}/explain",
         needs=BY_HANDLER,
         reads=True,
         answer=ExplainJson,
         also=_UNKNOWN,
     )
     async def explain(self, request: web.Request) -> Reply:
-        """Return the query that would be executed."""
+        """Shows the query that a name matches, with its template filled in."""
         reading = ReadRequest(self._context, request)
         index = await reading.ready()
         name = request.match_info["id"]

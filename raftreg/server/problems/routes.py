@@ -14,7 +14,7 @@ from raftreg.decoding import JsonDecoder
 from raftreg.durations import timestamp
 from raftreg.errors import InvalidRequest, NotFound, NotProposed
 from raftreg.http.access.permissions import BY_HANDLER, authorization_of
-from raftreg.http.operation import DATACENTER, Flag, Param, operation, undocumented
+from raftreg.http.operation import Flag, Param, internal_route, route
 from raftreg.http.params import Consistency
 from raftreg.http.reply import Reply
 from raftreg.http.request_options import query_of
@@ -45,27 +45,22 @@ class ProblemRoutes(Endpoints):
         super().__init__(context)
         self._keeper = keeper
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [web.get(PROBLEMS_PATH, self.problems), web.put(REPORT_PATH, self.report)]
-
-    @operation(
-        "Lists the current problems of the cluster, with remedies",
-        tag="status",
-        about="Not in Consul. Needs a leader. A caller gets the problems of the objects that it "
-        "may read. With `operator` read and the whole catalog, it also gets the codes of all "
-        "others.",
+    @route(
+        f"GET {PROBLEMS_PATH}",
         needs=BY_HANDLER,
-        query=(
-            DATACENTER,
+        query=[
             Param("subject", "only those of this subject, such as `service web`"),
             Param("stale", "the leader's last result, up to 10 s old", Flag),
-        ),
+        ],
         answer=ProblemListJson,
         also={404: "the leader runs a version without this list"},
     )
     async def problems(self, request: web.Request) -> Reply:
-        """Return the problems that the caller may read."""
+        """Lists the current problems of the cluster, with remedies.
+
+        Not in Consul. Needs a leader. A caller gets the problems of the objects that it may read.
+        With `operator` read and the whole catalog, it also gets the codes of all others.
+        """
         reading = ReadRequest(self._context, request, cacheable=False)
         index = await reading.ready()
         fresh = reading.options.consistency is not Consistency.STALE
@@ -74,7 +69,7 @@ class ProblemRoutes(Endpoints):
         reading.check()
         return reading.reply(index, msgspec.to_builtins(shown(listing, reading.access.rights)))
 
-    @undocumented(BY_HANDLER)
+    @internal_route(f"PUT {REPORT_PATH}", needs=BY_HANDLER)
     async def report(self, request: web.Request) -> Reply:
         """Take the problems of an agent; return a `Receipt`."""
         host = agent_of(request)

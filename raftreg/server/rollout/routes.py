@@ -19,7 +19,7 @@ from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import Conflict, NotFound
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
-from raftreg.http.operation import DATACENTER, AnyOf, Flag, Param, Unsigned, operation
+from raftreg.http.operation import AnyOf, Flag, Param, Unsigned, route
 from raftreg.http.params import ReadOptions, parse_uint
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_options import query_of
@@ -62,8 +62,6 @@ from raftreg.server.rollout.json import (
 from raftreg.server.rollout.leader import stored_record
 from raftreg.server.writes import RefusedByRules, stored_request_id, write_head
 
-PREFIX: Final = "/v1/mesh/rollouts"
-_SERVICE: Final = f"{PREFIX}/{{service}}"
 #: A command is tried again if the leader changes the rollout at the same moment.
 ATTEMPTS: Final = 5
 _READ: Final = Need(Resource.SERVICE, Level.READ, "service")
@@ -87,29 +85,9 @@ class Rollouts(Endpoints):
         super().__init__(context)
         self._records = records
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get(PREFIX, self.all),
-            web.get(_SERVICE, self.read),
-            web.put(_SERVICE, self.start),
-            web.delete(_SERVICE, self.delete),
-            web.put(f"{_SERVICE}/pause", self.pause),
-            web.put(f"{_SERVICE}/resume", self.resume),
-            web.put(f"{_SERVICE}/promote", self.promote),
-            web.put(f"{_SERVICE}/undo", self.undo),
-            web.get(f"{_SERVICE}/history", self.history),
-        ]
-
-    @operation(
-        "Lists the last rollout of each service",
-        tag="mesh",
-        needs=BY_HANDLER,
-        reads=True,
-        answer=list[RolloutJson],
-    )
+    @route("GET /v1/mesh/rollouts", needs=BY_HANDLER, reads=True, answer=list[RolloutJson])
     async def all(self, request: web.Request) -> Reply:
-        """Return the rollouts, by service."""
+        """Lists the last rollout of each service."""
         reading = ReadRequest(self._context, request)
 
         def ask(state: State) -> Found[Any]:
@@ -120,16 +98,15 @@ class Rollouts(Endpoints):
         rows = reading.access.only(Resource.SERVICE, found.value, lambda row: str(row["Service"]))
         return reading.reply(found.index, rows)
 
-    @operation(
-        "Reads the last rollout of a service, with the comparison of both versions",
-        tag="mesh",
+    @route(
+        "GET /v1/mesh/rollouts/{service}",
         needs=_READ,
         reads=True,
         answer=RolloutJson,
         also=_MISSING,
     )
     async def read(self, request: web.Request) -> Reply:
-        """Return the rollout. The figures change every ten seconds."""
+        """Reads the last rollout of a service, with the comparison of both versions."""
         service = _service(request)
         reading = ReadRequest(self._context, request)
 
@@ -153,23 +130,20 @@ class Rollouts(Endpoints):
             raise _unknown(service)
         return reading.reply(found.index, found.value)
 
-    @operation(
-        "Starts a canary rollout",
-        tag="mesh",
-        about="The new version gets the traffic of the first step. The leader compares both "
-        "versions, and then advances or rolls back.",
+    @route(
+        "PUT /v1/mesh/rollouts/{service}",
         needs=_WRITE,
-        query=(
-            DATACENTER,
-            Param("dry-run", "only estimate how long the steps will take", Flag),
-            *STAMP,
-        ),
+        query=[Param("dry-run", "only estimate how long the steps will take", Flag), *STAMP],
         body=StartJson,
         answer=AnyOf((RolloutJson, ForecastJson)),
         also={409: "a rollout of the service is in progress"},
     )
     async def start(self, request: web.Request) -> Reply:
-        """Write the rollout and its first split, or return a forecast of its steps."""
+        """Starts a canary rollout.
+
+        The new version gets the traffic of the first step. The leader compares both versions, and
+        then advances or rolls back.
+        """
         params, service = query_of(request), _service(request)
         given = new_rollout(await self._json_body(request))
 
@@ -187,65 +161,59 @@ class Rollouts(Endpoints):
             return Reply(dumps(await self._forecast(service, new)))
         return await self._change(request, service, begin)
 
-    @operation(
-        "Pauses a rollout: no further steps, but a worse version is still rolled back",
-        tag="mesh",
+    @route(
+        "PUT /v1/mesh/rollouts/{service}/pause",
         needs=_WRITE,
-        query=(DATACENTER, *STAMP),
+        query=STAMP,
         answer=RolloutJson,
         also=_REFUSED,
     )
     async def pause(self, request: web.Request) -> Reply:
-        """Pause the rollout."""
+        """Pauses a rollout: no further steps, but a worse version is still rolled back."""
         return await self._event(request, Event.PAUSE)
 
-    @operation(
-        "Resumes a paused rollout, and restarts the comparison of the step",
-        tag="mesh",
+    @route(
+        "PUT /v1/mesh/rollouts/{service}/resume",
         needs=_WRITE,
-        query=(DATACENTER, *STAMP),
+        query=STAMP,
         answer=RolloutJson,
         also=_REFUSED,
     )
     async def resume(self, request: web.Request) -> Reply:
-        """Resume the rollout."""
+        """Resumes a paused rollout, and restarts the comparison of the step."""
         return await self._event(request, Event.RESUME)
 
-    @operation(
-        "Advances to the next step without waiting for the comparison",
-        tag="mesh",
+    @route(
+        "PUT /v1/mesh/rollouts/{service}/promote",
         needs=_WRITE,
-        query=(
-            DATACENTER,
+        query=[
             Param("full", "go to 100 %, and end all automatic decisions", Flag),
             Param("step", "only if this step, counted from 1, is the next one", Unsigned),
             *STAMP,
-        ),
+        ],
         answer=RolloutJson,
         also=_REFUSED,
     )
     async def promote(self, request: web.Request) -> Reply:
-        """Give the new version the share of the next step, or all calls."""
+        """Advances to the next step without waiting for the comparison."""
         params = query_of(request)
         if "full" in params:
             return await self._event(request, Event.PROMOTE_FULL)
         wanted = parse_uint(params["step"], "Invalid step") if params.get("step") else None
         return await self._event(request, Event.PROMOTE, wanted)
 
-    @operation(
-        "Rolls back: sends all traffic to the old version, or restores an earlier split",
-        tag="mesh",
+    @route(
+        "PUT /v1/mesh/rollouts/{service}/undo",
         needs=_WRITE,
-        query=(
-            DATACENTER,
+        query=[
             Param("revision", "restore splitter and resolver as of this index", Unsigned),
             *STAMP,
-        ),
+        ],
         answer=RolloutJson,
         also=_REFUSED,
     )
     async def undo(self, request: web.Request) -> Reply:
-        """Undo the rollout."""
+        """Rolls back: sends all traffic to the old version, or restores an earlier split."""
         text, service = query_of(request).get("revision", ""), _service(request)
         if not text:
             return await self._event(request, Event.UNDO)
@@ -270,17 +238,18 @@ class Rollouts(Endpoints):
 
         return await self._change(request, service, restore)
 
-    @operation(
-        "Deletes a rollout that has ended, or whose service is gone",
-        tag="mesh",
-        about="Its split stays if the service has instances, or routing that a person has written.",
+    @route(
+        "DELETE /v1/mesh/rollouts/{service}",
         needs=_WRITE,
-        query=(DATACENTER, *STAMP),
+        query=STAMP,
         answer=bool,
         also={409: "the rollout is in progress"},
     )
     async def delete(self, request: web.Request) -> Reply:
-        """Delete the rollout, if there is one."""
+        """Deletes a rollout that has ended, or whose service is gone.
+
+        Its split stays if the service has instances, or routing that a person has written.
+        """
         await self._context.reads.ready(ReadOptions())
         state = self._context.reads.state
         stored = stored_rollout(state.config, _service(request))
@@ -291,17 +260,18 @@ class Rollouts(Endpoints):
         command = deletion(state, stored, stamp_of(request, self._context.clock.wall()))
         return Reply(TRUE, head=write_head(await self._context.writes.run(request, command)))
 
-    @operation(
-        "Lists the changes of a service's rollouts",
-        tag="mesh",
-        about="The newest first, up to 100.",
+    @route(
+        "GET /v1/mesh/rollouts/{service}/history",
         needs=_READ,
         reads=True,
         answer=list[RevisionJson],
         also=_MISSING,
     )
     async def history(self, request: web.Request) -> Reply:
-        """Return the versions of the rollout's entry."""
+        """Lists the changes of a service's rollouts.
+
+        The newest first, up to 100.
+        """
         service = _service(request)
         reading = ReadRequest(self._context, request)
 

@@ -12,7 +12,7 @@ from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
-from raftreg.http.operation import DATACENTER, IdJson, operation
+from raftreg.http.operation import IdJson, route
 from raftreg.http.params import DEFAULT_READ
 from raftreg.http.reply import TRUE, Reply
 from raftreg.model import Session
@@ -32,32 +32,17 @@ from raftreg.server.writes import write_head
 class Sessions(Endpoints):
     """Endpoints of sessions."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.put("/v1/session/create", self.create),
-            web.put("/v1/session/destroy/{id:(?s:.*)}", self.destroy),
-            web.put("/v1/session/renew/{id:(?s:.*)}", self.renew),
-            web.get("/v1/session/info/{id:(?s:.*)}", self.info),
-            web.get("/v1/session/node/{node:(?s:.*)}", self.of_node),
-            web.get("/v1/session/list", self.all),
-        ]
-
-    @operation(
-        "Creates a session",
-        tag="session",
+    @route(
+        "PUT /v1/session/create",
         needs=BY_HANDLER,
-        query=(DATACENTER,),
         body=SessionBody,
         body_required=False,
         answer=IdJson,
     )
     async def create(self, request: web.Request) -> Reply:
-        """Create a session and return its id.
-
-        The state machine refuses it if its node or a check is not registered, or a check is
-        critical.
-        """
+        """Creates a session."""
+        # The state machine refuses it if its node or a check is not registered, or a check is
+        # critical.
         fields = Fields(await self._json_body(request, optional=True))
         self._context.check_datacenter(fields.text("Datacenter"))
         node = fields.text("Node") or self._context.settings.node
@@ -78,15 +63,9 @@ class Sessions(Endpoints):
         outcome = await self._context.store.write(request, command)
         return Reply(dumps({"ID": outcome.result}), head=write_head(outcome))
 
-    @operation(
-        "Destroys a session; it need not exist",
-        tag="session",
-        needs=BY_HANDLER,
-        query=(DATACENTER,),
-        answer=bool,
-    )
+    @route("PUT /v1/session/destroy/{id:(?s:.*)}", needs=BY_HANDLER, answer=bool)
     async def destroy(self, request: web.Request) -> Reply:
-        """Destroy a session. It need not exist."""
+        """Destroys a session; it need not exist."""
         session_id = _id_of(request)
         await self._require(request, session_id)
         if self._is_missing(request, session_id):
@@ -94,16 +73,14 @@ class Sessions(Endpoints):
         outcome = await self._context.store.write(request, SessionDestroy(id=session_id))
         return Reply(TRUE, head=write_head(outcome))
 
-    @operation(
-        "Renews a session",
-        tag="session",
+    @route(
+        "PUT /v1/session/renew/{id:(?s:.*)}",
         needs=BY_HANDLER,
-        query=(DATACENTER,),
         answer=list[SessionJson],
         also={404: "the session does not exist"},
     )
     async def renew(self, request: web.Request) -> Reply:
-        """Renew a session: its TTL starts again. 404 if it does not exist."""
+        """Renews a session."""
         session_id = _id_of(request)
         await self._require(request, session_id)
         if not self._is_missing(request, session_id):
@@ -112,15 +89,11 @@ class Sessions(Endpoints):
                 return Reply(dumps([session_json(session)]))
         raise NotFound(f"Session id '{session_id[:64]}' not found")
 
-    @operation(
-        "Reads a session, as a list",
-        tag="session",
-        needs=BY_HANDLER,
-        reads=True,
-        answer=list[SessionJson],
+    @route(
+        "GET /v1/session/info/{id:(?s:.*)}", needs=BY_HANDLER, reads=True, answer=list[SessionJson]
     )
     async def info(self, request: web.Request) -> Reply:
-        """Return a session in a list, which is empty if it does not exist."""
+        """Reads a session, as a list."""
         session_id = _id_of(request)
 
         def find(state: State) -> Found[list[Session]]:
@@ -129,15 +102,14 @@ class Sessions(Endpoints):
 
         return await self._listed(request, reads.topics_session(session_id), find)
 
-    @operation(
-        "Lists the sessions of a node",
-        tag="session",
+    @route(
+        "GET /v1/session/node/{node:(?s:.*)}",
         needs=BY_HANDLER,
         reads=True,
         answer=list[SessionJson],
     )
     async def of_node(self, request: web.Request) -> Reply:
-        """Return the sessions of a node."""
+        """Lists the sessions of a node."""
         node = request.match_info["node"]
         if not node:
             raise InvalidRequest("Missing node name")
@@ -147,11 +119,9 @@ class Sessions(Endpoints):
             lambda state: reads.sessions_of_node(state, node),
         )
 
-    @operation(
-        "Lists the sessions", tag="session", needs=BY_HANDLER, reads=True, answer=list[SessionJson]
-    )
+    @route("GET /v1/session/list", needs=BY_HANDLER, reads=True, answer=list[SessionJson])
     async def all(self, request: web.Request) -> Reply:
-        """Return all sessions."""
+        """Lists the sessions."""
         return await self._listed(request, reads.topics_sessions(), reads.sessions)
 
     async def _require(self, request: web.Request, session_id: str) -> None:

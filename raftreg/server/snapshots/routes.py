@@ -25,7 +25,7 @@ from raftreg.core.snapshots.source import Source
 from raftreg.errors import InvalidRequest, NotProposed, RaftregError, TooLarge
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
 from raftreg.http.middleware import BEGUN
-from raftreg.http.operation import DATACENTER, PLAIN, Flag, Param, Raw, operation, undocumented
+from raftreg.http.operation import PLAIN, Flag, Param, Raw, internal_route, route
 from raftreg.http.reads.discovery import read_head_bytes
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_options import options_of, query_of
@@ -51,7 +51,6 @@ SEND_BYTES = 256 * 1024
 #: Lifetime of the caller's token, if a restore keeps it with more rights than it had.
 CALLER_MS = 86_400_000
 _RESTORE_QUERY = (
-    DATACENTER,
     Param("keep-tokens", "keep the current tokens, policies and roles", Flag),
     Param("replace-tokens", "take the tokens of another cluster, which locks hosts out", Flag),
     Param("take-mesh-ca", "take the CA and the trust domain of the snapshot's mesh", Flag),
@@ -71,30 +70,21 @@ class Snapshots(Endpoints):
         self._saving = asyncio.Lock()
         self._restoring = asyncio.Lock()
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get("/v1/snapshot", self.save),
-            web.put("/v1/snapshot", self.restore),
-            web.get(CLUSTER_PATH, self.cluster),
-        ]
-
-    @undocumented(needs=Need(Resource.OPERATOR, Level.READ))
+    @internal_route(f"GET {CLUSTER_PATH}", needs=Need(Resource.OPERATOR, Level.READ))
     async def cluster(self, request: web.Request) -> Reply:
         """Describe this cluster, for the question before a restore."""
         await self._context.reads.ready(options_of(request))
         own = identity.running_cluster(self._context.machine.state, self._context.replica.status())
         return Reply(msgspec.json.encode(own))
 
-    @operation(
-        "Saves a snapshot of the whole state, as a backup",
-        tag="snapshot",
+    @route(
+        "GET /v1/snapshot",
         needs=Need(Resource.ACL, Level.WRITE),
-        query=(DATACENTER, Param("stale", "the state of this server, even without a leader", Flag)),
+        query=[Param("stale", "the state of this server, even without a leader", Flag)],
         answer=Raw("application/x-gzip"),
     )
     async def save(self, request: web.Request) -> web.StreamResponse:
-        """Send state and CAs as an archive. It is linearizable unless `?stale` is given."""
+        """Saves a snapshot of the whole state, as a backup."""
         options = options_of(request)
         async with self._saving:
             directory, data = self._context.settings.authority_dir, self._context.settings.data_dir
@@ -113,9 +103,8 @@ class Snapshots(Endpoints):
                 archive.seek(0)
                 return await _send(request, archive, size, head)
 
-    @operation(
-        "Restores a snapshot, which replaces the whole state",
-        tag="snapshot",
+    @route(
+        "PUT /v1/snapshot",
         needs=BY_HANDLER,
         query=_RESTORE_QUERY,
         body=Raw("application/x-gzip"),
@@ -123,13 +112,11 @@ class Snapshots(Endpoints):
         also={409: "the tokens of another cluster's snapshot would lock this cluster's hosts out"},
     )
     async def restore(self, request: web.Request) -> Reply:
-        """Save the present state, and replace it by that of an archive, through the log.
-
-        With `?keep-tokens` access control stays as it is, so that the tokens of this cluster go on
-        after the restore of another cluster's archive. Otherwise audit mode does not open this: the
-        tokens in the archive would be valid later. Nor does it open `?take-mesh-ca`. The CAs of
-        `authority_dir` always stay.
-        """
+        """Restores a snapshot, which replaces the whole state."""
+        # With `?keep-tokens` access control stays as it is, so that the tokens of this cluster go
+        # on after the restore of another cluster's archive. Otherwise audit mode does not open
+        # this: the tokens in the archive would be valid later. Nor does it open `?take-mesh-ca`.
+        # The CAs of `authority_dir` always stay.
         options_of(request)
         query = query_of(request)
         if "keep-tokens" in query and "replace-tokens" in query:

@@ -10,7 +10,7 @@ from raftreg.core.results import TxnResult
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.authorizer import WaitingCaller
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, authorization_of
-from raftreg.http.operation import DATACENTER, Flag, Param, operation
+from raftreg.http.operation import Flag, Param, route
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.discovery import read_head_bytes
 from raftreg.http.reply import Reply, value_reply
@@ -34,25 +34,19 @@ _READ_META = {"Index": 0, "LastContact": 0, "KnownLeader": True, "ConsistencyLev
 class Transactions(Endpoints):
     """Endpoint of transactions."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [web.put(PATH, self.run)]
-
-    @operation(
-        "Runs operations atomically: all take effect, or none",
-        tag="txn",
+    @route(
+        f"PUT {PATH}",
         needs=BY_HANDLER,
-        query=(
-            DATACENTER,
+        query=[
             Param("stale", "only for a transaction that only reads", Flag),
             Param("pretty", "indent the JSON", Flag),
-        ),
+        ],
         body=TxnBody,
         answer=TxnJson,
         also={409: TxnJson},
     )
     async def run(self, request: web.Request) -> Reply:
-        """Run a transaction. Status 200 with results, or 409 with errors."""
+        """Runs operations atomically: all take effect, or none."""
         options = options_of(request)
         data = await read_body(request, self._context.settings.http.body_bytes_max)
         count_max = txn.operations_max(self._context.machine.state)

@@ -25,7 +25,7 @@ from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, AclNotFound
 from raftreg.http.middleware import UNTIMED
-from raftreg.http.operation import Param, operation
+from raftreg.http.operation import Param, route
 from raftreg.http.params import ReadOptions
 from raftreg.http.reads.catalog_queries import CatalogQuery, health_json
 from raftreg.http.reads.discovery import answer
@@ -48,7 +48,6 @@ from raftreg.server.ui.overview import (
 )
 from raftreg.slices import Steps, finish, listed
 
-PREFIX = "/v1/internal/ui"
 _KINDS = ("", "ingress-gateway")
 
 
@@ -98,31 +97,13 @@ class CallerJson(TypedDict):
 class UserInterface(Endpoints):
     """Endpoints of the web UI."""
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes."""
-        return [
-            web.get(f"{PREFIX}/caller", self.caller),
-            web.get(f"{PREFIX}/nodes", self.nodes),
-            web.get(f"{PREFIX}/node/{{name:(?s:.*)}}", self.node),
-            web.get(f"{PREFIX}/services", self.services),
-            web.get(f"{PREFIX}/exported-services", self.exported),
-            web.get(f"{PREFIX}/catalog-overview", self.overview),
-            web.get(f"{PREFIX}/service-topology/{{name:(?s:.*)}}", self.topology),
-            web.get(f"{PREFIX}/gateway-services-nodes/{{name:(?s:.*)}}", self.gateway_services),
-            web.get(f"{PREFIX}/gateway-intentions/{{name:(?s:.*)}}", self.gateway_intentions),
-            web.get(f"{PREFIX}/metrics-proxy/{{path:(?s:.*)}}", self.metrics),
-        ]
-
-    @operation(
-        "Shows whether access control is on, and which token the request has",
-        tag="internal",
-        needs=PUBLIC,
-        about="Not in Consul. `AccessControl` is `off`, `audit` or `enforce`. If others are "
-        "joined, `Datacenters` has the public names of all datacenters, the own one first.",
-        answer=CallerJson,
-    )
+    @route("GET /v1/internal/ui/caller", needs=PUBLIC, answer=CallerJson)
     async def caller(self, request: web.Request) -> Reply:
-        """Describe the caller, without refusing any."""
+        """Shows whether access control is on, and which token the request has.
+
+        Not in Consul. `AccessControl` is `off`, `audit` or `enforce`. If others are joined,
+        `Datacenters` has the public names of all datacenters, the own one first.
+        """
         authorizer = self._context.authorizer
         found = CallerJson(AccessControl="off", Token=None, IsTokenKnown=True)
         if (directory := directory_of(self._context.machine.state.config)).peers:
@@ -138,15 +119,9 @@ class UserInterface(Endpoints):
                     found["Token"] = TokenNameJson(AccessorID=own.accessor, Name=own.description)
         return Reply(dumps(found))
 
-    @operation(
-        "Lists the nodes with their services and checks",
-        tag="internal",
-        needs=BY_HANDLER,
-        reads=True,
-        answer=list[NodeDumpJson],
-    )
+    @route("GET /v1/internal/ui/nodes", needs=BY_HANDLER, reads=True, answer=list[NodeDumpJson])
     async def nodes(self, request: web.Request) -> Reply:
-        """Return all nodes."""
+        """Lists the nodes with their services and checks."""
         options = self._options(request)
         matches = compile_filter(options.filter, NODE)
 
@@ -156,16 +131,15 @@ class UserInterface(Endpoints):
 
         return await self._answer(request, options, ("ui-nodes", options.filter), render)
 
-    @operation(
-        "Reads a node with its services and checks",
-        tag="internal",
+    @route(
+        "GET /v1/internal/ui/node/{name:(?s:.*)}",
         needs=BY_HANDLER,
         reads=True,
         answer=NodeDumpJson,
         also={404: "no such node"},
     )
     async def node(self, request: web.Request) -> Reply:
-        """Return a node; 404 without a body if it does not exist."""
+        """Reads a node with its services and checks."""
         name = _named(request, "node")
         reading = ReadRequest(self._context, request)
         topics = (*reads.topics_node(name), *reads.topics_checks_of_node(name))
@@ -180,15 +154,11 @@ class UserInterface(Endpoints):
             return Reply(b"", 404, TEXT, reading.head(found.index))
         return reading.reply(found.index, found.value)
 
-    @operation(
-        "Lists the services with the numbers of their instances and checks",
-        tag="internal",
-        needs=BY_HANDLER,
-        reads=True,
-        answer=list[ListedServiceJson],
+    @route(
+        "GET /v1/internal/ui/services", needs=BY_HANDLER, reads=True, answer=list[ListedServiceJson]
     )
     async def services(self, request: web.Request) -> Reply:
-        """Return all services."""
+        """Lists the services with the numbers of their instances and checks."""
         options = self._options(request)
         matches = compile_filter(options.filter, HEALTH_ENTRY)
 
@@ -200,42 +170,40 @@ class UserInterface(Endpoints):
 
         return await self._answer(request, options, ("ui-services", options.filter), render)
 
-    @operation(
-        "Returns an empty list: no services are exported to peers",
-        tag="internal",
+    @route(
+        "GET /v1/internal/ui/exported-services",
         needs=BY_HANDLER,
         reads=True,
         answer=list[ListedServiceJson],
     )
     async def exported(self, request: web.Request) -> Reply:
-        """Return an empty list, since there are no peers."""
+        """Returns an empty list: no services are exported to peers."""
         options = self._options(request)
         return await self._answer(request, options, ("ui-exported",), lambda _: [])
 
-    @operation(
-        "Counts nodes, services and checks by status",
-        tag="internal",
+    @route(
+        "GET /v1/internal/ui/catalog-overview",
         needs=BY_HANDLER,
         reads=True,
         answer=CatalogOverviewJson,
     )
     async def overview(self, request: web.Request) -> Reply:
-        """Return the numbers of nodes, services and checks."""
+        """Counts nodes, services and checks by status."""
         options = self._options(request)
         return await self._answer(request, options, ("ui-overview",), overview.overview)
 
-    @operation(
-        "Shows the upstreams and downstreams of a service",
-        tag="internal",
+    @route(
+        "GET /v1/internal/ui/service-topology/{name:(?s:.*)}",
         needs=BY_HANDLER,
-        about="From the upstreams in the registrations of proxies, with the intentions for the "
-        "calls.",
         reads=True,
-        query=(Param("kind", "kind of the service: empty or `ingress-gateway`", required=True),),
+        query=[Param("kind", "kind of the service: empty or `ingress-gateway`", required=True)],
         answer=TopologyJson,
     )
     async def topology(self, request: web.Request) -> Reply:
-        """Return the upstreams and downstreams of a service."""
+        """Shows the upstreams and downstreams of a service.
+
+        From the upstreams in the registrations of proxies, with the intentions for the calls.
+        """
         name = _named(request, "service")
         kind = query_of(request).get("kind")
         if kind is None:
@@ -254,15 +222,14 @@ class UserInterface(Endpoints):
         body["FilteredByACLs"] = bool(reading.access.head())
         return reading.reply(found.index, body)
 
-    @operation(
-        "Lists the services behind a gateway, with the numbers of their instances and checks",
-        tag="internal",
+    @route(
+        "GET /v1/internal/ui/gateway-services-nodes/{name:(?s:.*)}",
         needs=BY_HANDLER,
         reads=True,
         answer=list[SummaryJson],
     )
     async def gateway_services(self, request: web.Request) -> Reply:
-        """Return the services in the gateway's configuration entry."""
+        """Lists the services behind a gateway, with the numbers of their instances and checks."""
         name = _named(request, "gateway")
         reading = ReadRequest(self._context, request)
         reading.require(Resource.SERVICE, name)
@@ -279,15 +246,14 @@ class UserInterface(Endpoints):
             found.index, await finish(gateway_json(found.value.catalog, rows, suffix))
         )
 
-    @operation(
-        "Lists the intentions of the services behind a gateway",
-        tag="internal",
+    @route(
+        "GET /v1/internal/ui/gateway-intentions/{name:(?s:.*)}",
         needs=BY_HANDLER,
         reads=True,
         answer=list[IntentionJson],
     )
     async def gateway_intentions(self, request: web.Request) -> Reply:
-        """Return the intentions for calls to any of these services."""
+        """Lists the intentions of the services behind a gateway."""
         name = _named(request, "gateway")
         reading = ReadRequest(self._context, request)
         reading.require(Resource.SERVICE, name)
@@ -310,14 +276,13 @@ class UserInterface(Endpoints):
         found = await reading.frozen_state((*mesh_reads.topics_gateway_services(), *own), index)
         return reading.reply(found.index, map(intention_json, await finish(shown(found.value))))
 
-    @operation(
-        "Queries mesh metrics: always an error, since there is no backend",
-        tag="internal",
+    @route(
+        "GET /v1/internal/ui/metrics-proxy/{path:(?s:.*)}",
         needs=BY_HANDLER,
         also={404: "Metrics proxy is not enabled"},
     )
     async def metrics(self, request: web.Request) -> Reply:
-        """Answer 404, like a Consul server without a metrics provider."""
+        """Queries mesh metrics: always an error, since there is no backend."""
         del request
         raise NotFound("Metrics proxy is not enabled")
 
