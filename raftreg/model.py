@@ -177,6 +177,8 @@ class Session(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         lock_delay_s: Seconds after an invalidation during which its locks can't be acquired.
         node_checks: Ids of the node checks that the session depends on.
         service_checks: Ids of the service checks that the session depends on.
+        owner: Accessor of the grant that has created it; "" for any other creator. Unset before
+            `levels.SESSION_OWNERS`.
     """
 
     id: str
@@ -190,6 +192,7 @@ class Session(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     service_checks: tuple[str, ...] = ()
     create_index: int = 0
     modify_index: int = 0
+    owner: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class ConfigEntry(msgspec.Struct, frozen=True, kw_only=True):

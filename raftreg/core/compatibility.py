@@ -21,9 +21,11 @@ from raftreg.core.levels import (
     OWN_IDENTITY,
     READABLE_TREES,
     ROOT_DEADLINES,
+    SESSION_OWNERS,
     SOURCE_PEERS,
 )
 from raftreg.core.mesh.connect_ca import AuthoritySet, Root
+from raftreg.model import Session
 
 _T = TypeVar("_T")
 _NESTED = (tuple, msgspec.Struct)
@@ -53,6 +55,7 @@ FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
         **dict.fromkeys(("take_mesh_ca", "is_copy", "caller", "caller_until_ms"), OWN_IDENTITY),
     },
     Root: {"trusted_until": ROOT_DEADLINES},
+    Session: {"owner": SESSION_OWNERS},
     Terms: dict.fromkeys(("replaced", "keeps_services", "keeps_policies"), NAMED_REPLACEMENTS),
 }
 #: From this level on, `at_level` changes nothing.

@@ -102,3 +102,5 @@ SOURCE_PEERS: Final = 4
 GATEWAYS: Final = 4
 #: A transaction that writes may have the verb `get-or-empty`.
 GET_OR_EMPTY: Final = 4
+#: A session names the grant that has created it.
+SESSION_OWNERS: Final = 4

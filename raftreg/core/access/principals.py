@@ -22,7 +22,7 @@ from raftreg.core.access.records import (
     hash_secret,
     row_topic,
 )
-from raftreg.core.access.rights import NOTHING_RULES, Level, Rights, Rule
+from raftreg.core.access.rights import NOTHING_RULES, Level, Resource, Rights, Rule
 from raftreg.core.access.rules import parse_rules
 from raftreg.core.access.table import AclTable
 from raftreg.core.changes import Topic
@@ -56,6 +56,7 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
         limit: For a caller in another datacenter. `rights` are within it.
         create_index: Registry index at which the token was created.
         is_dormant: The token or its parent is dormant; see `AclToken`.
+        only_own_sessions: The token is a grant, and no policy lets it write sessions.
     """
 
     accessor: str
@@ -67,6 +68,7 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
     limit: Limit | None = None
     create_index: int = 0
     is_dormant: bool = False
+    only_own_sessions: bool = False
 
     @property
     def is_anonymous(self) -> bool:
@@ -173,6 +175,14 @@ class Principals:
             topics=_topics_of(table, token),
             create_index=token.create_index,
             is_dormant=any(isinstance(row, AclToken) and row.dormant for row in rows),
+            only_own_sessions=bool(token.origin.parent) and not self._writes_sessions(table, token),
+        )
+
+    def _writes_sessions(self, table: AclTable, token: AclToken) -> bool:
+        policies = filter(None, map(table.policies.get, _policy_ids(table, token)))
+        rules = (rule for policy in policies for rule in self.rules_of(policy))
+        return any(
+            each.resource is Resource.SESSION and each.level is Level.WRITE for each in rules
         )
 
     def _rights_of(self, table: AclTable, token: AclToken) -> Rights:

@@ -24,6 +24,7 @@ from raftreg.http.reply import Reply
 from raftreg.server.expiry.early_renewals import EarlyRenewals
 from raftreg.server.expiry.renewals import BATCH_MAX, NodeRenewal, Renewal, RenewalResponse
 from raftreg.server.handlers import Context, Endpoints, read_body
+from raftreg.server.sessions.permissions import require_session
 
 PATH: Final = "/v1/internal/renew"
 MSGPACK: Final = "application/msgpack"
@@ -175,8 +176,7 @@ def _permitted(state: State, access: Authorization, body: bytes, is_msgpack: boo
         access.require(_NODE, claim.name, _WRITE)
     for session_id in renewal.sessions:
         if session := state.sessions.get(session_id):
-            told = (Resource.SESSION, session_id)  # its node may be hidden
-            access.require(Resource.SESSION, session.node, _WRITE, told)
+            require_session(access, session)
     return renewal
 
 

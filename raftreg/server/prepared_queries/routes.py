@@ -44,6 +44,7 @@ from raftreg.server.prepared_queries.json import (
     query_json,
 )
 from raftreg.server.prepared_queries.json import query_of as prepared_query_of
+from raftreg.server.sessions.permissions import require_session
 from raftreg.server.writes import REQUEST_ID_HEADER, RefusedByRules, write_head
 
 LIMIT_MAX = 1 << 31
@@ -282,8 +283,7 @@ def _require_write(
     if _has_name(query):
         access.require(Resource.QUERY, query.name, Level.WRITE, told)
     elif (session := state.sessions.get(query.session)) is not None:
-        told = told or (Resource.SESSION, session.id)
-        access.require(Resource.SESSION, session.node, Level.WRITE, told)
+        require_session(access, session, told)
 
 
 def _refuse_missing(state: State, command: QuerySet | QueryDelete) -> None:

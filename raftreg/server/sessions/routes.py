@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from raftreg.core import reads
 from raftreg.core.access.rights import Level, Resource
@@ -25,6 +26,7 @@ from raftreg.server.datacenters.protocol import FROM
 from raftreg.server.expiry.renewals import Renewal
 from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.sessions.json import SessionBody, SessionJson, session_json, session_of
+from raftreg.server.sessions.permissions import owner_of, require_session
 from raftreg.server.store import SessionQuery
 from raftreg.server.writes import write_head
 
@@ -57,7 +59,7 @@ class Sessions(Endpoints):
             # It would be bound to this server, and outlive the host of its holder.
             here = request.query["dc"]
             raise InvalidRequest(f"a session in {here} needs Node, a host of {here}, or a TTL")
-        command = SessionCreate(session=session)
+        command = SessionCreate(session=replace(session, owner=owner_of(authorization_of(request))))
         await until_registered(self._context, request, command)
         command = await as_stored(self._context.reads, command)
         outcome = await self._context.store.write(request, command)
@@ -130,8 +132,7 @@ class Sessions(Endpoints):
         def require(access: Authorization) -> None:
             session = self._context.reads.state.sessions.get(session_id)
             if session is not None:
-                told = (Resource.SESSION, session_id)
-                access.require(Resource.SESSION, session.node, Level.WRITE, told)
+                require_session(access, session)
 
         await require_by_state(self._context.reads, request, require)
 
