@@ -71,7 +71,7 @@ class NoPathToJoin(NoPath):
 
 
 class IssuerDown(Rejected):
-    """A login can't be verified now. A retry is safe; the server itself is healthy."""
+    """A healthy server can't verify a login now. Another server, or a retry, may succeed."""
 
     code = "issuer_down"
     exit_code = 6

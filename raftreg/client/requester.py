@@ -31,7 +31,7 @@ import msgspec
 from raftreg.client.access.client_file import ClientFile
 from raftreg.client.access.hidden import refuse_if_hidden
 from raftreg.client.access.remedies import token_remedy
-from raftreg.client.failures import NoPath, classify, transient
+from raftreg.client.failures import IssuerDown, NoPath, classify, transient
 from raftreg.client.http import FILTERED_HEADER, HttpTransport, Response
 from raftreg.client.options import Params, encode_params
 from raftreg.client.records import duration_text
@@ -158,6 +158,11 @@ class _Attempts:
             self._last = error  # a server's own error tells more than an unreachable server
         if error.may_have_taken_effect:
             self._indefinite = error
+
+    def end_round(self) -> None:
+        """Raise the final error if the issuer of a login is down: each server is asked once."""
+        if isinstance(self._last, IssuerDown):
+            raise self.final_error()
 
     def __enter__(self) -> None:
         pass
@@ -370,8 +375,9 @@ class Requester:
                 error = self._classify(response.status, response.body, response.headers)
                 if isinstance(error, NoPath) and attempts.is_in_doubt:
                     error = UnknownOutcome(f"{error.message}; an attempt may have taken effect")
+                may_pass = transient(error) or isinstance(error, IssuerDown)
                 if response.status not in accept or (
-                    accept is ANY_STATUS and transient(error) and not _is_json(response)
+                    accept is ANY_STATUS and may_pass and not _is_json(response)
                 ):
                     raise error
             if self.refuse_hidden:
@@ -433,6 +439,7 @@ class Requester:
                         else:
                             self._pool.succeeded(result.address)
                             return result
+                    attempts.end_round()
                     await self.pause(round_number)
         except TimeoutError as error:
             if attempts.server:
@@ -448,6 +455,8 @@ class Requester:
         """
         server = attempts.server
         attempts.fail(error)
+        if isinstance(error, IssuerDown):
+            return  # the server is healthy, but another one may reach the issuer
         if not transient(error):
             raise error
         silent = isinstance(error, DeadlineExceeded)

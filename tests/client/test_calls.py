@@ -16,6 +16,7 @@ from raftreg.client import (
     RegistryClient,
     Response,
 )
+from raftreg.client.failures import IssuerDown
 from raftreg.client.options import key_path
 from raftreg.errors import (
     ConfigurationError,
@@ -393,3 +394,17 @@ async def test_stream_that_turns_into_nonsense() -> None:
         read.set()
         with pytest.raises((ConnectionLost, BadAnswer)):
             await anext(arriving)
+
+
+@pytest.mark.parametrize("accept", [range(200, 300), ANY_STATUS], ids=["client", "agent"])
+async def test_a_login_asks_each_server_once_while_its_issuer_is_down(accept) -> None:
+    down = fails(500, "the issuer is not available", "issuer_down")
+    async with (
+        running(down) as first,
+        running(down, says({})) as second,
+        client_of(first.address, NOBODY, second.address) as client,
+    ):
+        with pytest.raises(IssuerDown):
+            await client.request("POST", "/v1/acl/login", accept=accept)
+        assert (len(first.requests), len(second.requests)) == (1, 1)
+        assert (await client.request("POST", "/v1/acl/login", accept=accept)).status == 200
