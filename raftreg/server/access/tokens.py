@@ -124,6 +124,8 @@ class Tokens(AclEndpoints):
         This response is the only one that always has the secret.
         """
         fields = await self._fields(request)
+        if fields.text("AuthMethod"):  # the token would outlast the method
+            raise InvalidRequest("AuthMethod field is disallowed outside of Login")
         accessor, secret = fields.text("AccessorID"), fields.text("SecretID")
         accessor = uuid_of(accessor, "AccessorID") if accessor else self._context.new_id()
         secret = uuid_of(secret, "SecretID") if secret else self._context.new_id()
@@ -142,6 +144,10 @@ class Tokens(AclEndpoints):
         """Creates a token with the permissions of another one."""
         fields = await self._fields(request)
         old = self._existing(request)
+        if old.origin.method:
+            raise InvalidRequest(
+                "Cannot clone a token created from an auth method: log in again, or create a token"
+            )
         secret = self._context.new_id()
         token = msgspec.structs.replace(
             old,
@@ -282,6 +288,8 @@ def _check_unchanged(fields: Fields, old: AclToken, new: AclToken) -> None:
     secret, time = fields.text("SecretID"), fields.text("ExpirationTime")
     if secret not in ("", HIDDEN) and hash_secret(secret) != old.secret_hash:
         raise InvalidRequest("Changing a tokens SecretID is not permitted")
+    if fields.text("AuthMethod").lower() not in ("", old.origin.method.lower()):
+        raise InvalidRequest(f"Cannot change AuthMethod of {old.accessor}")
     if new.local != old.local:
         raise InvalidRequest(f"cannot toggle local mode of {old.accessor}")
     if fields.duration_s("ExpirationTTL") or (time and time_ms_of(time) != old.expires_ms):

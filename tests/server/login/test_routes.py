@@ -44,6 +44,8 @@ async def test_a_token_lasts_from_login_to_logout(acl):
     assert (await acl.get("GET denials"))[0]["Description"] == "login ci: web"
     (listed,) = await acl.get("GET tokens?authmethod=ci")
     assert (await acl.get(f"PUT token/{token['AccessorID']}", listed))["SecretID"] == "<hidden>"
+    for route in ("token", f"token/{token['AccessorID']}", f"token/{token['AccessorID']}/clone"):
+        assert (await acl.ask(f"PUT {route}", {"AuthMethod": "other", "Local": True}))[0] == 400
     for other in (acl, Acl(acl.api)):
         assert (await other.ask("POST logout"))[0] == 403
     await job.get("POST logout")
