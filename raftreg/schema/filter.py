@@ -105,9 +105,13 @@ class _Parser:
 
     Args:
         text: The expression.
+
+    Attributes:
+        words: The values without quotes that were read, except numbers.
     """
 
     def __init__(self, text: str) -> None:
+        self.words: list[str] = []
         self._text = text
         self._at = 0
         self._depth = 0
@@ -234,7 +238,8 @@ class _Parser:
         path = self._selector()
         if path is None:
             raise self._wrong("no match found: a selector or a value was expected")
-        return ".".join(path)
+        self.words.append(".".join(path))
+        return self.words[-1]
 
     def _string(self) -> str:
         found = _STRING.match(self._text, self._at)
@@ -297,6 +302,14 @@ def required_value(text: str, field: str) -> str | None:
             return value
         case _:
             return None
+
+
+def unquoted_values(text: str) -> list[str]:
+    """Return the values of a valid expression that are written like the name of a field."""
+    parser = _Parser(text)
+    if text:
+        parser.parse()
+    return parser.words
 
 
 def stored_filter(text: str, fields: Struct, *, strict: bool = False) -> Predicate:

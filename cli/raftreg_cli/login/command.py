@@ -139,10 +139,10 @@ async def _dry_run(call: Call, method: str, jwt: str) -> int:
     found = (await call.client.request("POST", "/v1/acl/login/dry-run", json=body)).json()
     lines = [f"Subject: {found['Subject']}", "Claims:"]
     lines += (f"  {name} = {value}" for name, value in found["Claims"].items())
+    lines += (f"  {name} is missing: {why}" for name, why in found.get("MissingClaims", {}).items())
     lines.append("Rules:" if found["Rules"] else "Rules: none")
-    lines += (
-        f"  {rule['ID'][:8]}  {rule['Selector'] or 'always'}  ->  {rule['Result']}"
-        for rule in found["Rules"]
-    )
+    for rule in found["Rules"]:
+        lines.append(f"  {rule['ID'][:8]}  {rule['Selector'] or 'always'}  ->  {rule['Result']}")
+        lines += [f"    Warning: {rule['Warning']}"] if "Warning" in rule else []
     call.show(found, "\n".join(map(printable, lines)))
     return 0 if any(rule["Binds"] for rule in found["Rules"]) else Forbidden.exit_code

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
@@ -17,11 +18,13 @@ from raftreg_cli.access.rows import Row, fields_text, given_text
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.durations import DURATION
 from raftreg_cli.lazy import LazyGroup
-from raftreg_cli.output import columns
+from raftreg_cli.output import columns, printable
 
 _PATH: Final = "/v1/acl/auth-method"
 #: Endings of the fields of `Config` that may be given as `@FILE`.
 _FILE_FIELDS: Final = ("cacert", "pubkeys", "serviceaccountjwt")
+#: Claims with dots in their own names are URLs, or begin with a domain and a slash.
+_DOTTED: Final = re.compile(r"[^/:]+\.[^/:]+")
 #: The names of the options are the fields of the API.
 _OPTIONS: Final = (
     click.option("--description", "Description", help="Purpose of the method."),
@@ -117,7 +120,16 @@ async def delete(call: Call, name: str) -> None:
 
 
 async def _write(call: Call, path: str, body: Row) -> None:
-    _show(call, (await call.client.request("PUT", path, json=body)).json())
+    row = (await call.client.request("PUT", path, json=body)).json()
+    _show(call, row)
+    for name, claims in row["Config"].items():
+        is_mapping = name.lower().endswith("mappings") and claims
+        for claim in filter(_DOTTED.fullmatch, claims if is_mapping else ()):
+            text = (
+                f'Warning: "{claim}" in {name} is the name of one claim. A nested claim needs a '
+                f'JSON pointer, such as "/{claim.replace(".", "/")}".'
+            )
+            click.echo(printable(text), err=True)
 
 
 def _show(call: Call, row: Row) -> None:

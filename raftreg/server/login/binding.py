@@ -21,13 +21,14 @@ from raftreg.core.login.records import BindingRule
 from raftreg.core.results import quoted
 from raftreg.errors import InvalidRequest
 from raftreg.model import SERVER_SERVICE
-from raftreg.schema.filter import Predicate, compile_filter, stored_filter
+from raftreg.schema.filter import Predicate, compile_filter, stored_filter, unquoted_values
 from raftreg.schema.filter_fields import Field, Struct, Text, TextMap, Texts
 from raftreg.server.access.bodies import IDENTITY, has_variable
 from raftreg.server.login.configs import Config, JwtConfig
 
 BIND_TYPES: Final = ("service", "node", "role", "policy", "templated-policy")
 _CLAIM: Final = re.compile(r"\$\{\s*(\w+)\.([^\s{}]+)\s*\}")
+_CLAIM_NAME: Final = re.compile(r"(?:value|list|serviceaccount)\.[^.]+")
 _LINK_NAME: Final = re.compile(r"[A-Za-z0-9_/-]{1,256}\Z")
 #: Agents find the servers by that service.
 _RESERVED: Final = (SERVER_SERVICE, MANAGEMENT_NAME, READ_ONLY_NAME)
@@ -45,10 +46,12 @@ class Identity(NamedTuple):
     Attributes:
         subject: Its name at the issuer. Replicas may share it.
         claims: Its claims by group and name, as in `value.job`. Missing ones are left out.
+        payload: All claims of its JWT, if this server has verified that.
     """
 
     subject: str
     claims: dict[str, dict[str, Any]]
+    payload: dict[str, Any] = {}  # noqa: RUF012  # never changed
 
 
 class Binding(NamedTuple):
@@ -75,6 +78,8 @@ def check_rule(rule: BindingRule, config: Config) -> None:
         compile_filter(rule.selector, Struct(tuple(groups.items())))
     except InvalidRequest as error:
         raise _invalid(f"Selector is invalid: {error.message}") from None
+    if fault := misread(rule.selector):
+        raise _invalid(f"Selector {fault}; compare each claim with a fixed text in quotes")
     example = {
         group: {name: "a" for name, field in claims.fields if isinstance(field, Text)}
         for group, claims in groups.items()
@@ -84,6 +89,14 @@ def check_rule(rule: BindingRule, config: Config) -> None:
     except ValueError as error:
         field = "BindVars.Name" if rule.bind_type == "templated-policy" else "BindName"
         raise _invalid(f"invalid {field}: {error}") from None
+
+
+@memo("filters", MIB)
+def misread(selector: str) -> str:
+    """Describe how a valid selector tries to compare two claims; "" if it does not."""
+    names = [*unquoted_values(selector), *map(".".join, _CLAIM.findall(selector))]
+    name = next(filter(_CLAIM_NAME.fullmatch, names), "")
+    return name and f"takes {name} as plain text, and not as a claim"
 
 
 def _groups(config: Config) -> dict[str, _Group]:

@@ -36,6 +36,7 @@ class JwtConfig(msgspec.Struct, frozen=True, kw_only=True):
         source: The field that gives the keys, by a `url` or as `public_keys`.
         ca: CAs for the URL, in PEM format; "": those of the system.
         issuers: Accepted values of `iss`; empty: any.
+        has_bound_issuer: They were given, and don't follow from the `url`.
         values, lists: Names for binding rules, by claim or JSON pointer.
         after_start_s, before_end_s: Lifetime of a JWT without an end, and without a start.
     """
@@ -47,6 +48,7 @@ class JwtConfig(msgspec.Struct, frozen=True, kw_only=True):
     algorithms: tuple[str, ...]
     audiences: tuple[str, ...]
     issuers: tuple[str, ...]
+    has_bound_issuer: bool
     values: dict[str, str]
     lists: dict[str, str]
     after_start_s: float
@@ -96,6 +98,7 @@ def _jwt(fields: Fields) -> JwtConfig:
         algorithms=algorithms,
         audiences=fields.texts("BoundAudiences"),
         issuers=(fields.text("BoundIssuer"),) if "BoundIssuer" in fields else issuers,
+        has_bound_issuer="BoundIssuer" in fields,
         values=_mappings(fields, "ClaimMappings"),
         lists=_mappings(fields, "ListClaimMappings"),
         after_start_s=_leeway_s(fields, "ExpirationLeeway", 150.0),

@@ -17,8 +17,10 @@ from raftreg.config.certificates import client_context
 from raftreg.decoding import JsonDecoder
 from raftreg.server.login.proxies import Proxies
 
-#: Below the 5 s after which clients and agents leave a server, so that they learn the cause.
+#: Limit of each request, and of a login's wait. Below the 5 s after which clients and agents leave
+#: a server, so that they learn the cause.
 FETCH_S: Final = 4.0
+REDIRECTS_MAX: Final = 3
 RESPONSE_BYTES_MAX: Final = 1024 * 1024
 #: Logins that wait for one issuer. Each holds a connection of its agent.
 WAITING_MAX: Final = 256
@@ -90,27 +92,27 @@ class IssuerClient:
 
     def error(self) -> IssuerDown:
         """Return the error of a login that can't be verified now."""
-        return Unavailable(self._cause or f"{self._waiting} logins wait for it", self.failure)
-
-    @contextmanager
-    def waiting(self) -> Iterator[None]:
-        """Count a waiting login. Raises `IssuerDown` above the limit: one, after a failure."""
-        if self._waiting >= (1 if self.failure else WAITING_MAX):
-            raise self.error()
-        self._waiting += 1
-        try:
-            yield
-        finally:
-            self._waiting -= 1
+        return Unavailable(self._cause, self.failure)
 
     @asynccontextmanager
-    async def exchange(self) -> AsyncIterator[None]:
-        """Limit the time of some requests. Each failure in the block raises `IssuerDown`."""
+    async def waiting(self) -> AsyncIterator[None]:
+        """Limit the wait of a login. Raises `TimeoutError`, or `IssuerDown` if too many wait."""
+        if self._waiting >= WAITING_MAX:
+            raise Unavailable(f"{self._waiting} logins wait for it")
+        self._waiting += 1
         try:
             async with asyncio.timeout(FETCH_S):
                 yield
+        finally:
+            self._waiting -= 1
+
+    @contextmanager
+    def exchange(self) -> Iterator[None]:
+        """Record the result of some requests. Each failure in the block raises `IssuerDown`."""
+        try:
+            yield
         except (aiohttp.ClientError, OSError, ValueError, msgspec.DecodeError) as error:
-            self.failure = self._cause = _cause(error) + self._route
+            self.failure = self._cause = cause_of(error) + self._route
             if (details := str(getattr(error, "os_error", "") or error)[:256]) not in self._cause:
                 self.failure += f": {details}"
             raise self.error() from None
@@ -136,22 +138,22 @@ class IssuerClient:
         json: object = None,
         headers: Mapping[str, str] | None = None,
     ) -> _T:
-        """Return the JSON of a response, within `exchange`. A redirect is an error."""
-        tls = await self.tls() if url.lower().startswith("https:") else True
-        options = self._routed(URL(url), headers or {})
-        sent = self._session().request(
-            method, url, json=json, ssl=tls, allow_redirects=False, **options
-        )
-        async with sent as response:
-            if response.status not in (200, 201):
-                error = Missing if response.status == 404 else Unusable
-                raise error(f"status {response.status} for {method} {response.url.path}")
-            body = bytearray()
-            async for chunk in response.content.iter_any():
-                body += chunk
-                if len(body) > RESPONSE_BYTES_MAX:
-                    raise Unusable(f"its response is larger than {RESPONSE_BYTES_MAX} bytes")
-        return JsonDecoder[_T](kind).decode(body)
+        """Return the JSON of a response, within `exchange`.
+
+        A request without `headers`, and so without credentials, follows redirects within its host.
+        """
+        target = URL(url)
+        for _ in range(1 + REDIRECTS_MAX):
+            tls = await self.tls() if target.scheme == "https" else True
+            options = self._routed(target, headers or {})
+            sent = self._session().request(
+                method, target, json=json, ssl=tls, allow_redirects=False, **options
+            )
+            async with asyncio.timeout(FETCH_S), sent as response:
+                if headers or response.status not in (301, 302, 303, 307, 308):
+                    return JsonDecoder[_T](kind).decode(await _body(response))
+                target = _redirected(target, response.headers.get("Location", ""))
+        raise Unusable(f"it redirects more than {REDIRECTS_MAX} times")
 
     def _routed(self, url: URL, headers: Mapping[str, str]) -> dict[str, Any]:
         """Return aiohttp's options for the proxy and the headers, and note the route for errors."""
@@ -166,7 +168,28 @@ class IssuerClient:
         return {"proxy": proxy.url, "headers": {**headers, **proxy.headers}}
 
 
-def _cause(error: Exception) -> str:
+async def _body(response: aiohttp.ClientResponse) -> bytearray:
+    """Read a response. Raises `Unusable` for an error status, or if it is too large."""
+    if response.status not in (200, 201):
+        error = Missing if response.status == 404 else Unusable
+        raise error(f"status {response.status} for {response.method} {response.url.path}")
+    body = bytearray()
+    async for chunk in response.content.iter_any():
+        body += chunk
+        if len(body) > RESPONSE_BYTES_MAX:
+            raise Unusable(f"its response is larger than {RESPONSE_BYTES_MAX} bytes")
+    return body
+
+
+def _redirected(url: URL, location: str) -> URL:
+    """Return the target of a redirect. Raises `Unusable` if it leaves the host, or TLS."""
+    target = url.join(URL(location))
+    if target.host != url.host or target.scheme not in (url.scheme, "https"):
+        raise Unusable(f"it redirects to {target.origin()}: another host, or no HTTPS")
+    return target
+
+
+def cause_of(error: Exception) -> str:
     """Describe a failure for callers without a token."""
     if isinstance(error, Unusable):
         return str(error)[:256]

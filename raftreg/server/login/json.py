@@ -6,7 +6,7 @@ See https://developer.hashicorp.com/consul/api-docs/acl/auth-methods and …/acl
 from __future__ import annotations
 
 import re
-from typing import Any, Final, TypedDict
+from typing import Any, Final, NotRequired, TypedDict
 
 import msgspec
 
@@ -65,19 +65,24 @@ class LoginBody(TypedDict, total=False):
 
 
 class RuleResultJson(TypedDict):
-    """The right that a rule `Binds`, or why it binds none."""
+    """The right that a rule `Binds`, or why it binds none. `Warning` names a fault of the rule."""
 
     ID: str
     Selector: str
     Binds: bool
     Result: str
+    Warning: NotRequired[str]
 
 
 class DryRunJson(TypedDict):
-    """The claims of a JWT by their names in binding rules, and the result of each rule."""
+    """The claims of a JWT by their names in binding rules, and the result of each rule.
+
+    `MissingClaims` says why the other mapped claims have no value.
+    """
 
     Subject: str
     Claims: dict[str, str | list[str]]
+    MissingClaims: dict[str, str]
     Rules: list[RuleResultJson]
 
 

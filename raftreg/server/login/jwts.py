@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -22,6 +23,7 @@ from raftreg.server.login.binding import Identity
 from raftreg.server.login.configs import ITEMS_MAX, JwtConfig
 
 JWT_BYTES_MAX: Final = 16 * 1024
+_SHOWN_CHARS_MAX: Final = 180
 _RSA_BITS: Final = range(2048, 8193)
 _FORM: Final = re.compile(r"[\w-]+\.[\w-]+\.[\w-]*", re.ASCII)
 #: The times are compared with the server's clock here. The other two may be of any type.
@@ -31,10 +33,18 @@ Claims = dict[str, Any]
 
 
 class BadJwt(Forbidden):
-    """A JWT is refused. The cause completes a sentence that begins with "the JWT"."""
+    """A JWT is refused. The cause completes a sentence that begins with "the JWT".
 
-    def __init__(self, cause: str) -> None:
+    Everybody may read `cause`, but not `details`.
+    """
+
+    def __init__(self, cause: str, details: str = "") -> None:
         super().__init__(f"Permission denied: the JWT {cause}")
+        self._in_full = f"{cause}: {details}" if details else cause
+
+    def in_full(self) -> BadJwt:
+        """Return the error with its details, for the log and for operators."""
+        return BadJwt(self._in_full)
 
 
 class Key(NamedTuple):
@@ -98,8 +108,9 @@ def key_id(text: str, config: JwtConfig) -> str:
     if "crit" in header:  # RFC 7515, 4.1.11: no extension is supported. Older PyJWT ignores it.
         raise BadJwt("is malformed: its header is invalid")
     if (algorithm := header.get("alg")) not in config.algorithms:
-        shown = quoted((_text(algorithm) or "")[:16])
-        raise BadJwt(f"has the algorithm {shown}, which is not in JWTSupportedAlgs")
+        name = quoted((_text(algorithm) or "")[:16])
+        cause = f"has the algorithm {name}, which is not in JWTSupportedAlgs"
+        raise BadJwt(cause, f"expected {shown(config.algorithms)}")
     return str(header.get("kid") or "")
 
 
@@ -123,18 +134,30 @@ def signed_claims(text: str, kid: str, keys: Sequence[Key], config: JwtConfig) -
         except (jwt.InvalidSignatureError, jwt.InvalidKeyError, TypeError):
             continue  # another key, or one of another type
         except (jwt.PyJWTError, RecursionError) as error:
-            raise BadJwt(_cause(error)) from None
+            raise _refusal(error, text, config) from None
         return claims
     return None
 
 
-def _cause(error: Exception) -> str:
+def _refusal(error: Exception, text: str, config: JwtConfig) -> BadJwt:
+    """Return the error for a JWT with a right signature and wrong claims."""
     jwt, missing = _pyjwt(), getattr(error, "claim", "")
+
+    def differs(cause: str, claim: str, expected: Sequence[str]) -> BadJwt:
+        found = jwt.decode(text, options={"verify_signature": False}).get(claim)
+        return BadJwt(cause, f"expected {shown(expected)}, found {shown(found)}")
+
     if isinstance(error, jwt.InvalidAudienceError) or missing == "aud":
-        return "has no audience (aud) that is in BoundAudiences"
+        return differs("has no audience (aud) that is in BoundAudiences", "aud", config.audiences)
     if isinstance(error, jwt.InvalidIssuerError) or missing == "iss":
-        return "is not from the issuer (iss) of this auth method"
-    return "is malformed: its claims are invalid"
+        return differs("is not from the issuer (iss) of this auth method", "iss", config.issuers)
+    return BadJwt("is malformed: its claims are invalid")
+
+
+def shown(value: object) -> str:
+    """Return a short form of a JSON value, for messages."""
+    text = json.dumps(value)
+    return text if len(text) <= _SHOWN_CHARS_MAX else f"{text[:_SHOWN_CHARS_MAX]}…"
 
 
 def identity_of(claims: Claims, config: JwtConfig, now_s: float) -> Identity:
@@ -143,7 +166,39 @@ def identity_of(claims: Claims, config: JwtConfig, now_s: float) -> Identity:
     values = {name: _text(_claim(claims, path)) for path, name in config.values.items()}
     lists = {name: _texts(_claim(claims, path)) for path, name in config.lists.items()}
     mapped = {"value": _present(values), "list": _present(lists)}
-    return Identity(_text(claims.get("sub")) or "", mapped)
+    return Identity(_text(claims.get("sub")) or "", mapped, claims)
+
+
+def missing_claims(identity: Identity, config: JwtConfig) -> dict[str, str]:
+    """Return why each mapped claim without a value has none, by its name in binding rules."""
+    return {
+        f"{group}.{name}": _why_missing(identity.payload, path, group)
+        for group, paths in (("value", config.values), ("list", config.lists))
+        for path, name in paths.items()
+        if name not in identity.claims[group]
+    }
+
+
+def _why_missing(claims: Claims, path: str, group: str) -> str:
+    if (found := _claim(claims, path)) is None:
+        meant = _pointer(claims, path.removeprefix("/"))
+        advice = f"; map {quoted(meant)}" if meant and meant != path else ""
+        return f"the JWT has no claim {quoted(path)}{advice}"
+    if group == "value" and isinstance(found, list):
+        return f"the claim {quoted(path)} is a list; use ListClaimMappings"
+    return f"the claim {quoted(path)} has an object; map a JSON pointer to a text in it"
+
+
+def _pointer(claims: object, path: str) -> str:
+    """Return the JSON pointer for names with dots or slashes between them; "" if there is none."""
+    for name, inner in claims.items() if isinstance(claims, dict) else ():
+        step = "/" + name.replace("~", "~0").replace("/", "~1")
+        if name == path:
+            return step
+        is_inside = path.startswith((f"{name}.", f"{name}/"))
+        if is_inside and (rest := _pointer(inner, path[len(name) + 1 :])):
+            return step + rest
+    return ""
 
 
 def _check_times(claims: Claims, config: JwtConfig, now_s: float) -> None:

@@ -14,15 +14,16 @@ import structlog
 from raftreg.background import logged_errors
 from raftreg.client.failures import IssuerDown
 from raftreg.clock import Clock
+from raftreg.core.results import quoted
 from raftreg.errors import InvalidRequest
 from raftreg.server.login import jwts
 from raftreg.server.login.binding import Identity
 from raftreg.server.login.configs import JwtConfig
-from raftreg.server.login.issuer_client import IssuerClient, Outage, Unusable
+from raftreg.server.login.issuer_client import IssuerClient, Outage, Unavailable, Unusable, cause_of
 
 REFRESH_S: Final = 600.0
-#: Least time between two fetches that logins cause.
-REFETCH_S: Final = 5.0
+#: Least time between two fetches that logins cause. A login's wait includes it.
+REFETCH_S: Final = 2.0
 #: Time for which keys count while their issuer is down.
 KEPT_S: Final = 86_400.0
 
@@ -33,6 +34,7 @@ _log = structlog.get_logger("raftreg.server.login")
 
 class _Discovery(msgspec.Struct):
     jwks_uri: str
+    issuer: Any = ""
 
 
 class _Keys(msgspec.Struct):
@@ -51,22 +53,30 @@ class KeySet:
         self._client = client
         self._clock = clock
         self._keys: list[jwts.Key] = []
-        self._fetched_s = self._asked_s = -math.inf
+        #: Kept until the next regular or failed fetch, so that a login waits for one request.
+        self._discovery: _Discovery | None = None
+        self._fetched_s = self._refreshed_s = self._asked_s = -math.inf
         #: Ids of the keys for which logins have asked at `_asked_s`.
         self._asked_for: set[str] = set()
         self._fetch: asyncio.Task[None] | None = None
 
     async def check(self) -> None:
-        """Load the keys of a new configuration. Raises `InvalidRequest` if there are none."""
-        try:
+        """Load the keys of a new configuration. Raises `InvalidRequest` if no JWT could pass."""
+        with suppress(IssuerDown):
             await self._load()
-        except IssuerDown:  # Nomad looks for "error checking JWKSURL"
-            text = f"error checking {self._config.source}: {self._client.failure}"
-            raise InvalidRequest(f"Invalid Auth Method: {text}") from None
+        config, fault = self._config, self._client.failure
+        named = self._discovery and self._discovery.issuer
+        if named and not config.has_bound_issuer and named not in config.issuers:
+            fault = (  # OpenID Connect Discovery 1.0, section 4.3
+                f"its document names the issuer {quoted(str(named))}, not {quoted(config.url)}; "
+                "use that URL, or set it as BoundIssuer"
+            )
+        if fault:  # Nomad looks for "error checking JWKSURL"
+            raise InvalidRequest(f"Invalid Auth Method: error checking {config.source}: {fault}")
 
     def refresh(self) -> None:
         """Start a fetch if the keys are old, or if the last one has failed."""
-        if self._client.failure or self._clock.monotonic() - self._fetched_s >= REFRESH_S:
+        if self._client.failure or self._clock.monotonic() - self._refreshed_s >= REFRESH_S:
             self._fetching(0.0)
 
     def outage(self) -> Outage:
@@ -76,7 +86,7 @@ class KeySet:
         return Outage(self._config.url, client.failure, client.has_refused or not has_keys)
 
     async def identify(self, jwt: str) -> Identity:
-        """Verify a JWT. Only a JWT with an unknown key waits for the issuer.
+        """Verify a JWT. Only a JWT that no known key has signed waits for the issuer.
 
         Raises:
             BadJwt: The JWT is refused.
@@ -87,26 +97,28 @@ class KeySet:
             self._keys = []
         kid = jwts.key_id(jwt, config)
         claims = jwts.signed_claims(jwt, kid, self._keys, config)
-        if claims is None and self._may_lack(kid):
+        if claims is None and (config.url or not self._keys):  # a new key may have an old kid
             await self._ask_for(kid)
             claims = jwts.signed_claims(jwt, kid, self._keys, config)
         if claims is None:
-            raise jwts.BadJwt("has no valid signature by a key of this auth method")
+            known = [key.id for key in self._keys]
+            details = f"expected a kid of {jwts.shown(known)}, found {jwts.shown(kid)}"
+            is_known = not kid or kid in known or "" in known
+            cause = "has no valid signature by a key of this auth method"
+            raise jwts.BadJwt(cause, "" if is_known else details)
         return jwts.identity_of(claims, config, self._clock.wall())
-
-    def _may_lack(self, kid: str) -> bool:
-        """Return whether a fetch could bring the key of a JWT with this `kid`."""
-        if not self._config.url:
-            return not self._keys
-        return not kid or all(key.id != kid for key in self._keys)
 
     async def _ask_for(self, kid: str) -> None:
         """Wait for the next fetch, unless a recent one has failed or has lacked this key."""
         client, now = self._client, self._clock.monotonic
         pause_s = max(self._asked_s + REFETCH_S - now(), 0.0)
         if not (pause_s and (client.failure or kid in self._asked_for)):
-            with client.waiting():
-                await asyncio.wait([self._fetching(pause_s, is_asked=True)])
+            try:
+                async with client.waiting():
+                    await asyncio.wait([self._fetching(pause_s, is_asked=True)])
+            except TimeoutError as error:
+                client.has_refused = True
+                raise Unavailable(cause_of(error), client.failure) from None
             self._asked_for.add(kid)
         if client.failure:
             client.has_refused = True
@@ -119,7 +131,7 @@ class KeySet:
             await asyncio.sleep(pause_s)
             before = self._client.failure
             with logged_errors("keys of an auth method"), suppress(IssuerDown):
-                await self._load()
+                await self._load(self._discovery if is_asked and not before else None)
             if self._client.failure not in ("", before):
                 _log.warning("keys_not_fetched", method=self._name, reason=self._client.failure)
             self._asked_for.clear()
@@ -130,17 +142,20 @@ class KeySet:
             self._fetch = self._spawn(fetch())
         return self._fetch
 
-    async def _load(self) -> None:
+    async def _load(self, known: _Discovery | None = None) -> None:
         """Replace the keys. After an error or an empty response the known ones stay."""
-        async with self._client.exchange():
+        with self._client.exchange():
             if self._config.url:
-                found = await self._client.request("GET", await self._url(), _Keys)
+                url = known.jwks_uri if known else await self._url()
+                found = await self._client.request("GET", url, _Keys)
                 keys = await asyncio.to_thread(jwts.keys_of_set, found.keys)
             else:
                 keys = [jwts.key_of_pem(each) for each in self._config.public_keys]
             if not keys:
                 raise Unusable("it has no usable public key")
         self._keys, self._fetched_s = keys, self._clock.monotonic()
+        if known is None:
+            self._refreshed_s = self._fetched_s
 
     async def _url(self) -> str:
         """Return the URL of the keys; see OpenID Connect Discovery 1.0, section 4."""
@@ -148,7 +163,8 @@ class KeySet:
         if self._config.source != "OIDCDiscoveryURL":
             return url
         document = f"{url.rstrip('/')}/.well-known/openid-configuration"
-        found = (await self._client.request("GET", document, _Discovery)).jwks_uri
-        if not found.startswith(("https:", url[:5])):
+        found = await self._client.request("GET", document, _Discovery)
+        if not found.jwks_uri.startswith(("https:", url[:5])):
             raise Unusable("its jwks_uri does not use HTTPS")
-        return found
+        self._discovery = found
+        return found.jwks_uri

@@ -1,4 +1,4 @@
-"""Problems of auth methods: the JWTs and CAs in their configurations expire. Pure."""
+"""Problems of auth methods: JWTs and CAs that expire, and selectors that mislead. Pure."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from raftreg.decoding import JsonDecoder
 from raftreg.errors import InvalidRequest
 from raftreg.problems import Found, Problem
 from raftreg.problems.thresholds import expiry
+from raftreg.server.login.binding import misread
 from raftreg.server.login.configs import REVIEWER, KubernetesConfig, config_of
 from raftreg.server.problems.rule import Moment
 
@@ -36,6 +37,25 @@ def expiring_methods(now: Moment) -> Found:
             f"`sudo raftreg acl auth-method read {shlex.quote(method.name)}` shows the rest.",
             warning=end.is_ahead,
             subject=f"auth-method {method.name}",
+            reads=(("acl", ""),),
+        )
+
+
+def misread_selectors(now: Moment) -> Found:
+    """Find the binding rules that try to compare two claims. Version 0.4 has accepted them."""
+    for rule in list(now.state.logins.rules.values()):
+        if not (fault := misread(rule.selector)):
+            yield None
+            continue
+        yield Problem(
+            "selector_misread",
+            f"A binding rule of the auth method {rule.method} may give its right to the wrong "
+            f"logins: its selector {fault}.",
+            f"Compare each claim with a fixed text: `sudo raftreg acl binding-rule update "
+            f"{rule.id} --selector …`. Then check `sudo raftreg acl token list --method "
+            f"{shlex.quote(rule.method)}`.",
+            subject=f"auth-method {rule.method}",
+            part=rule.id,
             reads=(("acl", ""),),
         )
 

@@ -16,7 +16,14 @@ from raftreg.core.access.commands import AclTokenDelete
 from raftreg.core.access.records import AclToken, Origin, hash_secret
 from raftreg.core.login.records import AuthMethod, BindingRule, Login
 from raftreg.core.results import quoted
-from raftreg.errors import ACL_NOT_FOUND, Conflict, Forbidden, NotProposed, RaftregError
+from raftreg.errors import (
+    ACL_NOT_FOUND,
+    Conflict,
+    Forbidden,
+    InvalidRequest,
+    NotProposed,
+    RaftregError,
+)
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, PermissionDenied, authorization_of
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_origin import address_of
@@ -32,11 +39,12 @@ from raftreg.server.access.recent_counts import RecentCounts
 from raftreg.server.access.recent_secrets import RecentSecrets
 from raftreg.server.handlers import Context, read_body
 from raftreg.server.history.actors import actor_of
-from raftreg.server.login.binding import Binding, Identity, bind, rights_of
+from raftreg.server.login.binding import Binding, Identity, bind, check_rule, rights_of
+from raftreg.server.login.configs import Config, JwtConfig, config_of
 from raftreg.server.login.issuer_client import Unavailable
 from raftreg.server.login.issuers import Issuers
-from raftreg.server.login.json import DryRunJson, LoginBody, description_of
-from raftreg.server.login.jwts import JWT_BYTES_MAX, check_form
+from raftreg.server.login.json import DryRunJson, LoginBody, RuleResultJson, description_of
+from raftreg.server.login.jwts import JWT_BYTES_MAX, BadJwt, check_form, missing_claims
 from raftreg.server.writes import REQUEST_ID_HEADER, parse_request_id, write_head
 
 #: Logins with one JWT, in a minute at one server.
@@ -51,6 +59,9 @@ _ERRORS: Final = {
     413: "the JWT or `Meta` is too long",
     429: "too many tokens, or too many logins with this JWT",
 }
+
+#: Errors with details that callers without a token don't get.
+_DETAILED: Final = (BadJwt, Unavailable)
 
 _log = structlog.get_logger("raftreg.server.login")
 
@@ -117,7 +128,7 @@ class Logins(AclEndpoints):
             return await self._login(request)
         except RaftregError as error:
             if self._refusals.add(request.remote or ""):
-                reason = (error.in_full() if isinstance(error, Unavailable) else error).message
+                reason = (error.in_full() if isinstance(error, _DETAILED) else error).message
                 _log.warning("login_refused", client=address_of(request)[:64], reason=reason)
             raise
 
@@ -211,22 +222,17 @@ class Logins(AclEndpoints):
     async def dry_run(self, request: web.Request) -> Reply:
         """Shows the claims of a JWT and the result of each binding rule."""
         try:
-            _, identity, rules, bindings = await self._decide(await _body(request))
-        except Unavailable as error:
+            method, identity, rules, bindings = await self._decide(await _body(request))
+        except _DETAILED as error:
             raise error.in_full() from None
-        groups = identity.claims.items()
+        groups, config = identity.claims.items(), config_of(method)
+        results = (_result(*pair, config) for pair in zip(rules, bindings, strict=True))
+        missing = missing_claims(identity, config) if isinstance(config, JwtConfig) else {}
         shown: DryRunJson = {
             "Subject": identity.subject,
             "Claims": {f"{group}.{k}": v for group, claims in groups for k, v in claims.items()},
-            "Rules": [
-                {
-                    "ID": rule.id,
-                    "Selector": rule.selector,
-                    "Binds": binding.right is not None,
-                    "Result": binding.text or "no match",
-                }
-                for rule, binding in zip(rules, bindings, strict=True)
-            ],
+            "MissingClaims": missing,
+            "Rules": await slices.finish(slices.listed(results)),
         }
         return Reply(json.dumps(shown))
 
@@ -243,6 +249,21 @@ class Logins(AclEndpoints):
         command = AclTokenDelete(accessors=(caller.accessor,))
         outcome = await context.writes.propose(command, actor_of(request))
         return Reply(TRUE, head=write_head(outcome))
+
+
+def _result(rule: BindingRule, binding: Binding, config: Config) -> RuleResultJson:
+    """Return the result of a rule, with a warning if the rule would be refused today."""
+    shown: RuleResultJson = {
+        "ID": rule.id,
+        "Selector": rule.selector,
+        "Binds": binding.right is not None,
+        "Result": binding.text or "no match",
+    }
+    try:
+        check_rule(rule, config)
+    except InvalidRequest as error:
+        shown["Warning"] = error.message
+    return shown
 
 
 async def _body(request: web.Request) -> Fields:

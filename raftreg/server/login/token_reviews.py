@@ -19,6 +19,8 @@ from raftreg.server.login.jwts import BadJwt
 from raftreg.server.login.key_sets import Spawn
 
 REVIEWS_MAX: Final = 16
+#: A review without success keeps its place this much longer. This limits the rate of forged JWTs.
+REFUSED_S: Final = 0.1
 _API: Final = "authentication.k8s.io/v1"
 _ACCOUNT: Final = re.compile(r"system:serviceaccount:([a-z0-9-]+):([a-z0-9][a-z0-9.-]*)")
 _NAME_ANNOTATION: Final = "consul.hashicorp.com/service-name"
@@ -71,9 +73,8 @@ class TokenReviews:
             self._spawn(self._probe())
 
     async def _probe(self) -> None:
-        with logged_errors("review of a token"), suppress(IssuerDown):
-            async with self._client.exchange():
-                await self._review(self._reviewer)
+        with logged_errors("review of a token"), suppress(IssuerDown), self._client.exchange():
+            await self._review(self._reviewer)
 
     def outage(self) -> Outage:
         """Return the state of the API server."""
@@ -81,9 +82,15 @@ class TokenReviews:
 
     async def identify(self, jwt: str) -> Identity:
         """Return the service account of a JWT. Raises `BadJwt` or `IssuerDown`."""
-        with self._client.waiting():
-            async with self._client.exchange(), self._running:
-                found = await self._review(jwt)
+        found: Identity | str = ""
+        with self._client.exchange():
+            async with self._client.waiting():
+                await self._running.acquire()
+                try:
+                    found = await self._review(jwt)
+                finally:
+                    pause_s = REFUSED_S if isinstance(found, str) else 0.0
+                    asyncio.get_running_loop().call_later(pause_s, self._running.release)
         if isinstance(found, str):
             raise BadJwt(f"is refused by Kubernetes: {found.replace(jwt, '')[:256]}")
         return found

@@ -57,6 +57,15 @@ async def test_methods_and_rules_are_changed_and_deleted(shell):
         assert [(await acl(line)).code for _ in range(2)] == [0, 4]
 
 
+async def test_a_nested_claim_with_dots_is_explained(shell, tmp_path):
+    config = issuer().method(ClaimMappings={"a.b.c": "job", "k8s.io/pod": "pod"})["Config"]
+    ran = await shell.run("acl", "auth-method", "update", "ci", "--config", json.dumps(config))
+    assert (ran.code, ran.err.count("Warning"), '"/a/b/c"' in ran.err) == (0, 1, True)
+    (tmp_path / "jwt").write_text(issuer().sign(a={"b": {"c": "web"}}))
+    shown = (await shell.run(*LOGIN, "--dry-run")).out
+    assert 'value.job is missing: the JWT has no claim "a.b.c"; map "/a/b/c"' in shown
+
+
 async def test_a_token_goes_into_a_private_file(shell, tmp_path):
     assert (await shell.run(*LOGIN, "--token-sink-file=none/token")).code == 2
     shown = await shell.row(*LOGIN, "--token-sink-file=token", "--meta=run=1")

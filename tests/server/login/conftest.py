@@ -23,15 +23,18 @@ class Platform:
 
     def __init__(self):
         self.pages = {"/keys": {"keys": [issuer().jwk]}}
-        self.requests = 0
+        self.requests = self.delay_s = 0
         self.answers = asyncio.Event()
         self.answers.set()
 
     async def handle(self, request):
         self.requests += 1
         await self.answers.wait()
+        await asyncio.sleep(self.delay_s)
         page = self.pages.get(request.path, web.Response(status=404))
-        return page if isinstance(page, web.Response) else web.json_response(page)
+        if isinstance(page, web.Response):  # it can be sent only once
+            return web.Response(status=page.status, body=page.body, headers=page.headers)
+        return web.json_response(page)
 
 
 @pytest.fixture

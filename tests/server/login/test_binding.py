@@ -3,6 +3,9 @@
 import pytest
 
 from bench.issuer import RULE
+from raftreg.core.login.records import BindingRule
+from raftreg.server.login.problems import misread_selectors
+from raftreg.server.problems.rule import Moment
 from tests.server.login.conftest import log_in, set_up, signed
 
 CONFIG = {
@@ -15,6 +18,7 @@ SELECTORS = {
     '"ref" not in value and "job" in value': True,
     '"ops" in list.groups': True,
     'value.ref == "x" or value.job == "web"': True,
+    'value.job != "value.ref" and value.job != list.example.com': True,
     'value.ref != "x"': False,
     'value.ref == ""': False,
     'not value.ref == "x"': False,
@@ -62,6 +66,10 @@ async def test_a_rule_that_can_never_bind_is_refused(acl):
     for wrong in (
         {"Selector": "value.jbo == a"},
         {"Selector": "value.job =="},
+        {"Selector": "value.job != value.ref"},
+        {"Selector": 'value.job != value["ref"]'},
+        {"Selector": "value.job not in list.groups"},
+        {"Selector": 'value.job matches "^${value.ref}-"'},
         {"BindName": "${value.jbo}"},
         {"BindName": "${list.groups}"},
         {"BindName": "${lower(value.job)}"},
@@ -73,3 +81,36 @@ async def test_a_rule_that_can_never_bind_is_refused(acl):
     ):
         assert (await acl.ask(f"PUT binding-rule/{rule['ID']}", rule | wrong))[0] == 400, wrong
     assert await acl.get("GET binding-rules?authmethod=ci") == [rule]
+
+
+async def test_a_stored_rule_that_compares_two_claims_is_reported(acl):
+    rule, state = await set_up(acl, **CONFIG), acl.api.machine.state
+    assert not any(misread_selectors(Moment(state, 0)))
+    selector = "value.job != value.ref"
+    state.logins.put_rule(
+        BindingRule(id=rule["ID"], method="ci", bind_type="node", bind_name="a", selector=selector)
+    )
+    (found,) = misread_selectors(Moment(state, 0))
+    assert (found.warning, rule["ID"] in found.remedy) == (False, True)
+    login = {"AuthMethod": "ci", "BearerToken": signed(ref="main")}
+    (shown,) = (await acl.get("POST login/dry-run", login))["Rules"]
+    assert (shown["Binds"], "value.ref as plain text" in shown["Warning"]) == (True, True)
+
+
+async def test_a_dry_run_says_what_was_expected_and_found(acl):
+    paths = {"a.b.c": "dots", "k8s.io/pod": "slash", "groups": "many", "none": "none", "job": "job"}
+    await set_up(acl, ClaimMappings=paths)
+
+    async def dry_run(*by, **claims):
+        body = {"AuthMethod": "ci", "BearerToken": signed(*by, **claims)}
+        return (await acl.ask("POST login/dry-run", body))[1]
+
+    shown = await dry_run(a={"b": {"c": 1}}, groups=["x"], **{"k8s.io": {"pod": "p"}})
+    assert shown["MissingClaims"] == {
+        "value.dots": 'the JWT has no claim "a.b.c"; map "/a/b/c"',
+        "value.slash": 'the JWT has no claim "k8s.io/pod"; map "/k8s.io/pod"',
+        "value.many": 'the claim "groups" is a list; use ListClaimMappings',
+        "value.none": 'the JWT has no claim "none"',
+    }
+    assert (await dry_run(aud=["a", "b"])).endswith('expected ["raftreg"], found ["a", "b"]')
+    assert (await dry_run(aud=None)).endswith('expected ["raftreg"], found null')

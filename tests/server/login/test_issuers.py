@@ -9,13 +9,14 @@ from aiohttp import web
 from bench.issuer import RULE
 from raftreg.server.login import issuer_client, key_sets
 from raftreg.server.login.problems import expiring_methods
-from raftreg.server.login.token_reviews import REVIEWS_MAX
+from raftreg.server.login.token_reviews import REFUSED_S, REVIEWS_MAX
 from raftreg.server.problems.rule import Moment
 from tests.server.access.test_routes import Acl
 from tests.server.login.conftest import issuer, log_in, set_up, signed
 from tests.support.waiting import eventually
 
 REVIEWS = "/apis/authentication.k8s.io/v1/tokenreviews"
+DISCOVERY = "/.well-known/openid-configuration"
 ACCOUNT = {"username": "system:serviceaccount:shop:web"}
 
 
@@ -32,6 +33,53 @@ async def test_a_new_key_works_at_once_and_an_unknown_one_is_fetched_once(rule, 
     for _ in range(5):
         assert "signature" in (await log_in(acl))[1]
     assert platform.requests == 3
+
+
+async def test_a_key_is_replaced_under_its_id_and_wrong_signatures_fetch_once(rule, platform, acl):
+    kid = {"kid": issuer().jwk["kid"]}
+    platform.pages["/keys"] = {"keys": [issuer("next").jwk | kid]}
+    claims = {"aud": "raftreg", "job": "web", "iat": 1, "exp": 2**40}
+    assert (await log_in(acl, jwt.encode(claims, issuer("next").key, "RS256", kid)))[0] == 200
+    for requests in (2, 3):
+        assert {status for status, _ in await burst(acl)} == {403}
+        assert platform.requests == requests
+        acl.api.advance(key_sets.REFETCH_S)
+
+
+def burst(acl, by=""):
+    return asyncio.gather(*(log_in(acl, signed(by)) for _ in range(10)))
+
+
+async def test_a_failed_fetch_refuses_no_later_burst(rule, platform, acl):
+    platform.pages.clear()
+    assert (await log_in(acl, signed("next")))[0] == 500
+    platform.pages["/keys"] = {"keys": [issuer("next").jwk]}
+    acl.api.advance(key_sets.REFETCH_S)
+    assert {status for status, _ in await burst(acl, "next")} == {200}
+    assert platform.requests == 3
+
+
+async def test_redirects_are_followed_within_the_host(platform, acl):
+    for path, target in (("/old", "/keys"), ("/away", "http://localhost:1/keys")):
+        platform.pages[path] = web.Response(status=301, headers={"Location": target})
+    await set_up(acl, JWKSURL=f"{platform.url}/old")
+    assert (await log_in(acl))[0] == 200
+    _, said = await acl.ask("PUT auth-method", issuer().method(JWKSURL=f"{platform.url}/away"))
+    assert "redirects to http://localhost:1" in said
+
+
+async def test_each_request_to_a_slow_issuer_has_its_own_time(
+    virtual_time, platform, acl, monkeypatch
+):
+    monkeypatch.setattr(issuer_client, "FETCH_S", 4.0)
+    platform.delay_s = 2.2
+    platform.pages[DISCOVERY] = {"jwks_uri": f"{platform.url}/keys"}
+    await set_up(acl, OIDCDiscoveryURL=platform.url)
+    platform.pages["/keys"] = {"keys": [issuer("next").jwk]}
+    good = signed("next", iss=platform.url)
+    assert (await log_in(acl, good))[0] == 200
+    acl.api.server._issuers._verifiers.clear()  # as after a restart
+    assert [(await log_in(acl, good))[0] for _ in range(2)] == [500, 200]
 
 
 async def test_a_removed_key_ends_without_a_login_that_asks(rule, platform, acl):
@@ -62,12 +110,14 @@ async def test_a_hanging_issuer_delays_only_logins_with_unknown_keys(rule, platf
 async def test_known_keys_serve_for_a_day(rule, platform, acl, monkeypatch):
     monkeypatch.setattr(issuer_client, "FETCH_S", 0.05)
     platform.answers.clear()
-    acl.api.advance(key_sets.KEPT_S - 1)
+    acl.api.advance(key_sets.KEPT_S - 0.5)
     status, said = await log_in(acl, signed("next"))
     assert (status, "no response within" in said) == (500, True)
+    (keys,) = acl.api.server._issuers._verifiers.values()
+    await eventually(keys._fetch.done)
     monkeypatch.setattr(issuer_client, "FETCH_S", 600.0)
     assert (await log_in(acl))[0] == 200
-    acl.api.advance(2)
+    acl.api.advance(1)
     assert (await log_in(acl))[0] == 500  # without a wait
     platform.answers.set()
     acl.api.advance(key_sets.REFETCH_S)
@@ -81,7 +131,7 @@ async def test_known_keys_serve_for_a_day(rule, platform, acl, monkeypatch):
         {"text": ""},
         {"text": '{"keys": [{"a":' + "[" * 100_000},
         {"text": " " * 2**21},
-        {"status": 302, "headers": {"Location": "/keys"}},
+        {"status": 302, "headers": {"Location": "/bad"}},
     ],
 )
 async def test_a_bad_response_costs_no_known_key(rule, platform, acl, response):
@@ -102,10 +152,26 @@ async def test_a_critical_extension_is_refused(rule, acl, monkeypatch, crit):
 
 
 async def test_discovery_binds_the_issuer(platform, acl):
-    platform.pages["/.well-known/openid-configuration"] = {"jwks_uri": f"{platform.url}/keys"}
+    platform.pages[DISCOVERY] = {"jwks_uri": f"{platform.url}/keys"}
     await set_up(acl, OIDCDiscoveryURL=platform.url)
     assert (await log_in(acl, signed(iss=platform.url)))[0] == 200
     assert "issuer" in (await log_in(acl, signed(iss="https://other")))[1]
+
+
+async def test_a_discovery_document_of_another_issuer_needs_its_name(platform, acl):
+    platform.pages[DISCOVERY] = {"jwks_uri": f"{platform.url}/keys"}
+    await set_up(acl, OIDCDiscoveryURL=platform.url)
+    platform.pages[DISCOVERY]["issuer"] = "https://other"
+    acl.api.server._issuers._verifiers.clear()  # a stored method stays in use
+    assert (await log_in(acl, signed(iss=platform.url)))[0] == 200
+    other = {"AuthMethod": "ci", "BearerToken": signed(iss="https://other")}
+    assert platform.url not in (await log_in(acl, other["BearerToken"]))[1]
+    method = issuer().method(OIDCDiscoveryURL=platform.url) | {"Name": "new"}
+    for asked, wanted in ((("PUT auth-method", method), 400), (("POST login/dry-run", other), 403)):
+        status, said = await acl.ask(*asked)
+        assert (status, platform.url in said, "https://other" in said) == (wanted, True, True)
+    await set_up(acl, OIDCDiscoveryURL=platform.url, BoundIssuer="https://other")
+    await acl.get("POST login", other)
 
 
 @pytest.fixture
@@ -130,6 +196,21 @@ async def test_only_a_confirmed_service_account_logs_in(kubernetes, acl):
     ):
         kubernetes.pages[REVIEWS] = page
         assert (await log_in(acl))[0] == status
+
+
+async def test_a_failed_review_refuses_no_other_login(kubernetes, acl):
+    page, kubernetes.pages[REVIEWS] = kubernetes.pages[REVIEWS], web.Response(status=503)
+    assert (await log_in(acl))[0] == 500
+    kubernetes.pages[REVIEWS] = page
+    assert {status for status, _ in await burst(acl)} == {200}
+
+
+async def test_refused_reviews_have_a_limited_rate(virtual_time, kubernetes, acl):
+    kubernetes.pages[REVIEWS] = {"status": {}}
+    now = asyncio.get_running_loop().time
+    began_s = now()
+    assert {(await log_in(acl))[0] for _ in range(REVIEWS_MAX + 1)} == {403}
+    assert now() - began_s >= REFUSED_S * 0.99
 
 
 async def test_few_logins_wait_for_a_hanging_api_server(kubernetes, acl, monkeypatch):
