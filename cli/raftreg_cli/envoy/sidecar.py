@@ -74,8 +74,6 @@ class EnvoySidecar:
         self._proxy_id = ""
         self._died = False
         self._target = target_of(settings)
-        self._token = self._target.token
-        self._envoys_token = ""
         self._agent = AgentClient.of(self._target)
         self._registration = Registration(self._agent, settings, self._found, is_envoy=True)
         #: Envoy's configuration file, deleted when Envoy has read it.
@@ -173,12 +171,11 @@ class EnvoySidecar:
         if reserved is not None:
             with reserved:
                 self._reserved.enter_context(reserve(*reserved.getsockname()[:2]))
-        self._envoys_token = self._token()
         body = bootstrap_of(
             self._settings,
             self._proxy_id,
             self._admin_address,
-            self._envoys_token,
+            self._target.token(),
             self._versions.open(),
         )
         file = self._file.enter_context(written(body))
@@ -229,19 +226,7 @@ class EnvoySidecar:
         """Send statistics regularly, until cancelled."""
         while True:
             await asyncio.sleep(REPORT_EVERY_S)
-            self._check_token()
             await self._send_statistics()
-
-    def _check_token(self) -> None:
-        """Log once if the token has changed: Envoy can't read its bootstrap configuration again."""
-        token = self._token()
-        if token != self._envoys_token:
-            self._envoys_token = token
-            _log.warning(
-                "token_changed",
-                consequence="Envoy uses the former token, and gets no changes when that ends",
-                remedy="restart this sidecar",
-            )
 
     async def _report_last(self) -> None:
         """Report the last calls, for whose durations Envoy needs some time."""
@@ -309,6 +294,14 @@ def target_of(settings: SidecarSettings) -> Target:
     return Target(target.addresses, target.tls, token, None if file.is_owned else file)
 
 
+def _token_file(target: Target) -> str:
+    """Return the file that Envoy follows; "" for none. A pipe would block Envoy."""
+    if target.file is not None:
+        return target.file.grant_path()
+    path = target.token.path() if isinstance(target.token, TokenFile) else ""
+    return str(Path(path).absolute()) if Path(path).is_file() else ""
+
+
 def token_advice(settings: SidecarSettings) -> str:
     """Return how to give Envoy a token, if `target_of` withholds that of the host; else ""."""
     file = settings.target().file
@@ -344,7 +337,7 @@ def bootstrap_of(
         settings: Settings of the sidecar.
         proxy_id: Id of its registration.
         admin: Listen address of Envoy's admin interface.
-        token: Token for the agent; "" for none.
+        token: Token for the agent until Envoy has read the token file; "" for none.
         version_log: Path of the file for the calls to services in a rollout; "": none.
 
     Raises:
@@ -356,14 +349,14 @@ def bootstrap_of(
         upstreams=tuple(map(str, settings.called)),
         version_log=version_log,
     )
-    options = TlsOptions.from_environment()
-    url = base_url(settings.target().addresses[0], tls=options.enabled)
+    options, target = TlsOptions.from_environment(), settings.target()
+    url, file = base_url(target.addresses[0], tls=options.enabled), _token_file(target)
     if (path := socket_path(url)) is not None:
-        return bootstrap(identity, Path(path), admin, token=token)
+        return bootstrap(identity, Path(path), admin, token=token, token_file=file)
     parts = urlsplit(url)
     host, port = parts.hostname or "", parts.port or 0  # `base_url` has checked both
     tls = agent_tls(host, options) if parts.scheme == "https" else None
-    return bootstrap(identity, (host, port), admin, tls, token)
+    return bootstrap(identity, (host, port), admin, tls, token, token_file=file)
 
 
 def admin_address(

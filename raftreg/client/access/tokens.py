@@ -45,7 +45,7 @@ class TokenFile:
     """
 
     def __init__(self, path: Callable[[], str]) -> None:
-        self._path = path
+        self.path = path
         self._last = self._read()
         self._is_pipe = Path(path()).is_fifo()  # it can be read only once
 
@@ -57,7 +57,7 @@ class TokenFile:
         return self._last
 
     def _read(self) -> str:
-        if not (path := self._path()):
+        if not (path := self.path()):
             return ""
         from raftreg.config.acl import token_in  # noqa: PLC0415  # heavy; only for a file
 

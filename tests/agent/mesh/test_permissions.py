@@ -132,6 +132,20 @@ async def test_envoy_s_token_is_in_the_metadata_of_its_node() -> None:
         assert "service:write" in text
 
 
+async def test_an_envoy_with_another_token_gets_only_what_that_may_read() -> None:
+    """The session is the same, and the header has precedence over the metadata."""
+    async with _agent() as agent:
+        api = {"Name": "api", "Port": 8181, "Address": "10.1.2.3"}
+        await agent.ask("PUT", "/v1/agent/service/register", MANAGEMENT, api)
+        metadata = {"token": agent.tokens["web"], "upstreams": ["api:9191"]}
+        body: dict[str, Any] = {"node": {"cluster": "web", "metadata": metadata}}
+        _, text = await agent.ask("POST", "/v3/discovery:clusters", json=body)
+        body["resource_names"] = [each["name"] for each in msgspec.json.decode(text)["resources"]]
+        for name, sees in (("web", True), ("only web", False), ("web", True)):
+            status, text = await agent.ask("POST", "/v3/discovery:endpoints", name, body)
+            assert (status, "10.1.2.3" in text) == (200, sees)
+
+
 async def test_a_proxy_gets_only_the_endpoints_that_it_may_read() -> None:
     """`service:write` on its own service does not show the addresses of others."""
     async with _agent() as agent:

@@ -14,7 +14,7 @@ from aiohttp import web
 from raftreg.config.addresses import is_loopback_ip
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import ConfigurationError, Forbidden, InvalidRequest
-from raftreg.http.access.authorizer import Token, admit_by
+from raftreg.http.access.authorizer import Token, admit_by, token_of
 from raftreg.mesh.local_upstreams import LocalUpstream, parse_upstream
 from raftreg.mesh.proxy_config import ConfigRequest, Wanted
 from raftreg.schema.fields import name_of
@@ -71,11 +71,10 @@ def discovery_handler(configs: ProxyConfigService, local: LocalAgent) -> Handler
         if kind is Kind.SECRET and not is_loopback_ip(request.remote or ""):
             raise Forbidden("certificates are only sent to this host")
         node, wanted = _decode(kind, await request.read())
-        if node.token:
+        if node.token and not token_of(request).secret:  # a header has the renewed token
             await admit_by(request, Token(node.token, "envoy"))
         caller = ProxyCaller(request, node.config_request.service)
         found = await sessions.answer(node, wanted, WAIT_S, caller)
-        caller.check()
         if found is None:
             return web.Response(status=304)
         return web.Response(body=_encode(_body(kind, found)), content_type="application/json")

@@ -46,7 +46,7 @@ class EnvoyNode(msgspec.Struct, frozen=True):
     Attributes:
         config_request: Request for its configuration.
         upstreams: Upstreams in addition to those of its registration.
-        token: Its token; "" for none.
+        token: Token in its bootstrap; "" for none.
         log_path: File for the calls to services in a rollout; "" for none.
     """
 
@@ -76,7 +76,9 @@ class EnvoySession:
         local: LocalAgent,
         caller: ProxyCaller,
     ) -> None:
-        self._caller = caller
+        self._caller, self._token = caller, caller.token
+        #: Token whose rights the resources were built with; None before the first build.
+        self._built_for: str | None = None
         self._heard_s = local.now()
         self._open = 0
         self._node = node.config_request
@@ -98,37 +100,59 @@ class EnvoySession:
 
     # -- requests of Envoy ---------------------------------------------------------------------
 
-    async def answer(self, request: DiscoveryRequest, wait_s: float) -> DiscoveryResponse | None:
+    async def answer(
+        self, request: DiscoveryRequest, wait_s: float, caller: ProxyCaller
+    ) -> DiscoveryResponse | None:
         """Return newer resources than Envoy has; None if there are none within `wait_s`.
 
         The request also tells which versions Envoy has taken or refused. That may release further
         resources, and a refusal is reported with the next request for a configuration.
 
+        A request with another token ends the waiting ones, and Envoy repeats them with that token.
+
         Args:
             request: The resources that Envoy wants, and the version that it has.
             wait_s: Longest wait in seconds.
+            caller: Sender of the request.
+
+        Raises:
+            AclNotFound, PermissionDenied: The caller may no longer act for its service.
         """
-        until_s = self._local.now() + wait_s
+        until_s, token = self._local.now() + wait_s, caller.token
+        if token != self._token:
+            self._change_caller(caller)
         self._open += 1
         try:
             self._observe(request)
             while True:
                 await self._end_faults()
+                caller.check()
                 now_s = self._heard_s = self._local.now()
-                found = self._order.answer(request, now_s)
-                if found is not None or now_s >= until_s:
+                is_built = self._built_for == token
+                found = self._order.answer(request, now_s) if is_built else None
+                if found is not None or now_s >= until_s or token != self._token:
                     return found
-                await self._wait(min(until_s, self._due_s()) - now_s)
+                await self._wait(min(until_s, self._due_s() if is_built else math.inf) - now_s)
         finally:
             self._open -= 1
+
+    def _change_caller(self, caller: ProxyCaller) -> None:
+        """Compile the configuration with another token. An update under way keeps its order."""
+        self._caller, self._token, self._config = caller, caller.token, None
+        self._interrupt()
+        self._notify()
+
+    def _interrupt(self) -> None:
+        """End the wait for a configuration, so that a new request is sent."""
+        if self._config_wait is not None and not self._config_wait.expired():
+            self._config_wait.reschedule(0)
 
     def _observe(self, request: DiscoveryRequest) -> None:
         """Record the version that Envoy has. Wake waiting requests if that releases resources."""
         if self._order.observe(request, self._local.now()):
             self._notify()
-        wait = self._config_wait
-        if self._order.refused() != self._refused and wait is not None and not wait.expired():
-            wait.reschedule(0)  # send a new request, which reports the refusal
+        if self._order.refused() != self._refused:
+            self._interrupt()
 
     async def _wait(self, wait_s: float) -> None:
         """Wait until the resources may have changed, at most `wait_s`."""
@@ -174,19 +198,23 @@ class EnvoySession:
                         "envoy_config_unavailable", proxy=self._node.proxy_id, reason=error.message
                     )
                 logged = error.message
+                self._notify()  # if the token has ended, Envoy may have another
                 await asyncio.sleep(RETRY_S)
 
     async def _next_config(self) -> bool:
         """Wait for the next configuration. Return False if it is the same as before."""
+        caller = self._caller
         try:
             async with asyncio.timeout(None) as self._config_wait:
                 request = await self._next_request()
-                found = await self._configs.next(request, FOLLOW_S, self._caller)
+                found = await self._configs.next(request, FOLLOW_S, caller)
         except TimeoutError:
-            return False  # interrupted, to report a refusal first
+            return False  # see `_interrupt`
         finally:
             self._config_wait = None
-        self._caller.count_hidden()
+        if caller is not self._caller:
+            return False
+        caller.count_hidden()
         before, self._config = self._config, found
         return before is None or before.revision != found.revision
 
@@ -228,11 +256,12 @@ class EnvoySession:
             await self._build_now()
 
     async def _build_now(self) -> None:
-        if self._config is None:
+        config, token = self._config, self._token
+        if config is None:
             return
         try:
-            self._files = await file_versions(self._config)
-            config = with_ports(self._config, self._upstreams)
+            self._files = await file_versions(config)
+            config = with_ports(config, self._upstreams)
             wall_s = self._local.wall()
             built = await finish(
                 resources(
@@ -247,7 +276,7 @@ class EnvoySession:
             )
             self._error = known or "internal error: see the log of the agent"
             return
-        self._resources, self._error = built, ""
+        self._resources, self._error, self._built_for = built, "", token
         self._notify()
 
     def _secrets(self) -> Certificates | None:
@@ -291,7 +320,7 @@ def with_ports(config: ProxyConfig, added: Iterable[LocalUpstream]) -> ProxyConf
     return msgspec.structs.replace(config, upstreams=upstreams)
 
 
-#: An Envoy that restarts with another bootstrap or token gets a new session.
+#: An Envoy that restarts with another bootstrap gets a new session.
 _Key = tuple[ConfigRequest, tuple[LocalUpstream, ...], str, str]
 
 
@@ -323,7 +352,7 @@ class EnvoySessions:
             NotProposed: The agent is starting or stopping.
             TooManyWatches: There are too many Envoys.
         """
-        key = (node.config_request, node.upstreams, caller.token, node.log_path)
+        key = (node.config_request, node.upstreams, node.token, node.log_path)
         session = self._sessions.get(key)
         if session is None:
             if len(self._sessions) >= ENVOYS_MAX:
@@ -331,7 +360,7 @@ class EnvoySessions:
             session = EnvoySession(node, self._configs, self._local, caller)
             self._local.background.start(self._run(key, session))
             self._sessions[key] = session
-        return await session.answer(request, wait_s)
+        return await session.answer(request, wait_s, caller)
 
     async def _run(self, key: _Key, session: EnvoySession) -> None:
         try:
