@@ -113,6 +113,8 @@ async def test_follow(server, client):
         ("history --since 10m ago", "Put quotes around a time"),
         ("history --since 03/04/2026", "year-month-day"),
         ("history --since 99999999999d", "out of range"),
+        ("history --since 1798864122", "write '2027-01-02T04:28:42Z'"),
+        ("history --follow --since 20270102", "no index 20270102"),
         ("history --follow --until 1", "exclude each other"),
         ("history --key a --prefix b", "exclude each other"),
     ],

@@ -135,3 +135,21 @@ async def test_a_blocking_query_waits_for_a_change_that_it_selects(api):
         await api.waiting(1)
         await api.server.write(put("a"))
     assert await waiting == ["created key a"]
+
+
+@pytest.mark.parametrize(
+    ("number", "meant"),
+    [("1798864122", "2027-01-02T04:28:42Z"), ("1798864122000", "2027-01-02T04:28:42Z"),
+     ("20270102", "2027-01-02T00:00:00Z"), ("202701021203", "2027-01-02T12:03:00Z")],
+)  # fmt: skip
+async def test_a_time_in_digits_is_no_index(api, number, meant):
+    for path in ("history?since=", "history?index=1&since=", "history?until=", "kv/a?at="):
+        status, text, _ = await api.ask("GET", f"/v1/{path}{number}")
+        assert (status, meant in text) == (400, True), text
+
+
+async def test_only_the_end_or_a_follower_may_be_ahead(api):
+    """After a recovery, a client that follows the changes has a higher index than the cluster."""
+    assert (await api.ask("GET", "/v1/history?since=999999999"))[0] == 400
+    for query in ("until=999999999", "until=9999999999", "since=999&cursor=999-0&oldest"):
+        await api.json("GET", f"/v1/history?{query}")
