@@ -12,6 +12,7 @@ import functools
 import shlex
 import sys
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from random import SystemRandom
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
@@ -24,15 +25,16 @@ from raftreg.client.access.client_file import ClientFile
 from raftreg.client.access.defaults import ADDRESS_VARIABLES, find_target
 from raftreg.client.access.tokens import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
 from raftreg.client.api import RegistryClient
-from raftreg.client.options import Consistency, ParamValue, Read
+from raftreg.client.options import Consistency, ParamValue, Read, segment
 from raftreg.client.tls import ClientTls, TlsOptions, client_tls
 from raftreg.clock import SystemClock
 from raftreg.config import token_in
+from raftreg.errors import Forbidden
 from raftreg_cli import imports
 from raftreg_cli.durations import Duration
 from raftreg_cli.hidden_rows import EMPTY, explained, warn_of_old_copy
 from raftreg_cli.listener import check_listener
-from raftreg_cli.output import Columns, Output, show, show_line
+from raftreg_cli.output import Columns, Output, printable, show, show_line
 from raftreg_cli.processes import process
 
 P = ParamSpec("P")
@@ -96,6 +98,20 @@ class Call(msgspec.Struct, frozen=True):
     async def get(self, path: str, **params: ParamValue) -> Any:
         """Send a GET request and return the JSON of the response."""
         return (await self.client.request("GET", path, params=params)).json()
+
+    async def warn_if_missing(self, path: str, what: str, **params: ParamValue) -> None:
+        """Warn that there is no `what` if a read finds nothing, unless the token hides it."""
+        was_filtered, self.client.was_filtered = self.client.was_filtered, False
+        with suppress(Forbidden):
+            found = await self.client.request("GET", path, params=params, accept=(200, 404))
+            if (found.status == 404 or not found.json()) and not self.client.was_filtered:
+                click.echo(printable(f"Warning: there is no {what}."), err=True)
+        self.client.was_filtered = was_filtered  # the result of the command lacks nothing
+
+    async def warn_if_unregistered(self, service: str, **params: ParamValue) -> None:
+        """Warn of a service without instances, whose name may be mistyped."""
+        path = f"/v1/catalog/service/{segment(service)}"
+        await self.warn_if_missing(path, f"instance of a service {service!r}", **params)
 
     def show(self, data: Any, table: Columns | str) -> None:
         """Print the result of the command, as `output.show`."""

@@ -16,6 +16,9 @@ import msgspec
 if TYPE_CHECKING:
     from rich.table import Table
 
+_NOTHING = "Nothing found."
+#: Parameters of commands that select rows by a name.
+_SELECTING = frozenset({"accessor", "key", "method", "node", "node_meta", "prefix", "service"})
 _STYLES = {
     "passing": "green",
     "warning": "yellow",
@@ -39,7 +42,7 @@ class Columns(msgspec.Struct, frozen=True):
 
     headers: tuple[str, ...]
     rows: tuple[tuple[str, ...], ...]
-    empty: str = "Nothing found."
+    empty: str = _NOTHING
 
 
 #: Advances a progress bar by a number of steps.
@@ -49,7 +52,7 @@ Advance = Callable[[int], None]
 def columns(headers: Sequence[str], rows: Sequence[Sequence[object]], empty: str = "") -> Columns:
     """Create a table; control characters in its cells are replaced."""
     texts = tuple(tuple(printable(str(cell)) for cell in row) for row in rows)
-    return Columns(tuple(headers), texts, empty or "Nothing found.")
+    return Columns(tuple(headers), texts, empty or _NOTHING)
 
 
 def coloured() -> bool:
@@ -116,7 +119,7 @@ def json_text(data: Any) -> str:
 def show_columns(table: Columns) -> None:
     """Print columns: a styled table on a terminal, aligned plain text anywhere else."""
     if not table.rows:
-        click.echo(table.empty, err=True)
+        click.echo(_with_selection(table.empty), err=True)
         return
     lines = list(plain_lines(table))
     if not coloured():
@@ -127,6 +130,20 @@ def show_columns(table: Columns) -> None:
         from rich.console import Console  # noqa: PLC0415  # heavy
 
         Console().print(rich_table(table))
+
+
+def _with_selection(empty: str) -> str:
+    """Add the names that the command line selects to the text for an empty table."""
+    context = click.get_current_context(silent=True)
+    words = [
+        f"{param.opts[0]} {value!r}" if isinstance(param, click.Option) else repr(value)
+        for param in (context.command.params if context else ())
+        if context and param.name in _SELECTING and (given := context.params[param.name])
+        for value in (given if isinstance(given, tuple) else (given,))
+    ]
+    if not words:
+        return empty
+    return f"Nothing found for {' '.join(words)}. {empty.removeprefix(_NOTHING)}".rstrip()
 
 
 def _terminal_columns() -> int:

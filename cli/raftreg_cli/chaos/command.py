@@ -135,6 +135,9 @@ async def stop(call: Call, which: str | None, author_headers: Mapping[str, str])
         f"Experiment {row['ID']}: {headline(row) if 'Service' in row else row['State']}"
         for row in rows
     )
+    if which and not rows:
+        note = f"Nothing found for {which!r}: `raftreg chaos list` shows the other experiments."
+        click.echo(note, err=True)
     call.show(found, text or "No experiment runs.")
 
 
@@ -147,6 +150,7 @@ async def allow(call: Call, service: str, author_headers: Mapping[str, str]) -> 
 
     This sets Raftreg.Chaos.Enabled in its service-defaults, and keeps their other fields.
     """
+    await call.warn_if_unregistered(service)
     path = f"/v1/config/service-defaults/{segment(service)}"
     found = await call.client.request("GET", path, accept=(200, 404))
     entry: dict[str, Any] = {"Kind": "service-defaults", "Name": service}

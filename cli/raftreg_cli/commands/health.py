@@ -36,6 +36,11 @@ async def health(
     if node and service:
         raise click.UsageError("--node and --service exclude each other")
     found = await call.get(_path(node, service, state), **read.params())
+    if service and not found:
+        await call.warn_if_unregistered(service, **read.params())
+    if node and not found:
+        path = f"/v1/catalog/node/{segment(node)}"
+        await call.warn_if_missing(path, f"host {node!r}", **read.params())
     shown = [check for check in found if state in ("any", check["Status"])]
     shown.sort(key=lambda c: (_WORST_FIRST.get(c["Status"], 3), c["Node"], c["CheckID"]))
     headers = ("STATUS", "NODE", "SERVICE", "CHECK", "OUTPUT")

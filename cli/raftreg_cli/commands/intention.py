@@ -97,6 +97,8 @@ async def check(call: Call, source: str, destination: str, read: Read) -> None:
 
         gap = await unenforced(call, destination, read)
         raise Forbidden(f"{source} may not call {destination}{gap and '. '}{gap}")
+    if destination != "*":  # a source needs no instance
+        await call.warn_if_unregistered(destination, **read.params())
     call.show(found, "Allowed")
 
 

@@ -55,6 +55,8 @@ async def create(
     """Create a session and print its id."""
     if call.client.datacenter and not node:
         raise click.UsageError("--datacenter needs --node, a host of that datacenter")
+    if node:
+        await call.warn_if_missing(f"/v1/catalog/node/{segment(node)}", f"host {node!r}")
     found = await call.client.session.create(
         name=name,
         ttl_s=ttl_s or 0.0,
@@ -108,6 +110,7 @@ async def renew(call: Call, session_id: str) -> None:
 @with_client
 async def destroy(call: Call, session_id: str) -> None:
     """End a session and release its locks. It is no error if the session has ended already."""
+    await call.warn_if_missing(f"/v1/session/info/{segment(session_id)}", f"session {session_id}")
     await call.client.session.destroy(session_id)
     call.show({"ID": session_id, "destroyed": True}, f"Session {session_id} has ended.")
 

@@ -159,6 +159,7 @@ async def delete(
         lines = await warnings_of_trial(call, [{"Delete": {"Kind": kind, "Name": name}}])
         warn(lines)
         confirm("Delete the entry?", yes=not lines)
+    await call.warn_if_missing(_path(kind, name), f"{kind} {name!r} to delete")
     params = {} if cas is None else {"cas": cas}
     response = await call.client.request(
         "DELETE", _path(kind, name), params=params, headers=author_headers

@@ -123,6 +123,8 @@ async def remove(
 
     draft = await editing.write_draft(call, planned, author_headers)
     missing = f"Nothing to remove: `raftreg edge list` shows the sites of {name}."
+    if host and not draft.done:
+        draft.warnings.append(f"There is no site {host!r}.")
     data = {"Edge": name, "Host": stored, "Removed": bool(draft.done)}
     editing.show_draft(call, draft, data, "" if draft.done else missing)
 

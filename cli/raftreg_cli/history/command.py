@@ -105,6 +105,10 @@ async def erase(call: Call, key: str, recurse: bool, yes: bool) -> None:
     if recurse and not key:
         confirm("KEY is empty: erase the former values of ALL keys?", yes=yes)
     await call.client.history.erase(key, recurse=recurse)
+    with suppress(RaftregError):
+        page = await _newest(call, {"prefix" if recurse else "key": key}, 10, read=Read())
+        if not page.cursor and all(change.kind == "erasure" for change in page.changes):
+            reading.note(f"Warning: no write of {key!r} is recorded. Is the name right?")
     subject = f"all keys under {key!r}" if recurse else repr(key)
     data = {"key": key, "erased": True, "recurse": recurse}
     call.show(data, f"Erased the former values of {subject}.")
