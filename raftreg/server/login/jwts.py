@@ -192,7 +192,7 @@ def _why_missing(claims: Claims, path: str, group: str) -> str:
 def _pointer(claims: object, path: str) -> str:
     """Return the JSON pointer for names with dots or slashes between them; "" if there is none."""
     for name, inner in claims.items() if isinstance(claims, dict) else ():
-        step = "/" + name.replace("~", "~0").replace("/", "~1")
+        step: str = "/" + name.replace("~", "~0").replace("/", "~1")
         if name == path:
             return step
         is_inside = path.startswith((f"{name}.", f"{name}/"))
