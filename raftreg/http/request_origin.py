@@ -1,14 +1,18 @@
-"""Origin of a request: agent, address and author."""
+"""Origin of a request: agent, address and author, and the permission to see them."""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping
+from typing import TypeVar, cast
 from urllib.parse import unquote
 
 from aiohttp import web
 
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.config.entry_history import Stamp
 from raftreg.errors import InvalidRequest
-from raftreg.http.access.permissions import authorization_of
+from raftreg.http.access.permissions import Authorization, authorization_of
 from raftreg.http.operation import Param
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.schema.config.author import (
@@ -25,6 +29,14 @@ STAMP = (
     Param(AUTHOR_HEADER, "author, for the history; percent-encoded", where="header"),
     Param(MESSAGE_HEADER, "reason, for the history; percent-encoded", where="header"),
 )
+HIDDEN = "<hidden>"
+#: The part of a field that names an actor. The authors of the servers' own changes are causes.
+_ACTORS = {
+    "Author": re.compile(r"(?s)\A(?!(rollout \d+|schedule|first entries)\Z).+"),
+    "Address": re.compile(r"(?s).+"),
+    "Reason": re.compile(r"(?s)(?<=\Astopped by ).+"),
+}
+_Row = TypeVar("_Row", bound=Mapping[str, object])
 
 
 def agent_of(request: web.BaseRequest) -> str:
@@ -59,6 +71,21 @@ def stamp_of(request: web.Request, now_s: float) -> Stamp:
         address=address_of(request)[:ADDRESS_CHARS_MAX],
         written_ms=int(now_s * 1000),
     )
+
+
+def sees_actors(access: Authorization) -> bool:
+    """Return whether a caller may learn who made a change, which needs `acl` read."""
+    return access.rights.allows(Resource.ACL, "", Level.READ)
+
+
+def with_shown_actor(access: Authorization, row: _Row) -> _Row:
+    """Return the JSON of a change, with `HIDDEN` for an actor that the caller may not see."""
+    if sees_actors(access):
+        return row
+    hidden = {
+        name: part.sub(HIDDEN, str(row[name])) for name, part in _ACTORS.items() if name in row
+    }
+    return cast("_Row", {**row, **hidden})
 
 
 def _token_name(request: web.Request) -> str:

@@ -27,8 +27,9 @@ from raftreg.http.access.permissions import (
 from raftreg.http.operation import AnyOf, Flag, Param, Raw, route
 from raftreg.http.params import ReadOptions
 from raftreg.http.reply import Reply
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
-from raftreg.http.request_origin import STAMP, stamp_of
+from raftreg.http.request_origin import STAMP, stamp_of, with_shown_actor
 from raftreg.mesh.chaos.chaos_json import (
     ClusterJson,
     EndedJson,
@@ -129,7 +130,7 @@ class ChaosExperiments(Endpoints):
         begins after 30 seconds in which a baseline is measured, and expires by itself.
         """
         params = query_of(request)
-        body = typed(ExperimentStartJson, await self._json_body(request))
+        body = typed(ExperimentStartJson, await json_body(request))
         authorization_of(request).require(Resource.SERVICE, body["Service"], Level.WRITE)
         await self._require_accepted_risk()
         dry_run = "dry-run" in params
@@ -142,7 +143,8 @@ class ChaosExperiments(Endpoints):
             return Reply(dumps(_visible(authorization_of(request), plan)))
         await self._context.reads.ready(ReadOptions())
         found = experiments(self._context.reads.state.config)[started.number]
-        return Reply(dumps(experiment_json(started.number, found)))
+        started_json = experiment_json(started.number, found)
+        return Reply(dumps(_visible(authorization_of(request), started_json)))
 
     @route(
         "PUT /v1/mesh/chaos/{id}/stop",
@@ -215,7 +217,7 @@ class ChaosExperiments(Endpoints):
 
         Turning them off ends all faults within two seconds.
         """
-        body = typed(ClusterJson, await self._json_body(request))
+        body = typed(ClusterJson, await json_body(request))
         now_ms = int(self._context.clock.wall() * 1000)
         for_s = parse_duration(body.get("For", "0s"))
         await self._context.reads.ready(ReadOptions())
@@ -301,12 +303,12 @@ def _readable(access: Authorization, number: str, found: Experiment | None) -> E
 
 
 def _visible(access: Authorization, body: _Body) -> _Body:
-    """Return a plan or a report with the callers that the reader may see."""
+    """Return a plan or a report with the callers and actors that the reader may see."""
     if access is UNCHECKED:
         return body
     callers: dict[str, Any] = body["Callers"]
     shown = {name: each for name, each in callers.items() if access.shows(Resource.SERVICE, name)}
-    return {**body, "Callers": shown}
+    return with_shown_actor(access, {**body, "Callers": shown})
 
 
 def _ended(access: Authorization, number: str, found: Experiment) -> ExperimentJson | EndedJson:

@@ -26,8 +26,9 @@ from raftreg.http.access.permissions import BY_HANDLER, Authorization, Need, aut
 from raftreg.http.operation import Flag, Param, Unsigned, route
 from raftreg.http.params import ReadOptions, parse_uint
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
-from raftreg.http.request_origin import STAMP, stamp_of
+from raftreg.http.request_origin import STAMP, stamp_of, with_shown_actor
 from raftreg.schema.config.body import known_kind, typed
 from raftreg.schema.json import dumps
 from raftreg.server.access.permissions import (
@@ -158,13 +159,11 @@ class ConfigHistory(Endpoints):
         rows = [row for row in found.value if shows_entry(reading.access, row.kind, row.name)]
         entries = self._context.reads.state.config
         newest = nlargest(limit, rows, key=lambda row: (row.revision, row.kind, row.name))
-        return reading.reply(
-            found.index,
-            [
-                RecentVersionJson(**listed_version_json(row, entries), Kind=row.kind, Name=row.name)
-                for row in newest
-            ],
+        listed = (
+            RecentVersionJson(**listed_version_json(row, entries), Kind=row.kind, Name=row.name)
+            for row in newest
         )
+        return reading.reply(found.index, [with_shown_actor(reading.access, row) for row in listed])
 
     @route(
         "GET /v1/mesh/config/warnings",
@@ -202,9 +201,8 @@ class ConfigHistory(Endpoints):
             reads.topics_config(kind), lambda state: reads.config_versions(state, kind, name)
         )
         entries = self._context.reads.state.config
-        return reading.reply(
-            found.index, [listed_version_json(one, entries) for one in found.value]
-        )
+        listed = (listed_version_json(one, entries) for one in found.value)
+        return reading.reply(found.index, [with_shown_actor(reading.access, row) for row in listed])
 
     @route(
         "GET /v1/mesh/config/{kind}/{name}/versions/{revision}",
@@ -230,7 +228,8 @@ class ConfigHistory(Endpoints):
             except NotFound as error:
                 return Found(index, error)
             body = None if entry is None else config_entry_json(entry)
-            return Found(index, VersionWithEntryJson(**version_json(version), Entry=body))
+            row = with_shown_actor(reading.access, version_json(version))
+            return Found(index, VersionWithEntryJson(**row, Entry=body))
 
         found = await reading.find(reads.topics_config(kind), ask)
         if isinstance(found.value, NotFound):
@@ -293,7 +292,7 @@ class ConfigHistory(Endpoints):
         0.
         """
         params = query_of(request)
-        body = await self._json_body(request)
+        body = await json_body(request)
         access = authorization_of(request)
         for given in typed(BatchBody, body)["Operations"]:
             for verb in ("Write", "Delete", "Restore"):

@@ -35,9 +35,10 @@ class EntryVersionJson(TypedDict):
     """A version of an entry.
 
     `Author` and `Message` are from the writer, `Address` is the source of the request. They are not
-    verified, and may be empty. `Time` is missing if unknown. `Fields` are the first fields that
-    differ from the previous version. `RestoredFrom` is the revision that was restored; 0 if the
-    entry did not exist then. In lists, `Splits` has the first shares of a service-splitter.
+    verified, and may be empty. Without `acl` read, author and address are `<hidden>`. `Time` is
+    missing if unknown. `Fields` are the first fields that differ from the previous version.
+    `RestoredFrom` is the revision that was restored; 0 if the entry did not exist then. In lists,
+    `Splits` has the first shares of a service-splitter.
     """
 
     Revision: int

@@ -14,6 +14,7 @@ from raftreg.core.history.spans import Span
 from raftreg.core.history.why import Standing
 from raftreg.durations import timestamp
 from raftreg.http.access.permissions import Authorization
+from raftreg.http.request_origin import sees_actors
 
 _REGISTERED: Final = {"created": "registered", "changed": "changed", "deleted": "deregistered"}
 
@@ -118,6 +119,7 @@ class UndoKeyJson(TypedDict):
     Value: str | None
     Flags: int
     Skip: str
+    Cas: int
 
 
 class UndoJson(TypedDict):
@@ -191,7 +193,7 @@ def with_cause(text: str, record: Record, access: Authorization) -> tuple[str, s
 
 def by_json(actor: Actor, access: Authorization) -> ActorJson | None:
     """Return an actor; None if the caller may not read tokens."""
-    return _actor_json(actor) if access.rights.allows(Resource.ACL, "", Level.READ) else None
+    return _actor_json(actor) if sees_actors(access) else None
 
 
 def _actor_json(actor: Actor) -> ActorJson:

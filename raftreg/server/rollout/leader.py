@@ -253,7 +253,8 @@ class RolloutLeader:
         """
         service = stored.service
         if kind := changed_kind(self._machine.state.config, stored):
-            decision = Decision(Event.CHANGED, self._who_changed(kind, service))
+            # Every reader of the service sees the reason, so it names no author.
+            decision = Decision(Event.CHANGED, f"{kind} was changed by somebody else")
         if decision is None:
             return
         try:
@@ -275,14 +276,6 @@ class RolloutLeader:
 
     def _now_ms(self) -> int:
         return int(self._clock.wall() * 1000)
-
-    def _who_changed(self, kind: str, service: str) -> str:
-        """Return a sentence with the author of the last change of an entry."""
-        state = self._machine.state
-        name = state.config.spelling(kind, service)
-        versions = reads.config_versions(state, kind, name).value
-        author = versions[0].stamp.author if versions else ""
-        return f"{kind} was changed by {author or 'somebody else'}"
 
     async def _propose(self, command: Command, term: int) -> Outcome:
         return await propose_in_term(

@@ -22,8 +22,9 @@ from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
 from raftreg.http.operation import AnyOf, Flag, Param, Unsigned, route
 from raftreg.http.params import ReadOptions, parse_uint
 from raftreg.http.reply import TRUE, Reply
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
-from raftreg.http.request_origin import STAMP, stamp_of
+from raftreg.http.request_origin import STAMP, stamp_of, with_shown_actor
 from raftreg.mesh.rollout.ending import deletion, is_orphan
 from raftreg.mesh.rollout.entries import (
     Bodies,
@@ -145,7 +146,7 @@ class Rollouts(Endpoints):
         then advances or rolls back.
         """
         params, service = query_of(request), _service(request)
-        given = new_rollout(await self._json_body(request))
+        given = new_rollout(await json_body(request))
 
         def begin(state: State, old: StoredRollout | None) -> tuple[Rollout, None]:
             check_start(state, service, old)
@@ -277,7 +278,8 @@ class Rollouts(Endpoints):
 
         def ask(state: State) -> Found[list[RevisionJson]]:
             name = state.config.spelling(ROLLOUT, service)
-            return Found(reads.config_get(state, ROLLOUT, name).index, rollout_history(state, name))
+            rows = [with_shown_actor(reading.access, row) for row in rollout_history(state, name)]
+            return Found(reads.config_get(state, ROLLOUT, name).index, rows)
 
         found = await reading.find(reads.topics_config(ROLLOUT), ask)
         if not found.value:

@@ -593,7 +593,7 @@ async def test_experiments_are_shown_to_readers_of_the_service_and_any_token_sto
     assert rows == [{"ID": "2", "State": "done"}]
     found = await timed.json("GET", f"{PATH}/2", headers={"X-Consul-Token": reader})
     assert found["State"] == "done"
-    assert found["Reason"].startswith("stopped by token ")
+    assert found["Reason"] == "stopped by <hidden>"
     assert list(found["Callers"]) == ["web"]
 
 
