@@ -82,6 +82,8 @@ COMMANDS = {
 }
 #: Commands that run beside each instance of a service, and whose modules import structlog.
 _PER_INSTANCE = frozenset({"envoy", "proxy", "run"})
+#: Programs that the image runs in place of a command, as Consul's image does.
+_SHELLS = frozenset({"sh", "/bin/sh", "bash", "/bin/bash"})
 
 _DISK_FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 _UNUSABLE = 2
@@ -255,7 +257,7 @@ def main() -> None:
     imports.begin()
     _open_missing_streams()
     try:
-        cli.main(prog_name="raftreg")
+        _run(sys.argv[1:])
     except Exception as fault:
         if "--debug" in sys.argv or os.environ.get("RAFTREG_DEBUG"):
             raise
@@ -264,6 +266,27 @@ def main() -> None:
         click.echo(f"Error: internal error: {type(fault).__name__}: {fault}", err=True)
         click.echo("Please report it, with the traceback that --debug shows.", err=True)
         sys.exit(1)
+
+
+def _run(words: list[str]) -> None:
+    """Run a command line of raftreg, or one for Consul or its image."""
+    first = words[0] if words else ""
+    if first in _SHELLS and "RAFTREG_DEFAULT_CONSUL_DIR" in os.environ:
+        os.execvp(first, words)  # the container's command
+    if first in {"agent", "consul", "dev", "server"}:
+        from raftreg_cli.consul_image.program import own_words  # noqa: PLC0415  # heavy
+
+        try:
+            words = own_words(words)
+        except RaftregError as error:
+            for line in f"Error: {error.message}".split("\n"):
+                click.echo(printable(line), err=True)
+            sys.exit(exit_code(error))
+        if words[0] == "info":
+            from raftreg_cli.consul_image.info import info  # noqa: PLC0415  # likewise
+
+            cli.add_command(info)
+    cli.main(words, prog_name="raftreg")
 
 
 def _debug(ctx: click.Context) -> bool:

@@ -25,11 +25,17 @@ FROM ${PYTHON}
 # The base image has no bytecode, so each process would compile its part of the standard library.
 RUN python -m compileall -q -x '/(tests?|site-packages|idlelib|lib2to3)/' \
     "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
+# Health checks that were written for Consul's image call these.
+RUN command -v curl || (apt-get update && apt-get install -y --no-install-recommends curl wget \
+    && rm -rf /var/lib/apt/lists/*)
 RUN groupadd --system --gid 8300 raftreg \
     && useradd --system --uid 8300 --gid raftreg --home-dir /var/lib/raftreg --shell /usr/sbin/nologin raftreg \
-    && install -d -o raftreg -g raftreg -m 0700 /var/lib/raftreg
+    && install -d -o raftreg -g raftreg -m 0700 /var/lib/raftreg \
+    && install -d /consul /consul/config \
+    && install -d -o raftreg -g raftreg -m 0700 /consul/data
 COPY --from=build /opt/raftreg /opt/raftreg
 COPY deploy/docker/healthcheck.py /opt/raftreg/
+COPY deploy/docker/consul /usr/local/bin/
 # Not RAFTREG_CLIENT: a sidecar would obey it, and let the whole network call as its service.
 ENV PATH=/opt/raftreg/bin:$PATH \
     PYTHONUNBUFFERED=1 \
@@ -37,10 +43,13 @@ ENV PATH=/opt/raftreg/bin:$PATH \
     RAFTREG_DATA_DIR=/var/lib/raftreg \
     RAFTREG_BIND=0.0.0.0 \
     RAFTREG_DEFAULT_CLIENT=0.0.0.0 \
+    RAFTREG_DEFAULT_CONSUL_DIR=/consul \
     RAFTREG_LOG_FORMAT=json
 # Numbers, so that Kubernetes can verify runAsNonRoot.
 USER 8300:8300
 VOLUME /var/lib/raftreg
+# Compose then keeps the unnamed volume of a former Consul, whose data stop the start.
+VOLUME /consul/data
 EXPOSE 8300/tcp 8500/tcp 8501/tcp 8600/tcp 8600/udp
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 \
     CMD ["python", "-S", "/opt/raftreg/healthcheck.py"]

@@ -1,4 +1,4 @@
-"""HEALTHCHECK of the image. It needs no token, and finds the API by RAFTREG_HTTP_ADDR.
+"""HEALTHCHECK of the image. It needs no token, and finds the API by RAFTREG_HTTP_ADDR or by flags.
 
 A server is healthy if it answers, also without a leader: restarting a container that waits for its
 peers would help nobody. An agent is healthy if it is ready. Other commands, such as sidecars, have
@@ -36,18 +36,21 @@ def why_unhealthy(lines: Iterable[bytes]) -> str:
     found = next(filter(None, map(_COMMAND.search, lines)), None)
     if found is None:
         return ""
-    address = _plain_address()
+    address = _plain_address(found.string.decode(errors="replace"))
     status, text = _ask_by_socket(*address) if address else _ask_by_client()
     return "" if status == 200 or (status == 503 and found[1] != b"agent") else text
 
 
-def _plain_address() -> tuple[str, int] | None:
+def _plain_address(line: str) -> tuple[str, int] | None:
     """Return host and port of the API without TLS; None if only the client can tell."""
     address = _variable("HTTP_ADDR")
     client_file = f"{os.environ.get('RAFTREG_DIR') or '/etc/raftreg'}/client.toml"
     if _variable("HTTP_SSL") or (not address and os.path.exists(client_file)):
         return None
-    found = re.fullmatch(r"(?:http://)?([\w.-]+):(\d+)", address or "127.0.0.1:8500")
+    host = re.search(r"\0--client[=\0](?!0\.0\.0\.0)([\d.]+)\0", line)
+    port = re.search(r"\0--http-port[=\0](\d+)\0", line)
+    own = f"{host[1] if host else '127.0.0.1'}:{port[1] if port else 8500}"
+    found = re.fullmatch(r"(?:http://)?([\w.-]+):(\d+)", address or own)
     return (found[1], int(found[2])) if found else None
 
 

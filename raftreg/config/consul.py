@@ -88,7 +88,7 @@ _NAMES: Final[Mapping[str, str]] = MappingProxyType(
 _OUTGOING: Final = "agents call servers by HTTPS with `outgoing = true` in the table [tls]"
 _DEFINITION: Final = "definitions are read from the directory `config_dir`"
 #: Settings without a counterpart, with their replacement.
-_INSTEAD: Final[Mapping[str, str]] = MappingProxyType(
+INSTEAD: Final[Mapping[str, str]] = MappingProxyType(
     {
         "auto_encrypt": "servers issue no certificates to agents; `raftreg tls cert create` does",
         "ca_path": "`ca_file` takes one file with all CA certificates",
@@ -198,8 +198,8 @@ def warnings(unused: Iterable[str]) -> list[str]:
         top = name.partition(".")[0]
         if top == "tls":  # its fields are named as the former settings at the top
             top = name.rpartition(".")[2]
-        if top in _INSTEAD:
-            texts[f"{top}: {_INSTEAD[top]}"] = None
+        if top in INSTEAD:
+            texts[f"{top}: {INSTEAD[top]}"] = None
         else:
             rest.add(name if name.partition(".")[0] in _PARTLY else top)
     return [*texts, *([f"settings without effect: {', '.join(sorted(rest))}"] if rest else [])]
@@ -244,4 +244,4 @@ _RULES: Final[Mapping[str, Callable[[Any], dict[str, Any]]]] = MappingProxyType(
     }
 )
 #: Names at the top of a file: settings and blocks.
-TOP: Final = _OTHERS | _INSTEAD.keys() | {each.partition(".")[0] for each in (*_NAMES, *_RULES)}
+TOP: Final = _OTHERS | INSTEAD.keys() | {each.partition(".")[0] for each in (*_NAMES, *_RULES)}

@@ -144,7 +144,7 @@ def _check(settings: ProcessSettings) -> None:
     if isinstance(settings, ServerSettings):
         _check_server(settings)
     elif isinstance(settings, AgentSettings):
-        _require_data_dir(settings)
+        require_own_directory(settings.data_dir)
 
 
 def _check_networks(networks: tuple[str, ...]) -> None:
@@ -158,7 +158,7 @@ def _check_networks(networks: tuple[str, ...]) -> None:
 
 def _check_server(settings: ServerSettings) -> None:
     """Check the settings of a server. Raises `ConfigurationError`."""
-    _require_data_dir(settings)
+    require_own_directory(settings.data_dir)
     shortest, longest = settings.election_timeout_s
     if longest < shortest:
         raise ConfigurationError(
@@ -182,16 +182,17 @@ def _check_raft_port(settings: ServerSettings, consuls: set[str]) -> None:
         )
 
 
-def _require_data_dir(settings: ProcessSettings) -> None:
+def require_own_directory(data_dir: str) -> None:
     """Require a data directory that is not Consul's. Raises `ConfigurationError`."""
-    if not settings.data_dir:
+    if not data_dir:
         raise ConfigurationError(
             "a data directory is required: set --data-dir DIR, RAFTREG_DATA_DIR or `data_dir`"
         )
     # An agent file of Consul has Consul's directory, which must stay usable for a rollback.
-    if _is_consuls(Path(settings.data_dir)):
+    if _is_consuls(Path(data_dir)):
         raise ConfigurationError(
-            f"{settings.data_dir} holds data of Consul: name another directory with --data-dir"
+            f"{data_dir} holds data of Consul: name another directory with --data-dir, or mount "
+            "an empty volume. To keep the data, see docs/guides/migrate-from-consul.md"
         )
 
 

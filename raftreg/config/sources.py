@@ -44,12 +44,14 @@ class Sources:
         known: Types of all settings by name.
         consuls: Names of the settings that are set in the agent files of Consul read so far.
             These are the files in `config_dir`, and HCL or JSON with a name that only Consul has.
+        unused: Settings without effect in the files read so far, with their values.
     """
 
     def __init__(self, kind: type, warn: Callable[[str], None]) -> None:
         self.known = dict(_types(kind))
         self.known.pop("found_address", None)
         self.consuls: set[str] = set()
+        self.unused: dict[str, Any] = {}
         self._tables = {name.partition(".")[0] for name in self.known if "." in name}
         self._takes_consul = issubclass(kind, ProcessSettings)
         self._is_server = not issubclass(kind, AgentSettings)
@@ -117,11 +119,17 @@ class Sources:
         table = decoded_file(path, toml=not may_define)
         if not isinstance(table, dict):
             raise ConfigurationError(f"{path} must hold settings, not a list")
+        return self.read_table(table, path, may_define=may_define)
+
+    def read_table(self, table: Mapping[str, Any], path: Path, *, may_define: bool) -> Values:
+        """Read the settings in the decoded content of a file; see `_read`."""
         leaves = sorted(self._leaves(table), key=lambda leaf: not consul.is_default(leaf[0]))
         toml = is_toml(str(path), by_default=not may_define)
         if toml:
             self._check_node_meta(table.get("node_meta"), path)
         values = self._values(leaves, path, may_define=may_define)
+        if dict(leaves).get("enable_local_script_checks"):
+            self._warn(f"{path}: enable_local_script_checks also allows them through the HTTP API")
         if not toml and (may_define or _shows_consul(name for name, _ in leaves)):
             self.consuls.update(name for name, value in leaves if value)
             self._as_consul_means(values, path)
@@ -159,6 +167,7 @@ class Sources:
                 values |= found
             elif value and not (name == "server" and self._is_server):
                 unused.append(name)
+                self.unused[name] = value
         for text in consul.warnings(unused):
             self._warn(f"{path}: {text}")
         return values

@@ -1,0 +1,1 @@
+"""Start lines, variables and folders of Consul's container image."""
