@@ -125,6 +125,16 @@ class Call(msgspec.Struct, frozen=True):
         show_line(self.output, data, text)
 
 
+def undo_command(*words: str) -> str:
+    """Return a command line with the typed options that lead to this cluster, except a token."""
+    context, line = click.get_current_context(), ["raftreg", *words]
+    for param in context.command.params:
+        is_typed = context.get_parameter_source(param.name or "") is ParameterSource.COMMANDLINE
+        if is_typed and param.name in ("addresses", "token_file", *_TLS_OPTIONS):
+            line += param.opts[0], str(context.params[param.name])
+    return shlex.join(line)
+
+
 def _remember_output(ctx: click.Context, param: click.Parameter, value: str) -> Output:
     """Store the output format for error messages. `--json` wins over `--output`."""
     del param

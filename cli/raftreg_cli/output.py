@@ -60,6 +60,14 @@ def coloured() -> bool:
     return sys.stdout.isatty() and not os.environ.get("NO_COLOR")
 
 
+def is_watched() -> bool:
+    """Return whether stderr is a terminal.
+
+    Only then does the write of a single object make further requests to name what it has replaced.
+    """
+    return sys.stderr.isatty()
+
+
 yes_option = click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
 
 

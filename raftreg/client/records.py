@@ -77,10 +77,11 @@ class QueryResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TxnOutcome(msgspec.Struct, frozen=True, kw_only=True):
-    """Result of a transaction. It took effect if `errors` is empty."""
+    """Result of a transaction. It took effect if `errors` is empty. Consul sends no `index`."""
 
     results: tuple[dict[str, Any], ...] = ()
     errors: tuple[tuple[int, str], ...] = ()
+    index: int = 0
 
     @property
     def ok(self) -> bool:
@@ -495,6 +496,7 @@ def txn_outcome(response: Response) -> TxnOutcome:
     return TxnOutcome(
         results=tuple(found.results or ()),
         errors=tuple((error.op_index, error.what) for error in found.errors or ()),
+        index=response.index,
     )
 
 

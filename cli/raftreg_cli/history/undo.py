@@ -1,11 +1,14 @@
-"""`raftreg kv undo`: reverts the keys of one write, by check-and-set transactions."""
+"""`raftreg kv undo`: reverts the keys of some writes, by check-and-set transactions."""
 
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import aclosing
+from itertools import chain
 from typing import Any, Final
+from urllib.parse import quote
 
 import click
 import msgspec
@@ -13,8 +16,10 @@ import msgspec
 from raftreg.client.api import RegistryClient
 from raftreg.client.cluster import kv_op
 from raftreg.client.history.records import FormerKey
+from raftreg.client.records import txn_outcome
 from raftreg.errors import Conflict, NotFound
 from raftreg.model import TXN_OPERATIONS_MAX, KVEntry
+from raftreg.schema.config.author import AUTHOR_HEADER, UNDO_AUTHOR
 from raftreg_cli.batches import batches
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.history.reading import note, reads_history
@@ -28,7 +33,11 @@ _CONCURRENT: Final = 4
 
 
 class _Undo(msgspec.Struct):
-    """An undo with its results so far. `skipped` has the reason for each key."""
+    """An undo with its results so far.
+
+    `index` is the write that is being undone, in the end the oldest. `skipped` has the reason for
+    each key.
+    """
 
     index: int
     dry_run: bool
@@ -68,8 +77,13 @@ class _Undo(msgspec.Struct):
 
     async def _write(self, client: RegistryClient, due: list[FormerKey]) -> None:
         """Revert keys in one transaction, and repeat it without the keys that it refuses."""
+        headers = {AUTHOR_HEADER: quote(f"{UNDO_AUTHOR}{self.index}")}
         while due and not self.dry_run:
-            errors = dict((await client.txn.run([self._operation(f) for f in due])).errors)
+            body = [self._operation(former) for former in due]
+            response = await client.request(
+                "PUT", "/v1/txn", json=body, headers=headers, accept=(200, 409)
+            )
+            errors = dict(txn_outcome(response).errors)
             if not errors:
                 break
             for at, reason in sorted(errors.items(), reverse=True):
@@ -80,6 +94,8 @@ class _Undo(msgspec.Struct):
         self.restored += len(due) - created
 
     def _expected(self, former: FormerKey) -> int:
+        if former.cas is not None:
+            return former.cas
         return 0 if former.action == "deleted" else self.index
 
     def _operation(self, former: FormerKey) -> dict[str, Any]:
@@ -87,15 +103,15 @@ class _Undo(msgspec.Struct):
         index = self._expected(former)
         return kv_op(verb, former.key, former.value, index=index, flags=former.flags)
 
-    def lines(self) -> Iterator[str]:
-        """Yield the report."""
+    def lines(self, writes: str) -> Iterator[str]:
+        """Yield the report. `writes` names the undone writes."""
         restored, deleted, skipped = "Restored", "Deleted", "Skipped"
         if self.dry_run:
             restored, deleted, skipped = "Would restore", "Would delete", "Would skip"
         if self.restored or not self.deleted:
             yield f"{restored} {_keys(self.restored)}."
         if self.deleted:
-            yield f"{deleted} {_keys(self.deleted)} that index {self.index} created."
+            yield f"{deleted} {_keys(self.deleted)} that {writes} created."
         if self.unchanged:
             yield f"Already as before: {_keys(self.unchanged)}."
         for key in sorted(self.skipped)[:_NAMED_MAX]:
@@ -104,34 +120,47 @@ class _Undo(msgspec.Struct):
             yield f"{skipped} {_keys(len(self.skipped))} in all; --dry-run --json names them."
 
 
+def _indexes(ctx: click.Context, param: click.Parameter, text: str) -> list[range]:
+    """Parse "7-9,12"; the result has the newest index first."""
+    ranges = []
+    for part in text.split(","):
+        found = re.fullmatch(r"\+?([0-9]{1,20})(?:-([0-9]{1,20}))?", part.strip())
+        if not found or not 0 < int(found[1]) <= int(found[2] or found[1]):
+            raise click.BadParameter("write an index, or several as in 7-9,12", ctx, param)
+        ranges.append(range(int(found[2] or found[1]), int(found[1]) - 1, -1))
+    return sorted(ranges, key=lambda each: -each.start)
+
+
 @click.command()
-@click.argument("index", type=click.IntRange(min=1))
+@click.argument("index", callback=_indexes)
 @click.option("--dry-run", is_flag=True, help="Only show what would happen.")
 @with_client
 @reads_history
-async def undo(call: Call, index: int, dry_run: bool) -> int:
+async def undo(call: Call, index: list[range], dry_run: bool) -> int:
     """Give all keys that the write at INDEX changed their former values.
 
     Keys that it created are deleted. Keys that have changed since, or had a lock or TTL, are
     skipped: exit code 5. An undo is not atomic, and can be repeated. `raftreg kv history KEY` shows
-    indexes.
+    indexes. INDEX may name several writes, as in 7-9,12; the newest is undone first.
     """
-    run, has_keys = _Undo(index, dry_run), False
+    run, has_keys = _Undo(0, dry_run), False
     try:
         with progress("undoing keys", None) as advance:
-            async with aclosing(call.client.history.undo_pages(index)) as pages:
-                async for page in pages:
-                    has_keys = True
-                    await run.revert(call.client, page)
-                    advance(len(page))
+            for run.index in chain.from_iterable(index):
+                async with aclosing(call.client.history.undo_pages(run.index)) as pages:
+                    async for page in pages:
+                        has_keys = True
+                        await run.revert(call.client, page)
+                        advance(len(page))
     except BaseException:
         if has_keys and not dry_run:
             done = _keys(run.restored + run.deleted)
             note(f"The undo stopped after at least {done}. Repeat the command to finish it.")
         raise
+    writes = f"index {run.index}" if run.index == index[0].start else "these writes"
     if not has_keys:
-        raise NotFound(f"index {index} changed no key")
-    call.show(run, "\n".join(run.lines()))
+        raise NotFound(f"{writes} changed no key")
+    call.show(run, "\n".join(run.lines(writes)))
     return Conflict.exit_code if run.skipped else 0
 
 

@@ -2,67 +2,86 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING, Any
 
 import click
 import msgspec
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.cluster import kv_op
+from raftreg.client.options import DEFAULT_READ
 from raftreg.client.records import kv_entry
 from raftreg.decoding import JsonDecoder, file_text
-from raftreg.errors import Conflict, InvalidRequest, TooLarge
+from raftreg.errors import Conflict, InvalidRequest, RaftregError, TooLarge
 from raftreg.model import KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, KVEntry
 from raftreg_cli.batches import batches
+from raftreg_cli.history.reading import read_past
 from raftreg_cli.kv import etcd
 from raftreg_cli.kv.entry import BareKey, Entry, entry_of, unknown_fields
+from raftreg_cli.kv.import_report import Tally
 from raftreg_cli.kv.slash import keys_to_export, warn_of_slash
 from raftreg_cli.output import Advance, progress
 from raftreg_cli.replacement import rewriting
 
+if TYPE_CHECKING:
+    from raftreg.client.history.api import Moment
+
 FILE_BYTES_MAX = 1 << 30
 
 
-async def export(client: RegistryClient, prefix: str, target: Path | None) -> int:
+async def export(
+    client: RegistryClient, prefix: str, target: Path | None, at: Moment | None = None
+) -> int:
     """Write all entries under a prefix as a JSON list; return their number.
 
     Args:
         client: Client of the registry.
         prefix: Prefix of the keys.
         target: File to write; None: stdout. A file that exists is replaced at the end.
+        at: Moment of the entries; None: now.
     """
-    keys = await keys_to_export(client, prefix)
+    entries = _entries_under(client, prefix, at)
     if target is None:
-        return await _export_to(sys.stdout.buffer, client, keys)
+        return await _export_to(sys.stdout.buffer, entries)
     # Blocking writes are fine: nothing else runs in this process.
     try:
         with rewriting(target) as file:
-            return await _export_to(file, client, keys)
+            return await _export_to(file, entries)
     except OSError as problem:
         raise click.FileError(str(target), problem.strerror) from None
 
 
-async def _export_to(file: IO[bytes], client: RegistryClient, keys: Sequence[str]) -> int:
-    """Write the entries of these keys to an open file; return the number of entries.
-
-    Keys that were deleted in the meantime are missing.
-    """
-    count = 0
-    file.write(b"[")
+async def _entries_under(
+    client: RegistryClient, prefix: str, at: Moment | None
+) -> AsyncIterator[KVEntry]:
+    """Yield the entries of an export. Keys that were deleted in the meantime are missing."""
+    if at is not None:
+        for form in dict.fromkeys((prefix, prefix.lstrip("/")) if prefix.strip("/") else ("",)):
+            for entry in await read_past(client.history.tree, form, at, read=DEFAULT_READ):
+                yield entry
+        return
+    keys = await keys_to_export(client, prefix)
     with progress("exporting keys", len(keys)) as advance:
         for group in batches(keys, TXN_OPERATIONS_MAX):
             for entry in await get_all(client, group):
-                ttl_ms = entry.ttl_ms or msgspec.UNSET
-                shape = Entry(entry.key, entry.flags, entry.value, ttl_ms)
-                file.write(b",\n" if count else b"\n")
-                file.write(msgspec.json.encode(shape))
-                count += 1
+                yield entry
             advance(len(group))
-    file.write(b"\n]\n")
+
+
+async def _export_to(file: IO[bytes], entries: AsyncIterator[KVEntry]) -> int:
+    """Write entries to an open file; return their number."""
+    count = 0
+    async for entry in entries:
+        shape = Entry(entry.key, entry.flags, entry.value, entry.ttl_ms or msgspec.UNSET)
+        file.write(b",\n" if count else b"[\n")
+        file.write(msgspec.json.encode(shape))
+        count += 1
+    file.write(b"\n]\n" if count else b"[\n]\n")
     return count
 
 
@@ -163,29 +182,62 @@ async def refuse_emptying(client: RegistryClient, entries: Sequence[Entry]) -> N
                 )
 
 
+async def plan(client: RegistryClient, entries: Sequence[Entry]) -> Tally:
+    """Return the effect that an import would have now."""
+    tally = Tally()
+    for group in batches(_last_of_each(entries), TXN_OPERATIONS_MAX):
+        found = await get_all(client, [entry.key for entry in group])
+        present = {each.key: (each.value, each.flags, each.ttl_ms) for each in found}
+        for entry in group:
+            if present.get(entry.key) == (entry.value, entry.flags, entry.ttl_ms or 0):
+                tally.unchanged += 1
+            else:
+                (tally.replaced if entry.key in present else tally.created).append(entry.key)
+    return tally
+
+
 async def import_entries(
-    client: RegistryClient, entries: Sequence[Entry], advance: Advance
+    client: RegistryClient, entries: Sequence[Entry], advance: Advance, tally: Tally | None = None
 ) -> None:
-    """Set all entries, group by group.
+    """Set all entries, group by group, and count them in `tally`.
 
     Raises:
         Conflict: A group was refused; the text says how far the import came.
     """
     done = 0
-    for group in batches(entries, TXN_OPERATIONS_MAX):
-        outcome = await client.txn.run(
-            [
-                kv_op("set", entry.key, entry.value, flags=entry.flags, ttl_s=_ttl_s(entry))
-                for entry in group
-            ]
-        )
-        if not outcome.ok:
-            index, reason = outcome.errors[0]
-            raise Conflict(
-                f"{group[index].key!r} was refused: {reason}; {done} keys before it are imported"
-            )
+    for group in batches(_last_of_each(entries), TXN_OPERATIONS_MAX):
+        step = _import_group(client, group, done, tally or Tally())
+        write = asyncio.create_task(step)  # noqa: TID251  # awaited here on every path
+        try:
+            await asyncio.shield(write)
+        except asyncio.CancelledError:  # after Ctrl-C, the undo needs the index of this group
+            with suppress(RaftregError):
+                await write
+            raise
         done += len(group)
         advance(len(group))
+
+
+async def _import_group(
+    client: RegistryClient, group: Sequence[Entry], done: int, tally: Tally
+) -> None:
+    sets = [kv_op("set", e.key, e.value, flags=e.flags, ttl_s=_ttl_s(e)) for e in group]
+    try:
+        outcome = await client.txn.run(sets)
+    except RaftregError as error:
+        tally.unknown = () if error.definite else [entry.key for entry in group]
+        raise
+    if not outcome.ok:
+        index, reason = outcome.errors[0]
+        raise Conflict(
+            f"{group[index].key!r} was refused: {reason}; {done} keys before it are imported"
+        )
+    tally.add(outcome)
+
+
+def _last_of_each(entries: Sequence[Entry]) -> list[Entry]:
+    """Return the last entry of each key, so that a key is written and counted once."""
+    return list({entry.key: entry for entry in entries}.values())
 
 
 def _ttl_s(entry: Entry) -> float | None:

@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import TlsOptions
 from raftreg_cli.call import Call, in_datacenter, with_client
+from raftreg_cli.history.reading import moment_option, reads_history
 from raftreg_cli.kv import bulk as kv_bulk
 from raftreg_cli.kv import etcd_import
 from raftreg_cli.kv.etcd import Etcd
+from raftreg_cli.kv.import_report import reported, show_plan
 from raftreg_cli.kv.slash import warn_of_slash
 from raftreg_cli.output import progress
+
+if TYPE_CHECKING:
+    from raftreg.client.history.api import Moment
 
 
 @click.command("export")
@@ -21,15 +27,17 @@ from raftreg_cli.output import progress
 @click.option(
     "--file", "target", type=click.Path(path_type=Path), help="File to write instead of stdout."
 )
+@moment_option("--at", "Export the entries at this time")
 @in_datacenter
 @with_client
-async def export(call: Call, prefix: str, target: Path | None) -> None:
+@reads_history
+async def export(call: Call, prefix: str, target: Path | None, at: Moment | None) -> None:
     """Write all entries under PREFIX as JSON, in the format of `consul kv export`.
 
     The PREFIX / means all keys. Keys may change during the export. For a backup use
     `raftreg snapshot save`.
     """
-    count = await kv_bulk.export(call.client, prefix, target)
+    count = await kv_bulk.export(call.client, prefix, target, at)
     if not count:
         click.echo(f"Warning: the export is empty: there are no keys under {prefix!r}.", err=True)
     if target:
@@ -45,6 +53,7 @@ async def export(call: Call, prefix: str, target: Path | None) -> None:
 @click.option("--etcd-cert", default="", metavar="FILE", help="Client certificate for etcd.")
 @click.option("--etcd-key", default="", metavar="FILE", help="Private key of that certificate.")
 @click.option("--follow", is_flag=True, help="With --etcd: keep importing later changes.")
+@click.option("--dry-run", is_flag=True, help="Only name the keys to create and to replace.")
 @in_datacenter
 @with_client
 async def import_(
@@ -55,15 +64,18 @@ async def import_(
     etcd: str | None,
     etcd_prefix: str,
     follow: bool,
+    dry_run: bool,
     **files: str,
 ) -> None:
     """Write all entries of SOURCE, a FILE or @FILE made by `kv export` (default: stdin).
 
-    Existing keys are overwritten. Entries are written in batches; a batch that is refused changes
-    nothing. SOURCE may also be the response of `/v1/kv/?recurse`, or the output of
-    `etcdctl get --prefix KEY -w json`. A leading slash of etcd's keys is removed, and those with a
-    lease are not imported.
+    Existing keys are overwritten; the command counts them, and prints the undo. Entries are written
+    in batches; a batch that is refused changes nothing. SOURCE may also be the response of
+    `/v1/kv/?recurse`, or the output of `etcdctl get --prefix KEY -w json`. A leading slash of
+    etcd's keys is removed, and those with a lease are not imported.
     """
+    if follow and dry_run:
+        raise click.UsageError("--follow and --dry-run exclude each other")
     warn_of_slash(prefix)
     if etcd is not None:
         tls = TlsOptions(
@@ -74,12 +86,19 @@ async def import_(
         )
         async with RegistryClient(etcd.split(","), token="", tls=tls) as members:
             copier = etcd_import.Copier(Etcd(members, etcd_prefix), call.client, prefix)
-            await etcd_import.run(call, copier, follow=follow)
+            if dry_run:
+                show_plan(call, await copier.plan())
+            else:
+                await etcd_import.run(call, copier, follow=follow)
         return
     if follow:
         raise click.UsageError("--follow needs --etcd")
     entries = kv_bulk.read_entries(source, prefix)
     await kv_bulk.refuse_emptying(call.client, entries)
-    with progress("importing keys", len(entries)) as advance:
-        await kv_bulk.import_entries(call.client, entries, advance)
-    call.show({"imported": len(entries)}, f"Imported {len(entries)} keys.")
+    if dry_run:
+        show_plan(call, await kv_bulk.plan(call.client, entries))
+        return
+    async with reported(call) as tally:
+        with progress("importing keys", len(entries)) as advance:
+            await kv_bulk.import_entries(call.client, entries, advance, tally)
+        call.show({"imported": len(entries)}, f"Imported {len(entries)} keys.")

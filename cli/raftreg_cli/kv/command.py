@@ -17,13 +17,15 @@ from click.core import ParameterSource
 
 from raftreg.client.options import DEFAULT_READ, Read, key_path
 from raftreg.client.records import duration_text
-from raftreg.errors import Conflict, NotFound, RaftregError, TooLarge
+from raftreg.errors import Conflict, Forbidden, NotFound, RaftregError, TooLarge
 from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
-from raftreg.wording import counted
+from raftreg.wording import counted, listed
+from raftreg_cli import output
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.history.reading import moment_option, note, read_past, reads_history
 from raftreg_cli.kv.slash import has_keys, prefix_to_read, warn_of_slash
+from raftreg_cli.kv.undo_offer import offer_undo
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import Output, columns, confirm, printable, yes_option
 
@@ -31,7 +33,7 @@ if TYPE_CHECKING:
     from raftreg.client.history.api import Moment
 
 _FLAGS_MAX = 2**64 - 1
-_UNDO_CHECK_S = 3.0
+_COUNT_S = 3.0
 flags_option = click.option(
     "--flags",
     type=click.IntRange(0, _FLAGS_MAX),
@@ -102,12 +104,7 @@ async def get(call: Call, key: str, detailed: bool, at: Moment | None, read: Rea
 @with_client
 async def put(call: Call, key: str, value: str, flags: int, ttl_s: float | None) -> None:
     """Set KEY to VALUE. @FILE reads the value from a file, - from stdin."""
-    data = read_value(value)
-    _warn_of_slips(key)
-    await call.client.kv.put(key, data, flags=flags, ttl_s=ttl_s)
-    call.show(
-        {"key": key, "written": True}, f"Wrote {counted(len(data), 'byte')} to {printable(key)}."
-    )
+    await _set(call, key, value, flags, ttl_s, None)
 
 
 @kv.command("renew")
@@ -137,13 +134,7 @@ async def cas(
 
     Exit code 5 when the index differs; the key is then unchanged.
     """
-    data = read_value(value)
-    _warn_of_slips(key)
-    if not await call.client.kv.cas(key, data, index, flags=flags, ttl_s=ttl_s):
-        raise Conflict(f"{key!r} is not at index {index} any more; nothing was changed")
-    call.show(
-        {"key": key, "written": True}, f"Wrote {counted(len(data), 'byte')} to {printable(key)}."
-    )
+    await _set(call, key, value, flags, ttl_s, index)
 
 
 @kv.command("delete")
@@ -158,30 +149,26 @@ async def cas(
 async def delete(call: Call, key: str, recurse: bool, cas: int | None, yes: bool) -> None:
     """Delete KEY; a key that does not exist is no error.
 
-    With --recurse and an empty KEY all keys are deleted; on a terminal the command asks first.
+    With --recurse, app/web also matches app/webhooks/, and an empty KEY matches all keys. On a
+    terminal the command then asks first.
     """
     if recurse and cas is not None:
         raise click.UsageError("--recurse and --cas exclude each other")
-    if recurse and not key:
-        place = call.client.datacenter or "the registry"
-        confirm(f"KEY is empty: delete ALL keys of {place}?", yes=yes)
     warn_of_slash(key)
-    existed = await _may_exist(call, key, recurse=recurse)
-    index = 0
     if recurse:
-        response = await call.client.request("DELETE", key_path(key), params={"recurse": ""})
-        index = response.index if response.json(bool) else 0
-    elif not await call.client.kv.delete(key, cas=cas):
+        await _delete_tree(call, key, yes=yes)
+        return
+    existed = await call.client.kv.get(key) is not None
+    response = await call.client.request("DELETE", key_path(key), params={"cas": cas})
+    if not response.json(bool):
         raise Conflict(f"{key!r} is not at index {cas} any more; nothing was deleted")
     text = f"Deleted {printable(key)}." if existed else f"There was no key {printable(key)!r}."
-    if recurse:
-        text = f"{'Deleted all' if existed else 'There were no'} keys under {printable(key)!r}."
-    elif not existed and (folder := await _folder(call, key, DEFAULT_READ)):
+    if not existed and (folder := await _folder(call, key, DEFAULT_READ)):
         command = f"raftreg kv delete --recurse {shlex.quote(printable(folder))}{call.where}"
         text += f" To delete the keys under it: `{command}`"
-    call.show({"key": key, "deleted": existed, "recurse": recurse}, text)
-    if index and call.output is Output.TABLE and not call.client.datacenter:
-        await _offer_undo(call, index)
+    call.show({"key": key, "deleted": existed, "recurse": False}, text)
+    if existed and output.is_watched():
+        await offer_undo(call, [response.index], key.__eq__)
 
 
 @kv.command("list")
@@ -247,29 +234,48 @@ async def watch(call: Call, key: str, recurse: bool) -> None:
             call.show_line(data, _watch_text(key, change.index, entries, recurse=recurse))
 
 
-async def _may_exist(call: Call, key: str, *, recurse: bool) -> bool:
-    """Return False if a deletion would certainly find no key now."""
-    if recurse:
-        return await has_keys(call.client, key) is not False
-    return await call.client.kv.get(key) is not None
+async def _set(
+    call: Call, key: str, value: str, flags: int, ttl_s: float | None, cas: int | None
+) -> None:
+    """Write a key, and tell a person if that has replaced a value."""
+    data, old = read_value(value), None
+    _warn_of_slips(key)
+    if output.is_watched():
+        with suppress(Forbidden):
+            old = await call.client.kv.get(key)
+    params = {"flags": flags or None, "ttl": ttl_s and duration_text(ttl_s), "cas": cas}
+    response = await call.client.request("PUT", key_path(key), params=params, data=data)
+    if not response.json(bool) and cas is not None:
+        raise Conflict(f"{key!r} is not at index {cas} any more; nothing was changed")
+    call.show(
+        {"key": key, "written": True}, f"Wrote {counted(len(data), 'byte')} to {printable(key)}."
+    )
+    if old is not None and old.value != data:
+        note(f"Replaced a value of {counted(len(old.value), 'byte')}.")
+        await offer_undo(call, [response.index], key.__eq__)
 
 
-async def _offer_undo(call: Call, index: int) -> None:
-    """Print the command that undoes a deletion, unless the history can't restore its keys."""
-    command = f"raftreg kv undo {index}"
-    if click.get_current_context().get_parameter_source("addresses") is ParameterSource.COMMANDLINE:
-        command += f" --http-addr {shlex.quote(','.join(call.addresses))}"
-    pages = call.client.history.undo_pages(index)
-    try:
-        async with asyncio.timeout(_UNDO_CHECK_S), aclosing(pages):
-            skips = [former.skip for former in await anext(pages)]
-    except TimeoutError:
-        note(f"To undo: {command} --dry-run  # shows whether that is possible")
-    except (RaftregError, StopAsyncIteration):
-        pass
-    else:
-        if not all(skips):
-            note(f"To undo{' a part' if any(skips) else ''}: {command}")
+async def _delete_tree(call: Call, prefix: str, *, yes: bool) -> None:
+    """Delete the keys with a prefix, and name them if the caller may list them."""
+    names, amount = None, "all these keys"
+    with suppress(Forbidden, TooLarge):
+        names = await call.client.kv.keys(prefix, separator="/")
+        with suppress(RaftregError, TimeoutError):
+            async with asyncio.timeout(_COUNT_S):
+                amount = counted(len(await call.client.kv.keys(prefix)), "key")
+    neighbours = [printable(name) for name in names or () if name not in (prefix, f"{prefix}/")]
+    if not prefix:
+        place = call.client.datacenter or "the registry"
+        confirm(f"KEY is empty: delete ALL keys of {place}?", yes=yes)
+    elif neighbours and not prefix.endswith("/"):
+        confirm(f"{prefix!r} also matches {listed(neighbours)}. Delete {amount}?", yes=yes)
+    response = await call.client.request("DELETE", key_path(prefix), params={"recurse": ""})
+    existed = names != []
+    text = f"{'Deleted all' if existed else 'There were no'} keys under {printable(prefix)!r}."
+    call.show({"key": prefix, "deleted": existed, "recurse": True}, text)
+    if names:
+        note(f"Deleted {amount}: {listed(names)}.")
+    await offer_undo(call, [response.index], lambda key: key.startswith(prefix))
 
 
 async def _folder(call: Call, key: str, read: Read) -> str:

@@ -18,6 +18,7 @@ from raftreg_cli.call import Call
 from raftreg_cli.kv import bulk as kv_bulk
 from raftreg_cli.kv import etcd
 from raftreg_cli.kv.etcd import Etcd, Header
+from raftreg_cli.kv.import_report import Tally, reported
 from raftreg_cli.output import printable
 
 _FOLLOW_S: Final = 1.0
@@ -58,7 +59,14 @@ class Copier:
         #: Hash of the value by imported key, as the registry names it.
         self._copied: dict[str, bytes] = {}
 
-    async def copy(self, *, thorough: bool = False) -> Imported | None:
+    async def plan(self) -> Tally:
+        """Return the effect that a first copy would have now, and report the keys left out."""
+        pairs = self._source.pairs(int((await self._source.header()).revision))
+        found = etcd.converted([pair async for pair in pairs], self._prefix)
+        etcd.report(found.left_out)
+        return await kv_bulk.plan(self._target, found.entries)
+
+    async def copy(self, *, thorough: bool = False, tally: Tally | None = None) -> Imported | None:
         """Write changed keys, and delete those that etcd no longer has; None: nothing has changed.
 
         Only keys that were imported by this object are deleted. If etcd's data went back, its
@@ -67,6 +75,7 @@ class Copier:
         Args:
             thorough: Compare all values. After a restore, new writes may have reached the revisions
                 of the last copy, so that revisions show no change.
+            tally: Counts the written keys.
 
         Raises:
             RaftregError: etcd or the registry does not answer. The next call does the rest.
@@ -83,7 +92,7 @@ class Copier:
         entries = [e for e in found.entries if hashes[e.key] != self._copied.get(e.key)]
         # A failure leaves open which of them were written.
         self._copied.update((entry.key, b"") for entry in entries)
-        await kv_bulk.import_entries(self._target, entries, lambda steps: None)
+        await kv_bulk.import_entries(self._target, entries, lambda steps: None, tally)
         self._copied.update(hashes)
         gone = sorted(self._copied.keys() - {self._prefix + etcd.name_of(key) for key in listed})
         for key in gone:
@@ -114,9 +123,9 @@ class Copier:
 
 async def run(call: Call, copier: Copier, *, follow: bool) -> None:
     """Copy all keys, and with `follow` later changes, until the process is stopped."""
-    first = await copier.copy()
-    if first is not None:
-        _show(call, first)
+    async with reported(call) as tally:
+        if (first := await copier.copy(tally=tally)) is not None:
+            _show(call, first)
     for number in itertools.count(1) if follow else ():
         await asyncio.sleep(_FOLLOW_S)
         try:

@@ -116,13 +116,17 @@ class Past(msgspec.Struct, Generic[_T], frozen=True):
 
 
 class FormerKey(_Json, frozen=True):
-    """A key before it was "created", "changed" or "deleted". `skip` says why undo is impossible."""
+    """A key before it was "created", "changed" or "deleted". `skip` says why undo is impossible.
+
+    `cas` is the index for the check-and-set that undoes the change; None from older servers.
+    """
 
     key: str
     action: str
     value: bytes | None = None
     flags: int = 0
     skip: str = ""
+    cas: int | None = None
 
 
 class UndoPage(_Json, frozen=True):

@@ -41,5 +41,6 @@ async def client(server):
 
 @pytest.fixture
 def shell(server, client, tmp_path, monkeypatch):
-    monkeypatch.setattr("raftreg_cli.kv.command._UNDO_CHECK_S", 40)
+    monkeypatch.setattr("raftreg_cli.kv.undo_offer._CHECK_S", 40)
+    monkeypatch.setattr("raftreg_cli.kv.command._COUNT_S", 40)
     return Shell(server.url, tmp_path)

@@ -7,6 +7,7 @@ import base64
 import json
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import closing
+from functools import partial
 from typing import Any
 
 import pytest
@@ -88,7 +89,7 @@ def test_the_output_of_etcdctl_is_imported(raftreg_here: Callable[..., Ran]) -> 
     data = output((b"/from-output/a", b"1", 0), (b"/from-output/lock", b"1", 5))
     ran = raftreg_here("kv", "import", "--prefix", "old/", stdin=data)
     assert (ran.code, ran.out) == (0, "Imported 1 keys.\n")
-    assert ran.err == "Not imported: /from-output/lock: it has a lease\n"
+    assert ran.err.startswith("Not imported: /from-output/lock: it has a lease\nKeys: 1 created.")
     assert raftreg_here("kv", "get", "old/from-output/a").out == "1"
 
 
@@ -163,6 +164,18 @@ def test_the_command_imports_from_etcd(etcd_url: str, raftreg_here: Callable[...
     ran = raftreg_here("kv", "import", "--etcd", etcd_url, "--etcd-prefix", "/nothing/")
     assert (ran.code, ran.out) == (0, "Imported 0 keys.\n")
     assert raftreg_here("kv", "import", "--follow").code == 2
+
+
+async def test_an_import_from_etcd_is_planned_and_undone(
+    members: RegistryClient, etcd_url: str, raftreg_here: Callable[..., Ran]
+) -> None:
+    await change(members, "put", "/undone/a", value=text(b"new"))
+    source = ("kv", "import", "--etcd", etcd_url, "--etcd-prefix", "/undone/")
+    run = partial(asyncio.to_thread, raftreg_here)
+    await run("kv", "put", "undone/a", "old")
+    assert (await run(*source, "--dry-run")).out.startswith("Would replace undone/a\n")
+    await run(*(await run(*source)).err.partition("To undo: raftreg ")[2].split())
+    assert (await run("kv", "get", "undone/a")).out == "old"
 
 
 def test_a_range_ends_after_the_last_key_with_the_prefix() -> None:

@@ -1,0 +1,76 @@
+"""The keys that an import has created and replaced, and the command that reverts it."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+
+import msgspec
+
+from raftreg.client.records import TxnOutcome
+from raftreg.wording import counted, listed
+from raftreg_cli.call import Call
+from raftreg_cli.history.reading import note
+from raftreg_cli.kv.undo_offer import offer_undo
+from raftreg_cli.output import printable
+
+
+class Tally(msgspec.Struct):
+    """The effect of an import so far.
+
+    Attributes:
+        indexes: Indexes of the transactions that changed a key.
+        unknown: Keys of a transaction whose outcome is unknown.
+    """
+
+    created: list[str] = []
+    replaced: list[str] = []
+    unchanged: int = 0
+    indexes: list[int] = []
+    unknown: Sequence[str] = ()
+
+    def add(self, outcome: TxnOutcome) -> None:
+        """Count the keys of a transaction; not if the response has no index, as Consul's."""
+        rows = [result["KV"] for result in outcome.results if outcome.index]
+        written = [row for row in rows if row["ModifyIndex"] == outcome.index]
+        for row in written:
+            is_new = row["CreateIndex"] == outcome.index
+            (self.created if is_new else self.replaced).append(row["Key"])
+        self.unchanged += len(rows) - len(written)
+        self.indexes += [outcome.index] if written else []
+
+    def text(self) -> str:
+        """Return the numbers that are not 0, and the first replaced keys."""
+        parts = (
+            self.created and f"{len(self.created)} created",
+            self.replaced and f"{len(self.replaced)} replaced ({listed(self.replaced)})",
+            self.unchanged and f"{self.unchanged} unchanged",
+        )
+        return printable(", ".join(str(part) for part in parts if part))
+
+
+@asynccontextmanager
+async def reported(call: Call) -> AsyncIterator[Tally]:
+    """Give a tally, and print it with the undo to stderr at the end, also after a failure."""
+    tally = Tally()
+    try:
+        yield tally
+    finally:
+        if text := tally.text():
+            note(f"Keys: {text}.")
+        await offer_undo(call, tally.indexes, {*tally.created, *tally.replaced}.__contains__)
+        if keys := tally.unknown:
+            note(
+                f"{counted(len(keys), 'further key')} may have been written: {listed(keys)}. To "
+                f"undo that, find its index: raftreg kv history {shlex.quote(keys[0])}{call.where}"
+            )
+
+
+def show_plan(call: Call, tally: Tally) -> None:
+    """Print the result of a dry run."""
+    lines = [f"Would create {printable(key)}" for key in tally.created]
+    lines += [f"Would replace {printable(key)}" for key in tally.replaced]
+    lines.append(f"Nothing was written. Keys after an import: {tally.text() or 'none'}.")
+    shape = {"created": tally.created, "replaced": tally.replaced, "unchanged": tally.unchanged}
+    call.show(shape, "\n".join(lines))

@@ -1,0 +1,56 @@
+"""The command that undoes some writes of keys. It is printed only if the history allows it."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import aclosing
+from typing import Final
+
+from raftreg.client.failures import transient
+from raftreg.errors import NotFound, RaftregError
+from raftreg_cli.call import Call, undo_command
+from raftreg_cli.history.reading import note
+
+_CHECK_S: Final = 3.0
+
+
+async def offer_undo(call: Call, indexes: Sequence[int], is_own: Callable[[str], bool]) -> None:
+    """Print the command that undoes the writes at these indexes, unless it would restore nothing.
+
+    `is_own` tells the keys of the writes. An index with other keys is one of Consul, which owns the
+    keys during a migration.
+    """
+    if not indexes or not all(indexes) or call.client.datacenter:
+        return
+    command = undo_command("kv", "undo", _ranges_text(indexes))
+    unverified = f"To undo: {command}  # not verified: --dry-run shows whether that is possible"
+    try:
+        async with asyncio.timeout(_CHECK_S):
+            skips = {skip for index in indexes for skip in await _skips(call, index, is_own)}
+    except asyncio.CancelledError:  # Ctrl-C must not lose the indexes
+        note(unverified)
+        raise
+    except (TimeoutError, RaftregError) as error:
+        if isinstance(error, TimeoutError) or transient(error):
+            note(unverified)
+    else:
+        if "" in skips:
+            note(f"To undo{' a part' if len(skips) > 1 else ''}: {command}")
+
+
+async def _skips(call: Call, index: int, is_own: Callable[[str], bool]) -> set[str]:
+    """Return the reasons to skip the first keys of a write; "" for a key that can be restored."""
+    async with aclosing(call.client.history.undo_pages(index)) as pages:
+        page = await anext(pages, None)
+    if not page or not all(is_own(former.key) for former in page):
+        raise NotFound(f"index {index} is not this write")
+    return {former.skip for former in page}
+
+
+def _ranges_text(indexes: Iterable[int]) -> str:
+    """Join ascending indexes: "7-9,12"."""
+    runs = itertools.groupby(enumerate(indexes), lambda pair: pair[1] - pair[0])
+    ranges = ([index for _, index in run] for _, run in runs)
+    return ",".join(f"{each[0]}-{each[-1]}" if each[1:] else str(each[0]) for each in ranges)
