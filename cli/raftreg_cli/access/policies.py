@@ -5,7 +5,8 @@ from __future__ import annotations
 import click
 
 from raftreg.client.options import Read
-from raftreg_cli.access.rows import find, policy_text, rules_of
+from raftreg_cli import output
+from raftreg_cli.access.rows import find, holders, policy_text, rules_of
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
@@ -93,6 +94,10 @@ async def update(
     changes = {field: value for field, value in given.items() if value is not None}
     updated = await call.client.acl.update_policy(row["ID"], {**row, **changes})
     call.show(updated, policy_text(updated))
+    if output.is_watched() and row.get("Rules") not in (None, "", updated["Rules"]):
+        click.echo(
+            f"\nNo history keeps the policy that this has replaced:\n{policy_text(row)}", err=True
+        )
 
 
 @policy.command("delete")
@@ -101,5 +106,11 @@ async def update(
 async def delete(call: Call, policy: str) -> None:
     """Delete a policy. Tokens and roles lose its permissions."""
     row = find(await call.client.acl.policies(), policy, "policy")
+    linked = await holders(
+        token=lambda: call.client.acl.tokens(policy=row["ID"]),
+        role=lambda: call.client.acl.roles(policy=row["ID"]),
+    )
     await call.client.acl.delete_policy(row["ID"])
     call.show({"Deleted": row["ID"]}, f"Deleted policy {row['Name']}.")
+    if linked:
+        click.echo(f"Removed from {linked}.", err=True)

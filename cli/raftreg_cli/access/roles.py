@@ -6,7 +6,7 @@ import click
 
 from raftreg.client.options import Read
 from raftreg_cli.access.grants import change_options, changed, completed, with_grants
-from raftreg_cli.access.rows import Row, find, role_text, summary
+from raftreg_cli.access.rows import Row, find, holders, report_removed, role_text, summary
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
@@ -75,6 +75,7 @@ async def update(
     body["Description"] = row["Description"] if description is None else description
     updated = await call.client.acl.update_role(row["ID"], body)
     call.show(updated, role_text(updated))
+    report_removed(row, updated)
 
 
 @role.command("delete")
@@ -83,5 +84,8 @@ async def update(
 async def delete(call: Call, role: str) -> None:
     """Delete a role. Tokens lose its permissions."""
     row = find(await call.client.acl.roles(), role, "role")
+    linked = await holders(token=lambda: call.client.acl.tokens(role=row["ID"]))
     await call.client.acl.delete_role(row["ID"])
     call.show({"Deleted": row["ID"]}, f"Deleted role {row['Name']}.")
+    if linked:
+        click.echo(f"Removed from {linked}.", err=True)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from difflib import get_close_matches
 from pathlib import Path
@@ -15,7 +16,8 @@ import click
 
 from raftreg.config.text_files import read_text, text_in
 from raftreg.core.access.rules import RULES_BYTES_MAX, parse_rules
-from raftreg.errors import InvalidRequest, NotFound
+from raftreg.errors import InvalidRequest, NotFound, RaftregError
+from raftreg.wording import counted, with_and
 from raftreg_cli.output import printable
 
 Row = dict[str, Any]
@@ -172,6 +174,26 @@ def role_text(row: Row) -> str:
 def fields_text(row: Row) -> str:
     """Return the fields of a row as lines for people, without empty ones and indexes."""
     return _lines([(name, [value]) for name, value in row.items() if value and "Index" not in name])
+
+
+def report_removed(old: Row, new: Row) -> None:
+    """Name the links and identities that an update has removed from a token or role."""
+    kept = {(label, text) for label, texts in _grants(new, short=True) for text in texts}
+    lost = [t for label, texts in _grants(old, short=True) for t in texts if (label, t) not in kept]
+    if lost:
+        click.echo(
+            printable(f"Removed: {', '.join(lost)}. --add keeps the present ones."), err=True
+        )
+
+
+async def holders(**lists: Callable[[], Awaitable[list[Row]]]) -> str:
+    """Count the rows that link to a policy or role; "" if none is known. Keywords are nouns."""
+    counts = []
+    for noun, read in lists.items():
+        with suppress(RaftregError):  # a list may be too long
+            if rows := await read():
+                counts.append(counted(len(rows), noun))
+    return with_and(counts) if counts else ""
 
 
 def summary(row: Row) -> str:

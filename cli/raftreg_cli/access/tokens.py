@@ -9,7 +9,15 @@ import click
 from raftreg.client.options import Read
 from raftreg.durations import format_duration
 from raftreg_cli.access.grants import change_options, changed, completed, with_grants
-from raftreg_cli.access.rows import Row, find, links, summary, templated_policies, token_text
+from raftreg_cli.access.rows import (
+    Row,
+    find,
+    links,
+    report_removed,
+    summary,
+    templated_policies,
+    token_text,
+)
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.durations import DURATION
 from raftreg_cli.lazy import LazyGroup
@@ -155,6 +163,7 @@ async def update(
     body["Description"] = row["Description"] if description is None else description
     updated = await call.client.acl.update_token(row["AccessorID"], body)
     call.show(updated, token_text(updated))
+    report_removed(row, updated)
 
 
 @token.command("delete")

@@ -14,6 +14,7 @@ from raftreg.core.datacenters.directory import LOCAL
 from raftreg.errors import Conflict, Forbidden, NotFound
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.config.batch import offer_restore
 from raftreg_cli.config.cut_calls import warn_of_write
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
@@ -62,6 +63,7 @@ async def create(
         "PUT", f"{_PATH}/exact", params=pair, json=body, headers=author_headers
     )
     call.show({**pair, "action": action}, f"Created: {source} => {destination} ({action})")
+    await offer_restore(call, "service-intentions", destination, response)
     await warn_of_write(call, response)
 
 
@@ -150,6 +152,7 @@ async def delete(
         raise NotFound(f"there is no intention {what}")
     response = await call.client.request("DELETE", path, params=pair, headers=author_headers)
     call.show({"Deleted": what}, f"Deleted intention {what}.")
+    await offer_restore(call, "service-intentions", known.json()["DestinationName"], response)
     await warn_of_write(call, response)
 
 

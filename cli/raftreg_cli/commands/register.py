@@ -8,8 +8,10 @@ from typing import Any
 
 import click
 
+from raftreg.config import join_host_port
 from raftreg.errors import InvalidRequest, RaftregError
 from raftreg.schema.definition_files import Defined, DefinitionFile
+from raftreg_cli import output
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.commands.address_warning import warn_of_address
 from raftreg_cli.commands.definition import (
@@ -32,9 +34,16 @@ async def register(call: Call, file: Any, service: ServiceOptions | None) -> Non
         found = read_definitions(file)
     else:
         found = DefinitionFile([Defined("", definition(service))], [], [], [])
+    before = await _addresses(call) if output.is_watched() else {}
     await _register_all(call, found, "" if file is None else file.name)
     shapes = [_registered(item.body) for item in (*found.services, *found.checks)]
     call.show(shapes, "\n".join(f"Registered {shape['id']}." for shape in shapes))
+    for instance, address in (await _addresses(call) if before else {}).items():
+        if before.get(instance, address) != address:
+            text = (
+                f"{instance} was at {before[instance]}. A second instance needs an id of its own."
+            )
+            click.echo(output.printable(f"Replaced: {text}"), err=True)
     _warn_of_names(str(_registered(item.body)["name"]) for item in found.services)
     for item in found.services:
         await warn_of_address(call.client, str(_registered(item.body)["id"]))
@@ -60,6 +69,14 @@ async def _register_all(call: Call, found: DefinitionFile, file: str) -> None:
             if not file:
                 raise
             raise InvalidRequest(f"{file}, {item.place}: {problem.message}") from None
+
+
+async def _addresses(call: Call) -> dict[str, str]:
+    """Return the address and port of the agent's instances by id; {} if they are unknown."""
+    with suppress(RaftregError):
+        found = await call.client.agent.services()
+        return {row.id: join_host_port(row.address, row.port) for row in found.values()}
+    return {}
 
 
 def _warn_of_names(names: Iterable[str]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import shlex
 from collections.abc import Iterable, Mapping
 from contextlib import aclosing, suppress
@@ -125,13 +126,14 @@ async def show_(call: Call, name: str, read: Read) -> None:
 async def deregister(call: Call, service_id: str, node: str | None) -> None:
     """Remove an instance. It is no error if ID is not registered.
 
-    With --node, an instance returns if the agent of that host still has it: agents register their
-    services again.
+    Run it on the instance's host; elsewhere the command names that host. With --node, an instance
+    returns if the agent of that host still has it: agents register their services again.
     """
     if call.client.datacenter and not node:
         raise click.UsageError("--datacenter needs --node, a host of that datacenter")
+    entry = await call.client.catalog.node(node) if node else None
     if node:
-        found = await _has(call, node, service_id)
+        found = entry is not None and any(each.id == service_id for each in entry.services)
         await call.client.catalog.deregister(node, service_id=service_id)
     else:
         found = await call.client.agent.service(service_id) is not None
@@ -139,6 +141,42 @@ async def deregister(call: Call, service_id: str, node: str | None) -> None:
     text = f"Deregistered {service_id}." if found else await _missing(call, service_id, node)
     text += await _outside_advice(call, node) if found and node else ""
     call.show({"id": service_id, "deregistered": found}, text)
+    if found and entry and _has_agent(entry.node.id, entry.node.meta):
+        fact = f"the agent on {node} registers {service_id} again if it still has it"
+        click.echo(printable(f"Warning: {fact}. {_removal(service_id, entry.node.name)}"), err=True)
+    elif not found:
+        for line in await _elsewhere(call, service_id):
+            click.echo(printable(line), err=True)
+
+
+def _has_agent(node_id: str, meta: Mapping[str, str] | None) -> bool:
+    from raftreg_cli.external.plan import has_agent  # noqa: PLC0415  # heavy
+
+    return has_agent({"ID": node_id, "Meta": meta})
+
+
+def _removal(service_id: str, node: str) -> str:
+    return f"Run on {node}: raftreg services deregister {shlex.quote(service_id)}"
+
+
+async def _elsewhere(call: Call, service_id: str) -> list[str]:
+    """Return the command that removes an instance with this ID, for each of the first hosts."""
+    rows: list[_Entry] = []
+    query = {"filter": f"ServiceID == {json.dumps(service_id, ensure_ascii=False)}", "stale": ""}
+    with suppress(RaftregError):
+        for name in [*await call.get("/v1/catalog/services", **query)][:_NAMED_MAX]:
+            rows += await call.get(f"/v1/catalog/service/{segment(name)}", **query)
+    by_node = f"raftreg services deregister {shlex.quote(service_id)}{call.where} --node"
+    lines = [
+        f"{row['Node']} has {service_id}. "
+        + (
+            _removal(service_id, row["Node"])
+            if _has_agent(row["ID"], row["NodeMeta"])
+            else f"It has no agent: {by_node} {shlex.quote(row['Node'])}"
+        )
+        for row in rows[:_NAMED_MAX]
+    ]
+    return lines + [f"{len(rows)} hosts have it in all."] * (len(rows) > _NAMED_MAX)
 
 
 async def _outside_advice(call: Call, node: str) -> str:
@@ -188,12 +226,6 @@ async def watch(call: Call, name: str, tags: tuple[str, ...], passing: bool) -> 
                 data = {"index": change.index, "service": name, **delta}
                 call.show_line(data, _delta_text(change.index, name, delta, len(now)))
             before = now
-
-
-async def _has(call: Call, node: str, service_id: str) -> bool:
-    """Return whether a host has this instance in the catalog."""
-    entry = await call.client.catalog.node(node)
-    return entry is not None and any(instance.id == service_id for instance in entry.services)
 
 
 def _check_name(check: Mapping[str, Any], instance: str) -> str:

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from itertools import pairwise
 from typing import Any
 
+import click
+
 from raftreg.client.http import Response
-from raftreg.client.options import flag
+from raftreg.client.options import flag, segment
 from raftreg.errors import RaftregError
-from raftreg_cli.call import Call
+from raftreg_cli import output
+from raftreg_cli.call import Call, undo_command
 from raftreg_cli.output import printable
 
 _PLACE = re.compile(r"Operations\[(\d+)\]: ")
@@ -45,6 +50,22 @@ async def send(
         text = _PLACE.sub(lambda found: _prefix(places, int(found[1])), error.message, count=1)
         raise type(error)(text) from error
     return response
+
+
+async def offer_restore(call: Call, kind: str, name: str, response: Response) -> None:
+    """Tell a person how a write has changed an entry that existed, and how to restore the entry."""
+    if not output.is_watched():
+        return
+    with suppress(RaftregError):
+        versions = await call.get(f"/v1/mesh/config/{segment(kind)}/{segment(name)}/versions")
+        for new, old in pairwise(versions[:2]):
+            if new["Revision"] == response.index and new["Change"] != "created":
+                cas = 0 if new["Change"] == "deleted" else response.index
+                words = kind, name, str(old["Revision"]), f"--cas={cas}"
+                click.echo(printable(f"{kind} {name}: {summary(new)}."), err=True)
+                click.echo(
+                    printable(f"To undo: {undo_command('config', 'restore', *words)}"), err=True
+                )
 
 
 def change_lines(result: Mapping[str, Any]) -> list[str]:

@@ -18,7 +18,7 @@ from raftreg.schema.config.warnings import config_warnings
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.config import by_call
-from raftreg_cli.config.batch import change_lines, send
+from raftreg_cli.config.batch import change_lines, offer_restore, send
 from raftreg_cli.config.cut_calls import warn, warn_of_trial, warn_of_write, warnings_of_trial
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns, confirm, json_text, printable, yes_option
@@ -111,6 +111,7 @@ async def _write_one(
     named = {name.lower(): value for name, value in entry.body.items()}
     kind, name = named.get("kind"), named.get("name") or ""
     call.show({"Kind": kind, "Name": name, "Written": True}, f"Wrote {kind} {name}".rstrip() + ".")
+    await offer_restore(call, str(kind), name, response)
     await warn_of_write(call, response)
 
 
@@ -167,6 +168,7 @@ async def delete(
     if response.json() is False:
         raise Conflict(f"the index of {kind} {name} is not {cas}: read it again")
     call.show({"Kind": kind, "Name": name, "Deleted": True}, f"Deleted {kind} {name}.")
+    await offer_restore(call, kind, name, response)
     await warn_of_write(call, response)
 
 
