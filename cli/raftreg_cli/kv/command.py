@@ -243,7 +243,7 @@ async def _set(
     if output.is_watched():
         with suppress(Forbidden):
             old = await call.client.kv.get(key)
-    params = {"flags": flags or None, "ttl": ttl_s and duration_text(ttl_s), "cas": cas}
+    params = {"flags": flags or None, "ttl": duration_text(ttl_s) if ttl_s else None, "cas": cas}
     response = await call.client.request("PUT", key_path(key), params=params, data=data)
     if not response.json(bool) and cas is not None:
         raise Conflict(f"{key!r} is not at index {cas} any more; nothing was changed")
