@@ -43,10 +43,11 @@ async def offer_undo(call: Call, indexes: Sequence[int], is_own: Callable[[str],
 async def _skips(call: Call, index: int, is_own: Callable[[str], bool]) -> set[str]:
     """Return the reasons to skip the first keys of a write; "" for a key that can be restored."""
     async with aclosing(call.client.history.undo_pages(index)) as pages:
-        page = await anext(pages, None)
-    if not page or not all(is_own(former.key) for former in page):
-        raise NotFound(f"index {index} is not this write")
-    return {former.skip for former in page}
+        async for page in pages:
+            if all(is_own(former.key) for former in page):
+                return {former.skip for former in page}
+            break
+    raise NotFound(f"index {index} is not this write")
 
 
 def _ranges_text(indexes: Iterable[int]) -> str:
