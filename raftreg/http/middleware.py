@@ -14,7 +14,7 @@ import structlog
 from aiohttp import web
 from aiohttp.typedefs import Middleware
 
-from raftreg.errors import Forbidden, InvalidRequest, RaftregError
+from raftreg.errors import Forbidden, RaftregError
 from raftreg.http.access.authorizer import TOKEN_FROM_HEADER, Authorizer
 from raftreg.http.access.permissions import AclNotFound, PermissionDenied, authorization_of
 from raftreg.http.access.unreadable import unreadable_line
@@ -25,6 +25,7 @@ from raftreg.http.error_responses import (
     response_for,
     text_response,
 )
+from raftreg.http.ignored_input import check_moment, warn_of_ignored
 from raftreg.http.reads.lookups import HttpLookups
 from raftreg.http.reply import Reply
 from raftreg.tracebacks import without_frames
@@ -32,7 +33,6 @@ from raftreg.tracebacks import without_frames
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 _log = structlog.get_logger(__name__)
-_WITH_PAST = ("/v1/health/service/", "/v1/kv/")
 
 
 class RequestMeter(Protocol):
@@ -135,7 +135,7 @@ async def _call(
     start_s = now()
     status = 499  # the client has disconnected
     try:
-        _check_moment(request)
+        check_moment(request)
         response = await handler(request)
         status = response.status
     except RaftregError as error:
@@ -166,16 +166,8 @@ async def _call(
         seconds = 0.0 if UNTIMED in request else now() - start_s
         meter.observe(route := route_of(request), request.method, status, seconds)
     meter.lookups.note_request(request, route, status)
+    warn_of_ignored(request, response)
     return response if begun is None or status < 400 else _abort_response(request, begun)
-
-
-def _check_moment(request: web.Request) -> None:
-    """Refuse `?at=` on a route of the API that would act on the present state instead."""
-    if "at" not in request.rel_url.query:
-        return
-    has_past = request.method in ("GET", "HEAD") and request.path.startswith(_WITH_PAST)
-    if not has_past and request.path.startswith("/v1/"):
-        raise InvalidRequest("?at is only allowed for GET /v1/health/service/NAME and /v1/kv/KEY")
 
 
 def _refused_token(

@@ -13,6 +13,7 @@ from msgspec import Meta
 from raftreg.core.coordinates.vivaldi import DIMENSIONS, PART_MAX_S, is_valid
 from raftreg.errors import InvalidRequest
 from raftreg.model import Coordinate, NodeCoordinate
+from raftreg.schema.bodies import also_accepts
 from raftreg.schema.fields import Fields, name_of
 
 _Part = Annotated[float, Meta(ge=-PART_MAX_S, le=PART_MAX_S)]
@@ -44,6 +45,7 @@ class DatacenterCoordinatesJson(TypedDict):
     Coordinates: list[NodeCoordinateJson]
 
 
+@also_accepts("Datacenter")
 class CoordinateBody(TypedDict):
     """Update of the coordinate of a node."""
 

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Mapping
 from difflib import get_close_matches
 from ipaddress import ip_address
-from typing import Annotated, Any, NoReturn, get_type_hints
+from typing import Annotated, Any, NoReturn
 from uuid import UUID
 
 from msgspec import Meta as Limit
@@ -79,10 +79,9 @@ _folded: Memo[str, str] = Memo(
 )
 
 
-def names(text: str, body: type | None = None) -> dict[str, str]:
-    """Return the field names in a text, and those of a TypedDict, by their folded form."""
-    known = [*text.split(), *(get_type_hints(body) if body is not None else ())]
-    return {fold(name): name for name in known}
+def names(text: str) -> dict[str, str]:
+    """Return the field names in a text by their folded form."""
+    return {fold(name): name for name in text.split()}
 
 
 class Fields:

@@ -17,7 +17,6 @@ from raftreg.core.changes import Topic
 from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.reads import Found
 from raftreg.core.state import State
-from raftreg.errors import TooLarge
 from raftreg.http.access.authorizer import Authorizer, WaitingCaller
 from raftreg.http.access.permissions import UNCHECKED, Authorization, authorization_of
 from raftreg.http.error_responses import OtherDatacenter
@@ -29,7 +28,6 @@ from raftreg.http.reads.discovery import ReadHead, read_head_bytes
 from raftreg.http.reply import Reply, value_reply
 from raftreg.http.request_options import options_of
 from raftreg.raft.api import ReplicaAPI
-from raftreg.schema import json
 from raftreg.server.access.reports import AccessReports
 from raftreg.server.cluster.leader_channel import LeaderChannel
 from raftreg.server.expiry.renewals import RenewalQueue
@@ -97,16 +95,6 @@ class Endpoints:
         if authorization_of(request) is not UNCHECKED:
             await self._context.reads.ready(DEFAULT_READ)
         return WaitingCaller(request).check()
-
-    async def _json_body(self, request: web.Request, *, optional: bool = False) -> Any:
-        """Read and parse a JSON body. An empty one is {} if it is optional.
-
-        Raises:
-            InvalidRequest: It is not JSON.
-            TooLarge: It is over the limit of the settings.
-        """
-        data = await read_body(request, self._context.settings.http.body_bytes_max)
-        return {} if optional and not data.strip() else json.loads(data)
 
 
 class ReadRequest:
@@ -233,27 +221,3 @@ def frozen_state(state: State) -> State:
     seen = copy(state)
     seen.catalog, seen.config = frozen(state.catalog), state.config.fork()
     return seen
-
-
-async def read_body(request: web.Request, bytes_max: int, what: str = "Request body") -> bytes:
-    """Read a body of limited size.
-
-    Args:
-        request: The request.
-        bytes_max: The limit.
-        what: Name of the body in the error.
-
-    Raises:
-        TooLarge: It is over the limit.
-    """
-    announced = request.content_length
-    if announced is not None and announced > bytes_max:
-        raise _too_large(what, announced, bytes_max)
-    body = await request.read()  # limited by the application's client_max_size
-    if len(body) > bytes_max:
-        raise _too_large(what, len(body), bytes_max)
-    return body
-
-
-def _too_large(what: str, size: int, bytes_max: int) -> TooLarge:
-    return TooLarge(f"{what}({size} bytes) too large, max size: {bytes_max} bytes.")

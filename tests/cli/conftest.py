@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from random import SystemRandom
 
@@ -67,10 +68,17 @@ def free_address() -> str:
 @pytest.fixture(scope="module")
 def dev(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dev]:
     """Running `raftreg dev`, shared by the tests of one file."""
+    with running_dev(tmp_path_factory.mktemp("dev")) as found:
+        yield found
+
+
+@contextmanager
+def running_dev(folder: Path, *options: str) -> Iterator[Dev]:
+    """Run `raftreg dev` with further options, and with its log in a folder."""
     address = free_address()
     found = Dev(address, f"{address}:8500")
-    command = command_line("dev", "--node", "dev-1", "--bind", address, "--client", address)
-    log = tmp_path_factory.mktemp("dev") / "log"  # a full pipe would block the server
+    command = command_line("dev", "--node=dev-1", "--bind", address, "--client", address, *options)
+    log = folder / "log"  # a full pipe would block the server
     with log.open("wb") as stderr:
         process = subprocess.Popen(
             die_with_parent.command(command), env=found.environment(), stderr=stderr

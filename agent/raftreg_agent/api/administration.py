@@ -18,9 +18,9 @@ from raftreg.http.access.permissions import PUBLIC, Need, authorization_of
 from raftreg.http.error_responses import AclDisabled
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import PLAIN, Flag, Param, route
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import SERF_HEALTH, Status
-from raftreg.schema import json
 from raftreg.schema.fields import Fields
 from raftreg.version import CONSUL_API_VERSION
 from raftreg_agent.access.permissions import READ_AGENT, WRITE_AGENT
@@ -231,7 +231,6 @@ class Administration:
         "PUT /v1/agent/token/{kind:(?s:.*)}",
         needs=WRITE_AGENT,
         body=TokenBody,
-        body_required=False,
         also={401: "access control is off", 404: "there is no such kind"},
     )
     async def token(self, request: web.Request) -> web.Response:
@@ -246,5 +245,5 @@ class Administration:
         kind = KINDS.get(request.match_info["kind"])
         if kind is None:
             raise NotFound(f"Token {quoted(request.match_info['kind'])} is unknown")
-        await self._local.tokens.put(kind, Fields(json.loads(await request.read())).text("Token"))
+        await self._local.tokens.put(kind, Fields(await json_body(request)).text("Token"))
         return web.Response()

@@ -13,10 +13,10 @@ from raftreg.errors import InvalidRequest
 from raftreg.http.access.authorizer import token_of
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, authorization_of
 from raftreg.http.operation import Param, route
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of
 from raftreg.model import Status
 from raftreg.problems import installation
-from raftreg.schema import json
 from raftreg.schema.catalog import json as catalog_json
 from raftreg.schema.catalog.checks import CheckBody, CheckUpdateBody, check_definition
 from raftreg.schema.catalog.json import CheckJson
@@ -80,7 +80,7 @@ class CheckRoutes:
     )
     async def register(self, request: web.Request) -> web.Response:
         """Registers a check."""
-        body = json.loads(await request.read())
+        body = await json_body(request)
         access = authorization_of(request)
         require_check_owner(access, self._local.state, Fields(body).text("ServiceID"))
         check = check_definition(body)
@@ -130,7 +130,7 @@ class CheckRoutes:
     )
     async def update(self, request: web.Request) -> web.Response:
         """Sets the status and output of a TTL check and restarts its TTL."""
-        status, output = check_update(await request.read())
+        status, output = check_update(await json_body(request))
         await self._set_status(request, status, output)
         return web.Response()
 
@@ -162,13 +162,13 @@ class CheckRoutes:
         )
 
 
-def check_update(body: bytes) -> tuple[Status, str]:
-    """Read status and output from the body of `check/update`.
+def check_update(body: object) -> tuple[Status, str]:
+    """Read status and output from the decoded body of `check/update`.
 
     Raises:
         InvalidRequest: The body is malformed, or the status is unknown.
     """
-    fields = Fields(json.loads(body))
+    fields = Fields(body)
     text = fields.text("Status")
     try:
         return Status(text), fields.text("Output")

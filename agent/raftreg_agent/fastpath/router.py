@@ -29,9 +29,12 @@ from raftreg.model import Status
 from raftreg.remote.forwarding.forwarder import Forwarder
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.schema import json
+from raftreg.schema.bodies import unknown_fields
+from raftreg.schema.catalog.checks import CheckUpdateBody
 from raftreg.schema.catalog.node_sync import check_key
 from raftreg.schema.catalog.registration_warnings import service_warnings
 from raftreg.schema.catalog.service_definition import (
+    ServiceBody,
     ServiceDefinition,
     service_definition,
     with_own_checks,
@@ -182,7 +185,9 @@ class CheckStatusRoute:
             if not is_known and not self._admit(principal.rights):
                 return False
         try:
-            status, note = self._result or check_update(caller.body)
+            if (result := self._result or _plain_update(caller.body)) is None:
+                return False
+            status, note = result
             change = self._local.requests.start_check_status(self._check_id, status, note)
         except RaftregError as error:
             send_written(self._context, self._label, caller, prepared_error(error))
@@ -261,9 +266,16 @@ class RegisterRoute:
                 silent = Authorization(access.principal, Mode.ENFORCE, access.source, None)
                 require_registration(silent, local, definition)
                 local.denied.forget(definition.service.name)
-            return None if service_warnings(body) else definition
+            is_plain = not service_warnings(body) and not any(unknown_fields(ServiceBody, body))
+            return definition if is_plain else None
         except RaftregError:
             return None
+
+
+def _plain_update(data: bytes) -> tuple[Status, str] | None:
+    """Read the body of `check/update`; None if it deserves a warning."""
+    body = json.loads(data)
+    return None if any(unknown_fields(CheckUpdateBody, body)) else check_update(body)
 
 
 async def _settle(

@@ -23,6 +23,7 @@ from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC
 from raftreg.http.operation import route
 from raftreg.http.params import ReadOptions
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of
 from raftreg.schema import json
 from raftreg.schema.certificate_json import AuthorizeJson, LeafJson, RootsJson
@@ -119,7 +120,7 @@ class ConnectRoutes:
     async def authorize(self, request: web.Request) -> web.Response:
         """Authorizes the owner of a certificate to connect to a service."""
         options = options_of(request)
-        body = typed(AuthorizeBody, json.loads(await request.read()))
+        body = typed(AuthorizeBody, await json_body(request))
         target = body.get("Target", "")
         if not target:
             raise InvalidRequest("Target service must be specified")

@@ -20,6 +20,7 @@ from raftreg.http.operation import Flag, Param, route
 from raftreg.http.params import parse_bool
 from raftreg.http.reads.watch import WatchHub
 from raftreg.http.reply import Reply
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import ServiceInstance
 from raftreg.schema import json
@@ -134,7 +135,7 @@ class ServiceRoutes:
     )
     async def register(self, request: web.Request) -> Reply:
         """Registers a service instance; responds when the catalog has it."""
-        body = json.loads(await request.read())
+        body = await json_body(request)
         access = authorization_of(request)
         if access is not UNCHECKED and (name := Fields(body).text("Name", "Service")):
             is_local = connection_kind(request.transport).is_local

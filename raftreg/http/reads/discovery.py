@@ -305,7 +305,7 @@ Follower = Callable[[str, str, web.Request, ReadOptions], Awaitable[web.StreamRe
 _META = Param("node-meta", "only nodes with this `key:value`", repeats=True)
 _TAG = Param("tag", "only instances with this tag; all that are given must match", repeats=True)
 _NEAR = Param("near", "nearest first, by the distance from a node, `_agent` or `_ip`")
-_PEER = Param("peer", "only rows imported from this cluster; there are none")
+PEER = Param("peer", "only rows imported from this cluster; there are none")
 _PASSING = Param("passing", "only instances whose checks all pass", Flag)
 SIDECARS = Param(
     "sidecars", "count the checks of sidecars for their instances; not in Consul", Flag
@@ -318,7 +318,7 @@ def _described(summary: str, answer: object, *query_params: Param) -> Operation:
         summary=summary,
         needs=BY_HANDLER,  # rows are left out
         reads=True,
-        query=(*query_params, _PEER),
+        query=(*query_params, PEER),
         answer=answer,
     )
 

@@ -30,7 +30,7 @@ from raftreg.http.params import Query, ReadOptions, parse_bool, parse_uint
 from raftreg.http.reads.catalog_queries import CatalogQuery, Rows, health_json
 from raftreg.http.reads.delta_queries import follow_query
 from raftreg.http.reads.delta_streams import DeltaStreams, wants_events
-from raftreg.http.reads.discovery import SIDECARS, CatalogSource, answer
+from raftreg.http.reads.discovery import PEER, SIDECARS, CatalogSource, answer
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.service_summaries import (
     SUMMARY,
@@ -220,6 +220,7 @@ def service_pages_routes(source: CatalogSource, streams: DeltaStreams) -> list[w
             Param("node-meta", "only nodes with this `key:value`", repeats=True),
             Param("search", "only instances with this text in their id, address, port or node"),
             SIDECARS,
+            PEER,
             Param("instances", "include the instances and their checks", Flag),
         ),
         answer=ServicePageJson,

@@ -15,8 +15,9 @@ from raftreg.config.addresses import bracketed
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
 from raftreg.model import Status
+from raftreg.schema.bodies import also_accepts, known_fields
 from raftreg.schema.catalog.json import StatusName
-from raftreg.schema.fields import Count, Duration, Fields, Name, Text, name_of, names, status_of
+from raftreg.schema.fields import Count, Duration, Fields, Name, Text, name_of, status_of
 
 INTERVAL_MIN_S = 1.0
 TIMEOUT_DEFAULT_S = 10.0
@@ -94,6 +95,10 @@ class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True):
     output_max_bytes: int = OUTPUT_BYTES_MAX
 
 
+@also_accepts(
+    "ScriptArgs Headers Shell ProxyHTTP ProxyGRPC Token Namespace Partition Node Output "
+    "ServiceName ServiceTags Type ExposedPort PeerName Definition CreateIndex ModifyIndex"
+)
 class CheckBody(TypedDict, total=False):
     """Registration of a check that an agent runs.
 
@@ -156,13 +161,7 @@ _TARGETS: Final = (
 _BEFORE_EMPTY_HOST: Final = re.compile(r"(?:https?://(?:[^/?#]*@)?)?(?=:\d+(?:[/?#]|$))", re.I)
 _PROGRAMS: Final = frozenset({CheckKind.SCRIPT, CheckKind.DOCKER, CheckKind.OS_SERVICE})
 
-#: Other names of fields, and fields that are accepted without effect.
-_FIELDS = names("ScriptArgs Headers Shell ProxyHTTP ProxyGRPC Token Namespace Partition", CheckBody)
-#: Fields that only responses have. Programs register objects that they got in a response.
-_RESPONSE_FIELDS = names(
-    "Node Output ServiceName ServiceTags Type ExposedPort PeerName Definition CreateIndex "
-    "ModifyIndex"
-)
+_FIELDS: Final = known_fields(CheckBody)
 
 
 def check_definition(
@@ -187,7 +186,7 @@ def check_definition(
     """
     fields = Fields(obj)
     if strict:
-        fields.refuse_unknown(_FIELDS | _RESPONSE_FIELDS)
+        fields.refuse_unknown(_FIELDS)
     name = fields.text("Name") or default_name
     if not name:
         raise InvalidRequest("Missing check name")

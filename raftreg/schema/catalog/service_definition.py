@@ -14,6 +14,7 @@ import msgspec
 from raftreg.config import join_host_port
 from raftreg.errors import InvalidRequest
 from raftreg.model import ServiceInstance
+from raftreg.schema.bodies import also_accepts, known_fields
 from raftreg.schema.catalog.checks import CheckBody, CheckDefinition, CheckKind, check_definition
 from raftreg.schema.catalog.proxies import (
     LOCAL_ADDRESS,
@@ -37,7 +38,6 @@ from raftreg.schema.fields import (
     checked_weights,
     meta_of,
     name_of,
-    names,
     port_of,
     refuse_long_list,
     service_address_of,
@@ -77,6 +77,11 @@ class InstanceBody(TypedDict, total=False):
     Connect: dict[str, Any]
 
 
+@also_accepts(
+    # `Service` is another name of `Name`. `service_warnings` reports the fields without effect.
+    "Service Ports SocketPath Namespace Partition Locality "
+    "ContentHash CreateIndex Datacenter ModifyIndex PeerName"
+)
 class ServiceBody(InstanceBody, total=False):
     """Registration of a service at an agent."""
 
@@ -97,11 +102,7 @@ class ServiceDefinition(msgspec.Struct, frozen=True):
     sidecar: "ServiceDefinition | None" = None
 
 
-#: `Service` is another name of `Name`. `service_warnings` reports the fields without effect.
-_SERVICE_FIELDS = names("Service Ports SocketPath Namespace Partition Locality", ServiceBody)
-#: Fields that only responses have. Programs register objects that they got in a response.
-_RESPONSE_FIELDS = names("ContentHash CreateIndex Datacenter ModifyIndex PeerName")
-_ACCEPTED_FIELDS = _SERVICE_FIELDS | _RESPONSE_FIELDS
+_FIELDS = known_fields(ServiceBody)
 
 
 def service_definition(obj: object, *, node: str = "", strict: bool = True) -> ServiceDefinition:
@@ -117,7 +118,7 @@ def service_definition(obj: object, *, node: str = "", strict: bool = True) -> S
     """
     fields = Fields(obj)
     if strict:
-        fields.refuse_unknown(_ACCEPTED_FIELDS)
+        fields.refuse_unknown(_FIELDS)
     name = fields.text("Name", "Service")
     if not name:
         raise InvalidRequest("Missing service name")
@@ -186,7 +187,7 @@ def _sidecar(obj: object, owner: ServiceInstance, *, strict: bool) -> ServiceDef
     """Read `Connect.SidecarService`, completed with the values of its service."""
     fields = Fields(obj, "Connect.SidecarService")
     if strict:
-        fields.refuse_unknown(_ACCEPTED_FIELDS)
+        fields.refuse_unknown(_FIELDS)
     name = fields.text("Name", "Service") or owner.name + SIDECAR_SUFFIX
     row = as_sidecar(instance_of(fields, name, sidecar_id(owner.id), owner.node), owner)
     check_mesh_parts(row, sidecar=True)

@@ -12,22 +12,19 @@ from aiohttp import web
 from raftreg.core import levels
 from raftreg.core.access.host_tokens import accessors_of, host_of
 from raftreg.core.access.invitations import AbsentForget
-from raftreg.decoding import JsonDecoder
 from raftreg.errors import Conflict
 from raftreg.http.access.authorizer import WaitingCaller
 from raftreg.http.access.permissions import authorization_of
 from raftreg.http.reply import Reply
+from raftreg.http.request_body import body_as
 from raftreg.schema.access.joining import ABSENT_PATH, AbsentHostJson, ForgetBody
 from raftreg.server.access.base import READ, WRITE, AclEndpoints, acl_route, rendered
-from raftreg.server.access.invitations import decoded_body
 from raftreg.server.history.actors import actor_of
 
 #: Time for a returning agent to register its host.
 RETURN_S: Final = 2.0
 _POLL_S: Final = 0.05
 _ALSO: Final = {409: "the cluster's feature level is below 4"}
-
-_forget_decoder = JsonDecoder[ForgetBody](ForgetBody)
 
 
 class AbsentHosts(AclEndpoints):
@@ -50,7 +47,7 @@ class AbsentHosts(AclEndpoints):
     async def forget(self, request: web.Request) -> Reply:
         """Removes absent hosts and their tokens; returns the names that still have tokens."""
         # A host in the catalog gets its own command, as it may have many rows.
-        body = await decoded_body(request, _forget_decoder)
+        body = await body_as(request, ForgetBody)
         await self._ready(request)
         catalog = self._context.machine.state.catalog
         groups: dict[str, list[str]] = {}

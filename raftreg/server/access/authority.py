@@ -26,16 +26,15 @@ from raftreg.core import levels
 from raftreg.core.access.host_tokens import accessors_of
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import fold
-from raftreg.decoding import JsonDecoder
 from raftreg.errors import ConfigurationError, Conflict, InvalidRequest
 from raftreg.http.access.permissions import PUBLIC, Need
 from raftreg.http.operation import PLAIN, Param, route
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
+from raftreg.http.request_body import body_as
 from raftreg.http.request_options import query_of
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.schema.access.authority import AUTHORITY_PATH, HISTORY_PATH, Authority
 from raftreg.server.access.base import WRITE, AclEndpoints, acl_route, rendered
-from raftreg.server.access.invitations import decoded_body
 from raftreg.server.cluster.server_list import listed_servers
 from raftreg.server.handlers import Context
 from raftreg.tls.authority import certificates_only, loaded
@@ -43,7 +42,6 @@ from raftreg.tls.fingerprints import fingerprints
 from raftreg.tls.rotation import pairs, rotation_of
 
 _log = structlog.get_logger("raftreg.server.api.authority")
-_files_decoder = JsonDecoder[dict[str, bytes]](dict[str, bytes])
 
 
 class AuthorityRoutes(AclEndpoints):
@@ -123,7 +121,7 @@ class AuthorityRoutes(AclEndpoints):
     async def change(self, request: web.Request) -> Reply:
         """Lets this server take a step of `raftreg tls ca rotate`; false if it took another."""
         # The present files are put to use again, since an earlier request may have failed half way.
-        files = await decoded_body(request, _files_decoder)
+        files = await body_as(request, dict[str, bytes])
         step = _checked_step(files)
         await self._read(request)
         if obstacle := await self._obstacle():

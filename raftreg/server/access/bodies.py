@@ -26,8 +26,9 @@ from raftreg.core.access.writes import missing
 from raftreg.core.results import quoted
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest, NotFound
+from raftreg.schema.bodies import known_fields
 from raftreg.schema.config.ignored_limits import in_fields, in_rules, refuse_ignored
-from raftreg.schema.fields import Fields, names
+from raftreg.schema.fields import Fields
 from raftreg.server.access.json import LinkJson, PolicyBody, RoleBody, TokenBody
 
 BODY_BYTES_MAX: Final = 512 * 1024
@@ -44,15 +45,10 @@ _POLICY_NAME: Final = re.compile(
 _ROLE_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,256}\Z")
 #: Names of nodes and services may have dots here.
 IDENTITY: Final = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.-]{0,254}[A-Za-z0-9_])?\Z")
-#: Fields that clients send back from responses, without effect.
-_OF_RESPONSES: Final = """
-    AuthMethod AuthMethodNamespace CreateIndex CreateTime Hash Legacy ModifyIndex Namespace
-    Partition Type
-"""
-_TOKEN_FIELDS: Final = names(f"{_OF_RESPONSES} ID Rules Subject", TokenBody)
-_POLICY_FIELDS: Final = names(f"{_OF_RESPONSES} Syntax", PolicyBody)
-_ROLE_FIELDS: Final = names(_OF_RESPONSES, RoleBody)
-_LINK_FIELDS: Final = names("", LinkJson)
+_TOKEN_FIELDS: Final = known_fields(TokenBody)
+_POLICY_FIELDS: Final = known_fields(PolicyBody)
+_ROLE_FIELDS: Final = known_fields(RoleBody)
+_LINK_FIELDS: Final = known_fields(LinkJson)
 
 
 def token_of(fields: Fields, table: AclTable, accessor: str, secret_hash: bytes) -> AclToken:

@@ -17,12 +17,13 @@ from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
 from raftreg.http.error_responses import AclDisabled
 from raftreg.http.operation import Flag, Param, internal_route, route
 from raftreg.http.reply import TRUE, Reply
+from raftreg.http.request_body import json_body, read_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import agent_of
 from raftreg.schema.config.body import typed
 from raftreg.schema.json import dumps
 from raftreg.server.access.reports import AccessReports, Report
-from raftreg.server.handlers import Context, Endpoints, read_body
+from raftreg.server.handlers import Context, Endpoints
 
 
 class DenialJson(TypedDict):
@@ -149,7 +150,7 @@ class AccessModes(Endpoints):
         lose registrations.
         """
         self._check(request)
-        wanted = Mode(typed(ModeJson, await self._json_body(request))["Mode"])
+        wanted = Mode(typed(ModeJson, await json_body(request))["Mode"])
         await self._access(request)
         present = self._context.machine.state.acl.settings.mode
         if wanted is Mode.ENFORCE and present is not wanted:

@@ -16,18 +16,16 @@ from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import AclToken, hash_secret
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.results import quoted
-from raftreg.decoding import JsonDecoder
 from raftreg.http.access.authorizer import WaitingCaller
 from raftreg.http.access.permissions import BY_HANDLER, PermissionDenied
 from raftreg.http.reply import FALSE, TRUE, Reply
+from raftreg.http.request_body import body_as
 from raftreg.schema.access.joining import HOSTS_PATH, GrantBody, GrantJson
 from raftreg.server.access.base import AclEndpoints, acl_route
-from raftreg.server.access.invitations import decoded_body
 
 _OWN: Final = "The request needs the token that this host got when it joined."
 
 _log = structlog.get_logger("raftreg.server.acl.grants")
-_decoder = JsonDecoder[GrantBody](GrantBody)
 
 
 class HostGrants(AclEndpoints):
@@ -44,7 +42,7 @@ class HostGrants(AclEndpoints):
     async def grant(self, request: web.Request) -> Reply:
         """Creates or replaces the token of a local user of a host."""
         _host_of(request)
-        node, body = request.match_info["node"], await decoded_body(request, _decoder)
+        node, body = request.match_info["node"], await body_as(request, GrantBody)
         await self._read(request)
         host, former = _host_of(request), self.table.tokens.get(grant_accessor(node, body.user))
         services = sorted(set(body.services))

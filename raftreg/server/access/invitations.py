@@ -16,9 +16,9 @@ from raftreg.config.authority import HTTPS_CA_KEY, RAFT_CA_KEY, current_ca, read
 from raftreg.core.access.invitations import Invitation, InvitationCreate, InvitationRevoke
 from raftreg.core.access.records import hash_secret
 from raftreg.core.results import quoted
-from raftreg.decoding import JsonDecoder
 from raftreg.errors import Conflict, InvalidRequest, NotFound
 from raftreg.http.reply import TRUE, Reply
+from raftreg.http.request_body import body_as
 from raftreg.schema.access.joining import (
     ADDRESSES_MAX,
     INVITATIONS_PATH,
@@ -29,17 +29,15 @@ from raftreg.schema.access.joining import (
 from raftreg.server.access.base import MISSING, READ, WRITE, AclEndpoints, acl_route
 from raftreg.server.access.problems import server_addresses, servers_left
 from raftreg.server.cluster.server_list import listed_servers
-from raftreg.server.handlers import Context, read_body
+from raftreg.server.handlers import Context
 from raftreg.server.history.actors import actor_of
 from raftreg.tls.authority import issuer_sha256
 
 AGENT_TTL_S: Final = 24 * 3600.0
 SERVER_TTL_S: Final = 3600.0
-BODY_BYTES_MAX: Final = 128 * 1024
 _BY_HAND: Final = 'see "A cluster that was set up by hand" in docs/operations/joining.md'
 
 _Body = TypeVar("_Body")
-_invite_decoder = JsonDecoder[InviteBody](InviteBody)
 
 
 class Invitations(AclEndpoints):
@@ -59,7 +57,7 @@ class Invitations(AclEndpoints):
         This response is the only one that has the invitation itself.
         """
         # A repeated request makes another invitation: the first secret is gone.
-        body = await decoded_body(request, _invite_decoder)
+        body = await body_as(request, InviteBody)
         _check_terms(body)
         await self._read(request)
         settings = self._context.settings
@@ -201,12 +199,3 @@ def https_addresses(context: Context) -> tuple[str, ...]:
     urls = (context.settings.public_https, *(server.https for server in listed))
     found = dict.fromkeys(url.removeprefix("https://") for url in urls if url)
     return tuple(found)[:ADDRESSES_MAX]
-
-
-async def decoded_body(request: web.Request, decoder: JsonDecoder[_Body]) -> _Body:
-    """Decode a JSON body; an empty one is {}. Raises `InvalidRequest` or `TooLarge`."""
-    data = await read_body(request, BODY_BYTES_MAX)
-    try:
-        return decoder.decode(data.strip() or b"{}")
-    except msgspec.DecodeError as error:
-        raise InvalidRequest(f"Request decode failed: {str(error)[:256]}") from error

@@ -22,7 +22,6 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import fold
 from raftreg.core.history.origin import Actor
 from raftreg.core.results import quoted
-from raftreg.decoding import JsonDecoder
 from raftreg.errors import Conflict, RaftregError
 from raftreg.http.access.permissions import (
     BY_HANDLER,
@@ -34,11 +33,12 @@ from raftreg.http.access.permissions import (
 from raftreg.http.operation import PLAIN, route
 from raftreg.http.params import DEFAULT_READ
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
+from raftreg.http.request_body import body_as
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
 from raftreg.schema.access.joining import CA_PATH, HOSTS_PATH, JOIN_PATH, JoinBody, Welcome
 from raftreg.server.access.base import AclEndpoints, acl_route
-from raftreg.server.access.invitations import ca_of, check_can_admit, decoded_body, https_addresses
+from raftreg.server.access.invitations import ca_of, check_can_admit, https_addresses
 from raftreg.server.access.recent_counts import RecentCounts
 from raftreg.server.handlers import Context
 from raftreg.server.writes import RefusedByRules
@@ -49,7 +49,6 @@ from raftreg.tls.rotation import rotation_of
 _QUIET_S: Final = 300.0
 
 _log = structlog.get_logger("raftreg.server.acl.joining")
-_join_decoder = JsonDecoder[JoinBody](JoinBody)
 
 
 class TooManyRefusals(RaftregError):
@@ -103,7 +102,7 @@ class Joining(AclEndpoints):
     async def join(self, request: web.Request) -> Reply:
         """Joins a host or a person to the cluster with an invitation."""
         # A refusal makes no log entry.
-        body, client = await decoded_body(request, _join_decoder), request.remote or ""
+        body, client = await body_as(request, JoinBody), request.remote or ""
         # Hosts behind one address must not lock each other out, and no secret can be guessed.
         if self._refusals.is_full(client) and not (self._token(body) or self._invitation(body)):
             raise TooManyRefusals(f"too many refused invitations from {client}: wait a minute")

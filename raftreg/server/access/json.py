@@ -14,10 +14,16 @@ import msgspec
 from raftreg.core.access.records import AclPolicy, AclRole, AclToken, Grants, TemplatedPolicy
 from raftreg.core.access.table import AclTable
 from raftreg.durations import timestamp
+from raftreg.schema.bodies import also_accepts
 from raftreg.schema.fields import Duration
 
 #: Stands for a secret in responses. In a request it means "unchanged".
 HIDDEN: Final = "<hidden>"
+#: Fields that clients send back from responses, without effect.
+_OF_RESPONSES = """
+    AuthMethod AuthMethodNamespace CreateIndex CreateTime Hash Legacy ModifyIndex Namespace
+    Partition Type
+"""
 
 
 class LinkJson(TypedDict, total=False):
@@ -100,6 +106,7 @@ class BootstrapBody(TypedDict, total=False):
     BootstrapSecret: str
 
 
+@also_accepts(f"{_OF_RESPONSES} ID Rules Subject")
 class TokenBody(GrantsJson, total=False):
     """A token in a request."""
 
@@ -125,6 +132,7 @@ class PolicyJson(TypedDict):
     ModifyIndex: int
 
 
+@also_accepts(f"{_OF_RESPONSES} Syntax")
 class PolicyBody(TypedDict, total=False):
     """A policy in a request."""
 
@@ -146,6 +154,7 @@ class RoleJson(GrantsJson):
     ModifyIndex: int
 
 
+@also_accepts(_OF_RESPONSES)
 class RoleBody(GrantsJson, total=False):
     """A role in a request."""
 

@@ -25,12 +25,12 @@ from raftreg.http.access.permissions import (
 )
 from raftreg.http.operation import PLAIN
 from raftreg.http.reply import TEXT, Reply
+from raftreg.http.request_body import json_body, read_body
 from raftreg.schema import json
 from raftreg.schema.fields import Fields
 from raftreg.server.access.base import MISSING, READ, AclEndpoints, acl_route
 from raftreg.server.access.bodies import BODY_BYTES_MAX, has_variable, template_of
 from raftreg.server.access.json import PolicyJson, TemplateVariablesJson, policy_json
-from raftreg.server.handlers import read_body
 
 QUESTIONS_MAX: Final = 64
 
@@ -100,7 +100,7 @@ class AclExtras(AclEndpoints):
     )
     async def authorize(self, request: web.Request) -> Reply:
         """Checks which permissions the caller has."""
-        asked = json.loads(await read_body(request, BODY_BYTES_MAX))
+        asked = await json_body(request, BODY_BYTES_MAX)
         if not isinstance(asked, list) or len(asked) > QUESTIONS_MAX:
             raise InvalidRequest(f"the body must be a list of at most {QUESTIONS_MAX} permissions")
         await self._read(request)
@@ -158,7 +158,7 @@ class AclExtras(AclEndpoints):
     )
     async def preview(self, request: web.Request) -> Reply:
         """Shows the policy that a template makes."""
-        fields = Fields(await self._json_body(request, optional=True))
+        fields = Fields(await json_body(request))
         made = template_of(fields, request.match_info["name"])
         policy = AclPolicy(
             id="",

@@ -29,6 +29,7 @@ from raftreg.http.access.authorizer import token_of as token_of_request
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, AclNotFound, authorization_of
 from raftreg.http.operation import Param
 from raftreg.http.reply import Reply
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.schema import json
 from raftreg.schema.fields import Duration, Fields
@@ -93,7 +94,7 @@ class Tokens(AclEndpoints):
         """
         # The request id is ignored: everybody may call this, and a repetition must not return the
         # secret again.
-        fields = Fields(await self._json_body(request, optional=True))
+        fields = Fields(await json_body(request))
         given = fields.text("BootstrapSecret")
         secret = uuid_of(given, "BootstrapSecret") if given else self._context.new_id()
         await self._read(request)

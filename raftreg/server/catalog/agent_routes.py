@@ -28,6 +28,7 @@ from raftreg.http.operation import internal_route
 from raftreg.http.params import parse_uint
 from raftreg.http.reads.source_age import CURRENT_S
 from raftreg.http.reply import TRUE, Reply
+from raftreg.http.request_body import read_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import address_of, agent_of
 from raftreg.model import Node
@@ -39,7 +40,7 @@ from raftreg.server.access.absent_hosts import wait_for_return
 from raftreg.server.access.sync_permissions import FindDenial, permitted, without_hidden_checks
 from raftreg.server.expiry.routes import MSGPACK
 from raftreg.server.fastpath.pings import identity_body
-from raftreg.server.handlers import Context, Endpoints, read_body
+from raftreg.server.handlers import Context, Endpoints
 from raftreg.server.history.actors import reported_actors
 from raftreg.server.view.writer import ViewWriter
 
@@ -67,7 +68,7 @@ class Internal(Endpoints):
 
         Rows that lack a permission are left out. The response names them.
         """
-        body = await read_body(request, self._context.settings.http.body_bytes_max)
+        body = await read_body(request)
         try:
             sync = (_msgpack_syncs if _is_msgpack(request) else _json_syncs).decode(body)
         except msgspec.DecodeError as error:

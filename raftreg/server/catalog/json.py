@@ -10,6 +10,7 @@ from raftreg.core.commands import Deregister, Register
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
 from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.schema.bodies import also_accepts
 from raftreg.schema.catalog.checks import catalog_definition, type_of
 from raftreg.schema.catalog.json import StatusName
 from raftreg.schema.catalog.proxies import check_mesh_parts
@@ -29,12 +30,14 @@ from raftreg.schema.fields import (
 )
 
 
+@also_accepts("Ports Locality ContentHash Datacenter")
 class CatalogServiceBody(InstanceBody, total=False):
     """An instance in a catalog registration."""
 
     Service: Required[Name]
 
 
+@also_accepts("ID ServiceName ServiceTags Type Interval Timeout")
 class CatalogCheckBody(TypedDict, total=False):
     """A check in a catalog registration; critical by default."""
 
@@ -48,6 +51,7 @@ class CatalogCheckBody(TypedDict, total=False):
     Definition: dict[str, Any]
 
 
+@also_accepts("Locality")
 class CatalogRegistrationBody(TypedDict, total=False):
     """Registration of a node, with an instance and checks if given."""
 
@@ -63,6 +67,7 @@ class CatalogRegistrationBody(TypedDict, total=False):
     SkipNodeUpdate: bool
 
 
+@also_accepts("Address")
 class CatalogDeregistrationBody(TypedDict, total=False):
     """Deregistration of an instance or a check; without either, of the whole node."""
 

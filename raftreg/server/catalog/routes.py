@@ -16,6 +16,7 @@ from raftreg.http.access.early_refusal import refuse_early, writes_on_node
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
 from raftreg.http.operation import Param, route
 from raftreg.http.reply import TRUE, Reply
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.model import Status
 from raftreg.schema.catalog.checks import OUTPUT_BYTES_MAX
@@ -53,7 +54,7 @@ class Catalog(Endpoints):
     @route(f"PUT {REGISTER_PATH}", needs=BY_HANDLER, body=CatalogRegistrationBody, answer=bool)
     async def register(self, request: web.Request) -> Reply:
         """Registers a node, optionally with a service instance and checks."""
-        body, access = await self._json_body(request), authorization_of(request)
+        body, access = await json_body(request), authorization_of(request)
         fields = self._own_fields(body)
         if access is not UNCHECKED:
             _refuse_early(access, fields)
@@ -83,7 +84,7 @@ class Catalog(Endpoints):
     )
     async def deregister(self, request: web.Request) -> Reply:
         """Deregisters an instance, a check, or a node with everything on it."""
-        body = await self._json_body(request)
+        body = await json_body(request)
         self._own_fields(body)
         command = catalog_deregistration(body)
         await self._require(request, lambda rows: rows.require_deregistration(command))

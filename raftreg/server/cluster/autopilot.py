@@ -26,10 +26,10 @@ from raftreg.http.access.permissions import Need
 from raftreg.http.operation import Param, Unsigned, route
 from raftreg.http.params import Consistency, ReadOptions, parse_uint
 from raftreg.http.reply import FALSE, TRUE, Reply
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import ConfigEntry
 from raftreg.raft.api import ReplicaStatus, Role, Server
-from raftreg.schema import json
 from raftreg.schema.fields import Fields
 from raftreg.schema.json import dumps
 from raftreg.server.cluster.disks import DiskReport, Disks
@@ -163,7 +163,7 @@ class Autopilot(Endpoints):
         options_of(request)
         cas_text = query_of(request).get("cas")
         cas = None if cas_text is None else parse_uint(cas_text, "Error parsing cas value")
-        settings = parse_settings(json.loads(await request.read()))
+        settings = parse_settings(await json_body(request))
         kind, name = SETTINGS_ENTRY
         entry = ConfigEntry(kind=kind, name=name, body=msgspec.to_builtins(settings))
         outcome = await self._context.writes.run(request, ConfigSet(entry=entry, cas=cas))

@@ -17,8 +17,8 @@ from raftreg.errors import InvalidRequest, Rejected
 from raftreg.http.access.permissions import Need
 from raftreg.http.operation import Param, route
 from raftreg.http.params import parse_bool, parse_uint
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of, query_of
-from raftreg.schema import json
 from raftreg.schema.fields import Fields
 from raftreg.server.handlers import Endpoints
 
@@ -62,7 +62,7 @@ class Keyring(Endpoints):
             raise InvalidRequest(
                 "Invalid use of local-only: local-only can only be set for GET requests"
             )
-        Fields(json.loads(await request.read())).text("Key")
+        Fields(await json_body(request)).text("Key")
         raise self._failed(_NOTHING_TO_CHANGE)
 
     def _check(self, request: web.Request) -> None:

@@ -20,11 +20,11 @@ from raftreg.http.access.permissions import Need
 from raftreg.http.operation import Param, route
 from raftreg.http.params import Consistency
 from raftreg.http.reply import Reply
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.mesh.rollout.failovers import with_version_failovers
-from raftreg.schema import json
 from raftreg.schema.config.body import typed
-from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
+from raftreg.server.handlers import Context, Endpoints, ReadRequest
 from raftreg.server.mesh.certificate_issuer import CertificateIssuer
 
 _COMPILE_DC = Param("compile-dc", "datacenter to compile for, by the entries of this one")
@@ -78,8 +78,7 @@ class DiscoveryChains(Endpoints):
     )
     async def compile(self, request: web.Request) -> Reply:
         """Compiles the discovery chain of a service with overrides."""
-        data = await read_body(request, self._context.settings.http.body_bytes_max)
-        body = typed(ChainBody, json.loads(data) if data.strip() else {})
+        body = typed(ChainBody, await json_body(request))
         timeout = body.get("OverrideConnectTimeout", "")
         if timeout.startswith("-"):
             raise InvalidRequest(f"OverrideConnectTimeout must not be negative: {timeout}")

@@ -30,9 +30,9 @@ from raftreg.http.access.early_refusal import refuse_early
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
 from raftreg.http.operation import Flag, IdJson, Param, route
 from raftreg.http.reply import TEXT, TRUE, Reply
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
-from raftreg.schema import json
 from raftreg.schema.config.body import typed
 from raftreg.schema.config.ignored_limits import TENANCY_PARAMETERS, in_fields, refuse_ignored
 from raftreg.schema.fields import Fields, meta_of, name_of
@@ -46,7 +46,7 @@ from raftreg.server.access.permissions import (
     unwritten_head,
 )
 from raftreg.server.config.json import IntentionJson, intention_json
-from raftreg.server.handlers import Endpoints, ReadRequest, read_body
+from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.writes import repeatable_id, write_head
 from raftreg.slices import finish, listed
 
@@ -328,7 +328,7 @@ class Intentions(Endpoints):
         self, request: web.Request, destination: str = "", peer: str = ""
     ) -> dict[str, Any]:
         """Read the intention for a destination ("" for that in the body) and the query's peer."""
-        body = json.loads(await read_body(request, self._context.settings.http.body_bytes_max))
+        body = await json_body(request)
         named = Fields(body).get("DestinationName") if isinstance(body, dict) else ""
         access = authorization_of(request)
         if destination or named or not access.rights.allows_any(Resource.INTENTION, Level.WRITE):

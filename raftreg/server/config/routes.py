@@ -16,6 +16,7 @@ from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
 from raftreg.http.operation import AnyOf, Param, Unsigned, route
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of, query_of
 from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.model import ConfigEntry
@@ -33,7 +34,7 @@ from raftreg.server.access.permissions import (
     shows_entry,
 )
 from raftreg.server.config.json import config_entry_json
-from raftreg.server.handlers import Endpoints, ReadRequest, read_body
+from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.writes import write_head
 from raftreg.slices import finish, listed
 
@@ -71,8 +72,7 @@ class ConfigEntries(Endpoints):
         Keys may be in CamelCase or snake_case. A change that would make a discovery chain
         incomplete or contradictory is refused.
         """
-        data = await read_body(request, self._context.settings.http.body_bytes_max)
-        body, access = json.loads(data), authorization_of(request)
+        body, access = await json_body(request), authorization_of(request)
         refuse_entry_early(access, body)
         entry = config_entry(body)
         require_entry_write(access, entry)

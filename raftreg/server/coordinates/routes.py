@@ -12,9 +12,9 @@ from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
 from raftreg.http.operation import Param, route
 from raftreg.http.reply import TEXT, Reply, json_reply
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import SERVER_SERVICE, NodeCoordinate
-from raftreg.schema import json
 from raftreg.schema.coordinate_json import (
     CoordinateBody,
     DatacenterCoordinatesJson,
@@ -27,7 +27,7 @@ from raftreg.schema.fields import Fields
 from raftreg.schema.json import dumps
 from raftreg.server.coordinates.updates import CoordinateQueue
 from raftreg.server.fastpath.pings import PING_PATH, UPDATE_PATH, ping_body
-from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
+from raftreg.server.handlers import Context, Endpoints, ReadRequest
 
 BODY_BYTES_MAX = 16 * 1024
 _SEGMENT = Param("segment", "only coordinates of this network segment")
@@ -105,7 +105,6 @@ class CoordinateRoutes(Endpoints):
     @route(
         f"PUT {UPDATE_PATH}",
         needs=BY_HANDLER,
-        query=[Param("dc", "datacenter; default: this one")],
         body=CoordinateBody,
     )
     async def update(self, request: web.Request) -> Reply:
@@ -114,7 +113,7 @@ class CoordinateRoutes(Endpoints):
         Updates are written in batches, within about a second. An update for an unknown node is
         ignored.
         """
-        fields = Fields(json.loads(await read_body(request, BODY_BYTES_MAX)))
+        fields = Fields(await json_body(request, BODY_BYTES_MAX))
         self._context.check_datacenter(fields.text("Datacenter"))
         row = node_coordinate_of(fields)
         authorization_of(request).require(Resource.NODE, row.node, Level.WRITE)

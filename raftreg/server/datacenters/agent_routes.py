@@ -20,6 +20,7 @@ from raftreg.http.error_responses import NoPathToDatacenter
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import internal_route
 from raftreg.http.reply import Reply
+from raftreg.http.request_body import read_body
 from raftreg.http.request_origin import address_of, agent_of
 from raftreg.schema.remote_rows import ROWS_PATH, PackedRows, RowsQuery, RowsReply
 from raftreg.server.datacenters.catalog_copy import CatalogCopy
@@ -30,7 +31,7 @@ from raftreg.server.datacenters.packed_names import (
     version_of,
 )
 from raftreg.server.datacenters.remotes import Remotes
-from raftreg.server.handlers import Context, Endpoints, read_body
+from raftreg.server.handlers import Context, Endpoints
 
 #: A query with a name that could not be compared looks again after this time.
 _AGAIN_S: Final = 1.0
@@ -52,7 +53,7 @@ class RemoteRowRoutes(Endpoints):
         """Answer a `RowsQuery`. Rows are not filtered, so it needs the permissions of a view."""
         caller, name = WaitingCaller(request), request.match_info["datacenter"]
         _require_agent(request, caller)
-        body = await read_body(request, self._context.settings.http.body_bytes_max)
+        body = await read_body(request)
         try:
             query = _queries.decode(body)
         except msgspec.DecodeError as error:

@@ -27,7 +27,6 @@ from raftreg.core.datacenters.records import NAME_PATTERN, Datacenter, Datacente
 from raftreg.core.history.origin import Actor
 from raftreg.core.mesh.connect_ca import SecretText
 from raftreg.core.results import Refused, quoted
-from raftreg.decoding import JsonDecoder
 from raftreg.errors import (
     ConfigurationError,
     Conflict,
@@ -41,6 +40,7 @@ from raftreg.http.access.permissions import PUBLIC
 from raftreg.http.error_responses import NoPathToDatacenter
 from raftreg.http.operation import internal_route, route
 from raftreg.http.reply import Reply
+from raftreg.http.request_body import body_as
 from raftreg.schema.access.joining import CA_PATH, InvitationJson, Word, parse_word
 from raftreg.schema.datacenters import (
     INVITE_PATH,
@@ -51,7 +51,7 @@ from raftreg.schema.datacenters import (
 )
 from raftreg.schema.servers import IDENTITY_PATH, Identity
 from raftreg.server.access.base import WRITE, AclEndpoints
-from raftreg.server.access.invitations import decoded_body, invitation_json, new_word
+from raftreg.server.access.invitations import invitation_json, new_word
 from raftreg.server.datacenters.protocol import (
     ADMIT_PATH,
     CONNECT_S,
@@ -74,10 +74,6 @@ TTL_MS: Final = 3_600_000
 #: Time for the first contact with the other side.
 REACH_S = 6.0
 _UPGRADE: Final = "upgrade all servers, and remove feature_level_max from their settings"
-
-_invite_decoder = JsonDecoder[DatacenterInviteBody](DatacenterInviteBody)
-_join_decoder = JsonDecoder[DatacenterJoinBody](DatacenterJoinBody)
-_admit_decoder = JsonDecoder[Admit](Admit)
 
 
 class DatacenterUnreachable(RaftregError):
@@ -107,7 +103,7 @@ class DatacenterJoins(AclEndpoints):
     async def invite(self, request: web.Request) -> Reply:
         """Creates an invitation for another datacenter."""
         context, own = self._context, self._remotes.own
-        body = await decoded_body(request, _invite_decoder)
+        body = await body_as(request, DatacenterInviteBody)
         terms = _replacing(await self._terms(request, body), body, self._replaced(body))
         secret, now_ms = bytes.fromhex(context.new_id().replace("-", "")), self._now_ms()
         word = Word(False, own.addresses(terms), context.settings.server_name, b"", secret)
@@ -135,7 +131,7 @@ class DatacenterJoins(AclEndpoints):
     )
     async def join(self, request: web.Request) -> Reply:
         """Joins the datacenter of an invitation; a repetition resumes an interrupted join."""
-        body = await decoded_body(request, _join_decoder)
+        body = await body_as(request, DatacenterJoinBody)
         word = _word(body.invitation)
         terms = _replacing(await self._terms(request, body), body, word.datacenter)
         terms = writes.terms_for(self._context.machine.state, terms, word.datacenter)
@@ -166,7 +162,7 @@ class DatacenterJoins(AclEndpoints):
     @internal_route(f"PUT {ADMIT_PATH}", needs=PUBLIC)
     async def admit(self, request: web.Request) -> Reply:
         """Add the datacenter that has an invitation. A refusal makes no log entry."""
-        admit = await decoded_body(request, _admit_decoder)
+        admit = await body_as(request, Admit)
         await self._context.reads.read_index()
         state, name = self._context.machine.state, admit.offer.profile.name
         if writes.has_joined(state, name, hash_secret(admit.sends)):

@@ -15,12 +15,12 @@ from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.datacenters.records import DatacenterGrant, DatacenterRemove
 from raftreg.core.results import quoted
 from raftreg.core.snapshots.lineage import lineage_entry
-from raftreg.decoding import JsonDecoder
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import Need
 from raftreg.http.operation import route
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reply import TRUE, Reply
+from raftreg.http.request_body import body_as
 from raftreg.schema.datacenters import (
     DATACENTER_PATH,
     DATACENTERS_PATH,
@@ -30,14 +30,12 @@ from raftreg.schema.datacenters import (
     DatacentersJson,
 )
 from raftreg.server.access.base import WRITE, AclEndpoints
-from raftreg.server.access.invitations import decoded_body
 from raftreg.server.datacenters.remote import Remote
 from raftreg.server.datacenters.remotes import Remotes
 from raftreg.server.handlers import Context
 from raftreg.server.history.actors import actor_of
 
 _UNKNOWN = {404: "no such datacenter"}
-_grants_decoder = JsonDecoder[DatacenterGrantsBody](DatacenterGrantsBody)
 
 
 class DatacenterRoutes(AclEndpoints):
@@ -80,7 +78,7 @@ class DatacenterRoutes(AclEndpoints):
     )
     async def update(self, request: web.Request) -> Reply:
         """Changes what another datacenter may do here."""
-        body, name = await decoded_body(request, _grants_decoder), fold(request.match_info["name"])
+        body, name = await body_as(request, DatacenterGrantsBody), fold(request.match_info["name"])
         await self._read(request)
         policies = None if body.policies is None else policy_ids(self.table, body.policies)
         command = DatacenterGrant(name=name, services=body.services, policies=policies)

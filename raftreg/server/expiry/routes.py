@@ -21,9 +21,10 @@ from raftreg.http.fastpath.reads import ReadContext, error_response, send_json, 
 from raftreg.http.fastpath.router import Caller
 from raftreg.http.operation import internal_route
 from raftreg.http.reply import Reply
+from raftreg.http.request_body import read_body
 from raftreg.server.expiry.early_renewals import EarlyRenewals
 from raftreg.server.expiry.renewals import BATCH_MAX, NodeRenewal, Renewal, RenewalResponse
-from raftreg.server.handlers import Context, Endpoints, read_body
+from raftreg.server.handlers import Context, Endpoints
 from raftreg.server.sessions.permissions import require_session
 
 PATH: Final = "/v1/internal/renew"
@@ -54,7 +55,7 @@ class Renewals(Endpoints):
         register again.
         """
         context, access = self._context, authorization_of(request)
-        body = await read_body(request, context.settings.http.body_bytes_max)
+        body = await read_body(request)
         renewal = _permitted(context.machine.state, access, body, request.content_type == MSGPACK)
         answer = await context.renewals.renew(renewal)
         return Reply(_response(context.machine.state, access, renewal, answer))

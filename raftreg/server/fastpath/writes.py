@@ -30,10 +30,11 @@ from raftreg.http.overload.admission import Admission
 from raftreg.http.params import DEFAULT_READ
 from raftreg.http.reply import FALSE, GZIP_HEAD, JSON, TRUE, gzip_bytes, is_worth_packing
 from raftreg.schema import json
+from raftreg.schema.bodies import unknown_fields
 from raftreg.schema.fields import Fields
 from raftreg.server.access.catalog_permissions import CatalogPermissions
 from raftreg.server.access.key_permissions import KEY_LEVELS, has_keys, require_key
-from raftreg.server.catalog.json import catalog_registration
+from raftreg.server.catalog.json import CatalogRegistrationBody, catalog_registration
 from raftreg.server.catalog.routes import REGISTER_PATH
 from raftreg.server.catalog.spelling import as_stored, respelled
 from raftreg.server.handlers import Context
@@ -269,7 +270,10 @@ class RegisterInstance(_Write):
         settings = self._context.settings
         if len(data) > settings.http.body_bytes_max:
             return None
-        fields = Fields(json.loads(data))
+        body = json.loads(data)
+        if any(unknown_fields(CatalogRegistrationBody, body)):
+            return None
+        fields = Fields(body)
         service = fields.fields("Service")
         name = "" if service is None else service.text("Service")
         if not name or label_fault(name) or not access.has(Resource.SERVICE, name, _WRITE):

@@ -21,6 +21,7 @@ from raftreg.http.operation import Flag, Param, Unsigned, route
 from raftreg.http.params import Query, parse_uint
 from raftreg.http.reads.discovery import source_topics
 from raftreg.http.reply import TRUE, Reply, value_reply
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.model import KV_KEY_BYTES_MAX
 from raftreg.schema.fields import Fields
@@ -208,7 +209,7 @@ class HistoryRoutes(HistoryEndpoints):
     )
     async def configure(self, request: web.Request) -> Reply:
         """Turns the keeping of former values on, or turns it off and erases them."""
-        keeps_values = Fields(await self._json_body(request)).get("KeepsValues")
+        keeps_values = Fields(await json_body(request)).get("KeepsValues")
         if not isinstance(keeps_values, bool):
             raise InvalidRequest("KeepsValues must be true or false")
         command = HistoryConfigure(keeps_values=keeps_values)

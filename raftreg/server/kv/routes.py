@@ -22,10 +22,11 @@ from raftreg.http.reads.delta_streams import wants_events
 from raftreg.http.reads.deltas import DeltaQuery
 from raftreg.http.reads.discovery import read_head_fields
 from raftreg.http.reply import TEXT, Reply, header, json_reply, wants_gzip
+from raftreg.http.request_body import read_body
 from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
 from raftreg.schema.fields import Duration
 from raftreg.schema.json import dumps, pieces
-from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
+from raftreg.server.handlers import Context, Endpoints, ReadRequest
 from raftreg.server.kv.json import KVJson, kv_json, kv_list_json
 from raftreg.server.kv.operations import (
     check_key,

@@ -16,8 +16,9 @@ from raftreg.core.results import quoted
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.schema import json
+from raftreg.schema.bodies import also_accepts, known_fields
 from raftreg.schema.config.ignored_limits import in_fields, refuse_ignored
-from raftreg.schema.fields import Fields, fold, names
+from raftreg.schema.fields import Fields, fold
 from raftreg.server.access.bodies import EXPIRES_S_MAX, EXPIRES_S_MIN, short_text
 from raftreg.server.access.json import HIDDEN, TemplateVariablesJson
 from raftreg.server.login.binding import check_rule
@@ -28,6 +29,7 @@ _NAME_CHARS_MAX: Final = 256
 _METHOD_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,128}")
 
 
+@also_accepts("Namespace Partition NamespaceRules")
 class AuthMethodJson(TypedDict, total=False):
     """An auth method. `Type` is `jwt` or `kubernetes`. Lists do not have its `Config`."""
 
@@ -42,6 +44,7 @@ class AuthMethodJson(TypedDict, total=False):
     ModifyIndex: int
 
 
+@also_accepts("Namespace Partition")
 class BindingRuleJson(TypedDict, total=False):
     """A binding rule. `BindType` is `service`, `node`, `role`, `policy` or `templated-policy`."""
 
@@ -86,8 +89,8 @@ class DryRunJson(TypedDict):
     Rules: list[RuleResultJson]
 
 
-_METHOD_FIELDS: Final = names("Namespace Partition NamespaceRules", AuthMethodJson)
-_RULE_FIELDS: Final = names("Namespace Partition", BindingRuleJson)
+_METHOD_FIELDS: Final = known_fields(AuthMethodJson)
+_RULE_FIELDS: Final = known_fields(BindingRuleJson)
 
 
 def method_of(fields: Fields, old: AuthMethod | None = None) -> AuthMethod:

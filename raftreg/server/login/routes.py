@@ -26,6 +26,7 @@ from raftreg.errors import (
 )
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, PermissionDenied, authorization_of
 from raftreg.http.reply import TRUE, Reply
+from raftreg.http.request_body import json_body
 from raftreg.http.request_origin import address_of
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
@@ -37,7 +38,7 @@ from raftreg.server.access.base import READ, AclEndpoints, acl_route
 from raftreg.server.access.json import TokenJson, token_json
 from raftreg.server.access.recent_counts import RecentCounts
 from raftreg.server.access.recent_secrets import RecentSecrets
-from raftreg.server.handlers import Context, read_body
+from raftreg.server.handlers import Context
 from raftreg.server.history.actors import actor_of
 from raftreg.server.login.binding import Binding, Identity, bind, check_rule, rights_of
 from raftreg.server.login.configs import Config, JwtConfig, config_of
@@ -267,7 +268,7 @@ def _result(rule: BindingRule, binding: Binding, config: Config) -> RuleResultJs
 
 
 async def _body(request: web.Request) -> Fields:
-    return Fields(json.loads(await read_body(request, 2 * JWT_BYTES_MAX, "Login with its JWT ")))
+    return Fields(await json_body(request, 2 * JWT_BYTES_MAX, "Login with its JWT "))
 
 
 def _jwt(fields: Fields) -> str:

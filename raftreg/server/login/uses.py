@@ -9,16 +9,13 @@ from aiohttp import web
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.history.origin import Actor
 from raftreg.core.login.records import ANY_TOKEN, LoginUse
-from raftreg.decoding import JsonDecoder
 from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.access.token_uses import USES_PATH, report_uses
 from raftreg.http.operation import internal_route
 from raftreg.http.reply import TRUE, Reply
+from raftreg.http.request_body import body_as
 from raftreg.http.request_origin import agent_of
-from raftreg.server.access.invitations import decoded_body
 from raftreg.server.handlers import Endpoints
-
-_decoder = JsonDecoder[list[str]](list[str])
 
 
 class TokenUses(Endpoints):
@@ -28,7 +25,7 @@ class TokenUses(Endpoints):
     async def report(self, request: web.Request) -> Reply:
         """Take the report of an agent."""
         authorization_of(request).require(Resource.NODE, agent_of(request), Level.WRITE)
-        accessors = await decoded_body(request, _decoder)
+        accessors = await body_as(request, list[str])
         await self._record(accessors)
         return Reply(TRUE)
 

@@ -22,13 +22,13 @@ from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, UNCHECKED, Need,
 from raftreg.http.operation import Param, Raw, internal_route, route
 from raftreg.http.params import Consistency, parse_bool
 from raftreg.http.reply import TEXT, Reply
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
-from raftreg.schema import json
 from raftreg.schema.certificate_json import LeafJson, RootJson, RootsJson
 from raftreg.schema.config.body import typed
 from raftreg.schema.json import dumps
 from raftreg.server.access.absent_hosts import wait_for_return
-from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
+from raftreg.server.handlers import Context, Endpoints, ReadRequest
 from raftreg.server.history.actors import actor_of
 from raftreg.server.mesh.certificate_issuer import CertificateIssuer
 from raftreg.server.mesh.certificates import (
@@ -174,8 +174,7 @@ class ConnectAuthority(Endpoints):
         A new root certificate with its key, another key size, or `Rotate` replace the active root.
         Previous roots stay trusted for twice `LeafCertTTL`.
         """
-        data = await read_body(request, self._context.settings.http.body_bytes_max)
-        body = typed(AuthorityBody, json.loads(data))
+        body = typed(AuthorityBody, await json_body(request))
         if body.get("State"):
             raise InvalidRequest(
                 "Provider State is read-only. It must be omitted or identical to the current value"
@@ -245,8 +244,7 @@ class ConnectAuthority(Endpoints):
     @internal_route("PUT /v1/internal/connect/sign", needs=BY_HANDLER)
     async def sign(self, request: web.Request) -> Reply:
         """Sign the certificate of a service. The agent has made the private key."""
-        data = await read_body(request, CSR_BYTES_MAX, "CSR")
-        body = json.loads(data)
+        body = await json_body(request, CSR_BYTES_MAX, "CSR")
         csr = body.get("CSR") if isinstance(body, dict) else None
         if not isinstance(csr, str):
             raise InvalidRequest("CSR must be set")

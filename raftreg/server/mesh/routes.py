@@ -19,6 +19,7 @@ from raftreg.http.access.permissions import (
 from raftreg.http.operation import Flag, Param, internal_route, route
 from raftreg.http.params import ReadOptions
 from raftreg.http.reply import Reply, json_reply
+from raftreg.http.request_body import read_body
 from raftreg.http.request_options import options_of, query_of
 from raftreg.http.request_origin import agent_of
 from raftreg.mesh.stats.breaker_view import BreakerCountJson, BreakerJson, BreakersJson
@@ -35,7 +36,7 @@ from raftreg.mesh.stats.traffic_json import (
 )
 from raftreg.schema import json
 from raftreg.schema.fields import name_of
-from raftreg.server.handlers import Context, Endpoints, read_body
+from raftreg.server.handlers import Context, Endpoints
 from raftreg.server.mesh.call_records import CallRecords
 from raftreg.server.mesh.service_history import ServiceHistory
 

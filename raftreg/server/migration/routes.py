@@ -20,8 +20,10 @@ from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.operation import internal_route
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import FALSE, TRUE, Reply
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.model import KV_VALUE_BYTES_MAX
+from raftreg.schema.bodies import converted
 from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.kv.json import kv_json
 from raftreg.server.migration.consul import UNKNOWN
@@ -96,10 +98,7 @@ class SharedKeyRoutes(Endpoints):
 
     async def _decoded(self, request: web.Request, kind: Any) -> Any:
         """Return the body as a value of a type. Raises `InvalidRequest` if it is none."""
-        try:
-            return msgspec.convert(await self._json_body(request), kind)
-        except msgspec.ValidationError as error:
-            raise InvalidRequest(f"Request decode failed: {error}") from error
+        return converted(kind, await json_body(request))
 
 
 def _require_all(request: web.Request) -> None:

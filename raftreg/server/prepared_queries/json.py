@@ -11,6 +11,7 @@ from raftreg.core.access.records import stored_secret
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
 from raftreg.model import PreparedQuery, QueryFailover, QueryService, QueryTarget, QueryTemplate
+from raftreg.schema.bodies import also_accepts
 from raftreg.schema.catalog.json import HealthEntryJson
 from raftreg.schema.fields import Fields, meta_of, name_of
 from raftreg.server.prepared_queries.templates import check_template
@@ -23,6 +24,7 @@ NEAREST_N_MAX: Final = 1 << 31
 REDACTED: Final = "<hidden>"
 
 
+@also_accepts("PeerName")
 class TargetJson(TypedDict, total=False):
     """A service or datacenter to try next."""
 
@@ -111,6 +113,7 @@ class TemplateBody(TypedDict, total=False):
     RemoveEmptyTags: bool
 
 
+@also_accepts("ID Datacenter")
 class QueryBody(TypedDict):
     """A prepared query in a request."""
 

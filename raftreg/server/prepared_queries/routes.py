@@ -21,10 +21,10 @@ from raftreg.http.operation import Flag, IdJson, Param, Unsigned, route
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.catalog_queries import health_json
 from raftreg.http.reply import TEXT, Reply
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import address_of, agent_of
 from raftreg.model import PreparedQuery
-from raftreg.schema import json
 from raftreg.schema.fields import Fields
 from raftreg.schema.json import dumps
 from raftreg.server.access.base import CREATES, creates
@@ -33,7 +33,7 @@ from raftreg.server.datacenters.lookups import confirm_copy, copy_head
 from raftreg.server.datacenters.protocol import FROM
 from raftreg.server.datacenters.remote import Remote
 from raftreg.server.datacenters.remotes import Remotes
-from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
+from raftreg.server.handlers import Context, Endpoints, ReadRequest
 from raftreg.server.prepared_queries.execution import Executed, QueryClient, QueryRunner
 from raftreg.server.prepared_queries.json import (
     BODY_BYTES_MAX,
@@ -49,7 +49,6 @@ from raftreg.server.writes import REQUEST_ID_HEADER, RefusedByRules, write_head
 
 LIMIT_MAX = 1 << 31
 _NOT_FOUND = b"Query not found"
-_DC = Param("dc", "datacenter; default: this one")
 _LIMIT = Param("limit", "largest number of instances; 0 for all", Unsigned)
 _NEAR = Param("near", "sort by distance from this node, `_agent` or `_ip`")
 _UNKNOWN = {404: "no such query"}
@@ -72,7 +71,7 @@ class PreparedQueries(Endpoints):
 
     # -- writes ------------------------------------------------------------------------------
 
-    @route("POST /v1/query", needs=BY_HANDLER, query=[_DC], body=QueryBody, answer=IdJson)
+    @route("POST /v1/query", needs=BY_HANDLER, body=QueryBody, answer=IdJson)
     async def create(self, request: web.Request) -> Reply:
         """Creates a prepared query."""
         fields = await self._body(request)
@@ -85,7 +84,7 @@ class PreparedQueries(Endpoints):
     @route(
         "PUT /v1/query/{id:[^/]*}",
         needs=BY_HANDLER,
-        query=[_DC, CREATES],
+        query=[CREATES],
         body=QueryBody,
         also=_UNKNOWN,
     )
@@ -102,7 +101,7 @@ class PreparedQueries(Endpoints):
         outcome = await self._write(request, command)
         return Reply(b"", kind=TEXT, head=write_head(outcome))
 
-    @route("DELETE /v1/query/{id:[^/]*}", needs=BY_HANDLER, query=[_DC], also=_UNKNOWN)
+    @route("DELETE /v1/query/{id:[^/]*}", needs=BY_HANDLER, also=_UNKNOWN)
     async def delete(self, request: web.Request) -> Reply:
         """Deletes a prepared query."""
         outcome = await self._write(request, QueryDelete(id=_id_of(request)))
@@ -128,7 +127,7 @@ class PreparedQueries(Endpoints):
 
         The body must not name another datacenter, and the caller must be allowed to write its name.
         """
-        fields = Fields(json.loads(await read_body(request, BODY_BYTES_MAX)))
+        fields = Fields(await json_body(request, BODY_BYTES_MAX))
         self._context.check_datacenter(fields.text("Datacenter"))
         template = fields.fields("Template")
         if fields.text("Name") or (template is not None and template.text("Type")):

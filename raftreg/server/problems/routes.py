@@ -17,6 +17,7 @@ from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.operation import Flag, Param, internal_route, route
 from raftreg.http.params import Consistency
 from raftreg.http.reply import Reply
+from raftreg.http.request_body import read_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import agent_of
 from raftreg.problems import OPERATOR, Problem, Read
@@ -29,7 +30,7 @@ from raftreg.problems.json import (
     problem_json,
 )
 from raftreg.raft.network.leader_requests import RemoteError
-from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
+from raftreg.server.handlers import Context, Endpoints, ReadRequest
 from raftreg.server.problems.keeper import ProblemKeeper
 from raftreg.server.problems.ledger import Entry, Listing
 

@@ -9,6 +9,7 @@ from msgspec import Meta as Limit
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, Rejected
 from raftreg.model import SERF_HEALTH, Session, SessionBehavior
+from raftreg.schema.bodies import also_accepts
 from raftreg.schema.fields import Duration, Fields, name_of
 
 TTL_MAX_S = 86_400.0
@@ -40,6 +41,7 @@ class SessionJson(TypedDict):
     ModifyIndex: int
 
 
+@also_accepts("Datacenter")
 class SessionBody(TypedDict, total=False):
     """A new session.
 

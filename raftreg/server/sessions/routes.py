@@ -16,6 +16,7 @@ from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization
 from raftreg.http.operation import IdJson, route
 from raftreg.http.params import DEFAULT_READ
 from raftreg.http.reply import TRUE, Reply
+from raftreg.http.request_body import json_body
 from raftreg.model import Session
 from raftreg.schema.fields import Fields
 from raftreg.schema.json import dumps
@@ -45,7 +46,7 @@ class Sessions(Endpoints):
         """Creates a session."""
         # The state machine refuses it if its node or a check is not registered, or a check is
         # critical.
-        fields = Fields(await self._json_body(request, optional=True))
+        fields = Fields(await json_body(request))
         self._context.check_datacenter(fields.text("Datacenter"))
         node = fields.text("Node") or self._context.settings.node
         authorization_of(request).require(Resource.SESSION, node, Level.WRITE)

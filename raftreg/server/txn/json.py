@@ -8,8 +8,10 @@ from msgspec import Meta as Limit
 
 from raftreg.core.txn import OPERATIONS_MAX
 from raftreg.http.operation import Unsigned
+from raftreg.schema.bodies import also_accepts, fields_of
 from raftreg.schema.catalog.json import CheckJson, NodeJson, NodeServiceJson
 from raftreg.schema.fields import Base64, Duration, Name
+from raftreg.server.catalog.json import CatalogCheckBody, CatalogServiceBody
 from raftreg.server.kv.json import KVJson
 
 
@@ -49,7 +51,7 @@ class NodeOperationBody(TypedDict):
     """Operation on a node."""
 
     Verb: CatalogVerbName
-    Node: dict[str, Any]
+    Node: Annotated[dict[str, Any], fields_of(NodeJson)]
 
 
 class ServiceOperationBody(TypedDict):
@@ -57,14 +59,15 @@ class ServiceOperationBody(TypedDict):
 
     Verb: CatalogVerbName
     Node: Name
-    Service: dict[str, Any]
+    Service: Annotated[dict[str, Any], fields_of(CatalogServiceBody)]
 
 
+@also_accepts("Node")
 class CheckOperationBody(TypedDict):
     """Operation on a check."""
 
     Verb: CatalogVerbName
-    Check: dict[str, Any]
+    Check: Annotated[dict[str, Any], fields_of(CatalogCheckBody)]
 
 
 class TxnOperationBody(TypedDict, total=False):

@@ -14,12 +14,12 @@ from raftreg.http.operation import Flag, Param, route
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.discovery import read_head_bytes
 from raftreg.http.reply import Reply, value_reply
+from raftreg.http.request_body import json_body, read_body
 from raftreg.http.request_options import options_of
-from raftreg.schema import json
 from raftreg.server.access.permissions import require_by_state
 from raftreg.server.catalog.own_node import until_registered
 from raftreg.server.catalog.spelling import as_stored, respelled
-from raftreg.server.handlers import Endpoints, read_body
+from raftreg.server.handlers import Endpoints
 from raftreg.server.txn.json import TxnBody, TxnJson
 from raftreg.server.txn.operations import is_read_only, key_operations, operations_of
 from raftreg.server.txn.responses import result_of, txn_response
@@ -48,11 +48,11 @@ class Transactions(Endpoints):
     async def run(self, request: web.Request) -> Reply:
         """Runs operations atomically: all take effect, or none."""
         options = options_of(request)
-        data = await read_body(request, self._context.settings.http.body_bytes_max)
+        data = await read_body(request)
         count_max = txn.operations_max(self._context.machine.state)
         access = authorization_of(request)
         operations = key_operations(data, count_max) or operations_of(
-            json.loads(data), self._datacenter, count_max, access.rights
+            await json_body(request), self._datacenter, count_max, access.rights
         )
         if isinstance(operations, TxnResult):
             return _answer(request, operations, b"", pretty=options.pretty)

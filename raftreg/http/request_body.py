@@ -1,0 +1,57 @@
+"""Reads the bodies of requests, for the routes of servers and agents."""
+
+from __future__ import annotations
+
+from typing import Any, Final, TypeVar
+
+from aiohttp import web
+
+from raftreg.errors import TooLarge
+from raftreg.http.operation import operation_of
+from raftreg.schema import json
+from raftreg.schema.bodies import converted
+
+_Body = TypeVar("_Body")
+_STRUCT_BYTES_MAX: Final = 128 * 1024
+#: The decoded body, for the warning about unknown fields.
+BODY: Final = web.RequestKey("BODY", object)
+
+
+async def read_body(request: web.Request, bytes_max: int = 0, what: str = "Request body") -> bytes:
+    """Read a body of limited size.
+
+    Args:
+        request: The request.
+        bytes_max: The limit; 0: the setting `http.body_bytes_max`, which always holds.
+        what: Name of the body in the error.
+
+    Raises:
+        TooLarge: It is over the limit.
+    """
+    bytes_max, size = bytes_max or request.client_max_size, request.content_length or 0
+    if size <= bytes_max and (size := len(body := await request.read())) <= bytes_max:
+        return body
+    raise TooLarge(f"{what}({size} bytes) too large, max size: {bytes_max} bytes.")
+
+
+async def json_body(request: web.Request, bytes_max: int = 0, what: str = "Request body") -> Any:
+    """Read and decode a JSON body. The response will name fields that the route does not declare.
+
+    An empty body is {} if the route does not require one. See `read_body` for the arguments.
+
+    Raises:
+        InvalidRequest: It is not JSON.
+        TooLarge: It is over a limit.
+    """
+    data = await read_body(request, bytes_max, what)
+    described = operation_of(request.match_info.handler)
+    if described is not None and not described.body_required and not data.strip():
+        return {}
+    body = request[BODY] = json.loads(data)
+    return body
+
+
+async def body_as(request: web.Request, kind: type[_Body]) -> _Body:
+    """Read a body as a struct, or another type of msgspec. An empty body is {}; see `json_body`."""
+    is_empty = not (await read_body(request, _STRUCT_BYTES_MAX)).strip()
+    return converted(kind, {} if is_empty else await json_body(request))

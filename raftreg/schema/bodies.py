@@ -1,0 +1,162 @@
+"""Compares request bodies with their declared types: TypedDicts and structs. Pure.
+
+Field names match in any letter case. A field with a zero value counts as not set, as in `Fields`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import cache
+from typing import Any, Final, NamedTuple, TypeVar
+
+import msgspec
+from msgspec import inspect as types
+
+from raftreg.errors import InvalidRequest
+from raftreg.schema.fields import fold
+
+_Body = TypeVar("_Body")
+_ALSO: Final = "__raftreg_also__"
+#: Programs write objects that they got in a response, and Consul's Go client adds its options.
+_ANYWHERE: Final = frozenset({"createindex", "modifyindex", "hash", "token", "writerequest"})
+_TENANCY: Final = frozenset({"namespace", "partition"})
+
+
+class Unknown(NamedTuple):
+    """A field that its object's type does not have.
+
+    Attributes:
+        where: Path of the object, with a final dot; "" for the body itself.
+        name: The field, as sent.
+        known: The fields of the type.
+        kind: The word for it in a warning.
+    """
+
+    where: str
+    name: str
+    known: tuple[str, ...]
+    kind: str = "field"
+
+
+class _Object(NamedTuple):
+    """The type of an object.
+
+    Attributes:
+        names: Declared names of its fields, by their folded form.
+        accepted: The same, and the names of `also_accepts`, in both forms.
+        inner: Types of the fields that may hold objects, by their folded names.
+    """
+
+    names: dict[str, str]
+    accepted: frozenset[str]
+    inner: dict[str, _Shape]
+
+
+class _Many(NamedTuple):
+    """The type of a list or a map of objects."""
+
+    item: _Shape
+    is_map: bool
+
+
+_Shape = _Object | _Many
+
+
+def also_accepts(names: str) -> Callable[[type[_Body]], type[_Body]]:
+    """Declare fields that the reference leaves out: second names, and fields of responses."""
+
+    def declare(kind: type[_Body]) -> type[_Body]:
+        setattr(kind, _ALSO, tuple(names.split()))
+        return kind
+
+    return declare
+
+
+def fields_of(kind: Any) -> msgspec.Meta:
+    """Return the annotation of a map that has the fields of a type, without requiring any."""
+    return msgspec.Meta(extra={"fields_of": kind})
+
+
+def known_fields(kind: Any) -> dict[str, str]:
+    """Return the names that an object may have by their folded form, for `refuse_unknown`."""
+    return {fold(name): name for name in (*getattr(kind, _ALSO, ()), *kind.__annotations__)}
+
+
+def unknown_fields(kind: Any, body: object) -> Iterator[Unknown]:
+    """Yield the fields of a decoded body that are set and that its type does not have."""
+    shape = _shape_of(kind)
+    return iter(()) if shape is None else _unknown(shape, body, "")
+
+
+def converted(kind: type[_Body], body: object) -> _Body:
+    """Convert a decoded body to its type.
+
+    Raises:
+        InvalidRequest: A field is missing or invalid, or a strict struct does not have it.
+    """
+    any_kind: Any = kind  # mypy takes a class for unhashable
+    try:
+        return msgspec.convert(_respelled(_shape_of(any_kind), body), kind)
+    except msgspec.ValidationError as error:
+        raise InvalidRequest(f"Request decode failed: {str(error)[:256]}") from error
+
+
+def _unknown(shape: _Shape, value: object, where: str) -> Iterator[Unknown]:
+    if isinstance(shape, _Many):
+        for at, item in _items(value, is_map=shape.is_map):
+            yield from _unknown(shape.item, item, f"{where[:-1]}[{at}].")
+    elif isinstance(value, dict) and (shape.inner or not shape.accepted.issuperset(value)):
+        for name, item in value.items():
+            if not item:
+                continue
+            if (folded := fold(name)) in shape.inner:
+                yield from _unknown(shape.inner[folded], item, f"{where}{shape.names[folded]}.")
+            elif folded not in shape.accepted and not (folded in _TENANCY and item == "default"):
+                yield Unknown(where, name, tuple(shape.names.values()))
+
+
+def _items(value: object, *, is_map: bool) -> Iterator[tuple[object, object]]:
+    """Iterate over the keys and items of a map or a list; another value has none."""
+    if is_map:
+        return iter(value.items() if isinstance(value, dict) else ())
+    return enumerate(value if isinstance(value, list) else ())
+
+
+def _respelled(shape: _Shape | None, value: object) -> object:
+    """Give the fields of an object, and of the objects in its fields, their declared names."""
+    if not isinstance(shape, _Object) or not isinstance(value, dict):
+        return value
+    return {
+        shape.names.get(fold(name), name): _respelled(shape.inner.get(fold(name)), item)
+        for name, item in value.items()
+    }
+
+
+@cache
+def _shape_of(kind: Any) -> _Shape | None:
+    """Return the objects in a type; None if it has none."""
+    return _shape(types.type_info(kind))
+
+
+def _shape(info: types.Type) -> _Shape | None:
+    match info:
+        case types.Metadata(extra={"fields_of": kind}):
+            return _shape_of(kind)
+        case types.Metadata():
+            return _shape(info.type)
+        case types.UnionType():
+            return next((each for each in map(_shape, info.types) if each is not None), None)
+        case types.CollectionType(item_type=item) | types.DictType(value_type=item):
+            inner = _shape(item)
+            return None if inner is None else _Many(inner, isinstance(info, types.DictType))
+        case types.TypedDictType() | types.StructType():
+            names = {fold(field.encode_name): field.encode_name for field in info.fields}
+            accepted = [*names.values(), *getattr(info.cls, _ALSO, ())]
+            shapes = {fold(field.encode_name): _shape(field.type) for field in info.fields}
+            return _Object(
+                names,
+                _ANYWHERE.union(accepted, map(fold, accepted)),
+                {name: shape for name, shape in shapes.items() if shape},
+            )
+        case _:
+            return None
