@@ -3,15 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import json
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
 
 from raftreg.core.access.records import Mode
 from raftreg.core.commands import AclTokenDelete
-from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg_cli.envoy.bootstrap import arguments
-from raftreg_cli.envoy.sidecar import bootstrap_of, target_of, written
-from tests.envoy.environment import ENVOY, Sidecar, environment
+from raftreg_cli.envoy.sidecar import written
+from raftreg_cli.main import cli
+from tests.envoy.environment import ENVOY, Environment, Sidecar, environment
+from tests.envoy.test_command import running
 from tests.server.access_rig import MANAGEMENT, let_anonymous, put_policy, put_token, turn_on
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
@@ -20,9 +28,38 @@ OF_AGENT = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "wri
 RULES = 'service_prefix "" { policy = "write" } node_prefix "" { policy = "read" }'
 
 
-async def test_changes_arrive_while_the_file_has_a_valid_token(tmp_path: Path) -> None:
-    """No call fails meanwhile."""
-    file, admin = tmp_path / 'tökén ]] "', ("127.0.0.1", free_port())
+@asynccontextmanager
+async def by_command(env: Environment, flags: list[str], _: Path) -> AsyncIterator[None]:
+    """Run `raftreg envoy`."""
+    async with running(env, *flags) as process:
+        yield
+        process.terminate()
+        assert await process.wait() == 0
+
+
+@asynccontextmanager
+async def by_bootstrap(env: Environment, flags: list[str], folder: Path) -> AsyncIterator[None]:
+    """Run Envoy with a printed bootstrap."""
+    flags += [
+        "--bootstrap",
+        f"--sds-file={folder}/sds.json",
+        f"--http-addr={env.agent.http_address}",
+    ]
+    with written(json.loads(CliRunner().invoke(cli, ["envoy", *flags]).stdout)) as file:
+        given = arguments(file, ("--concurrency", "1"), drain_s=1)
+        process = await asyncio.create_subprocess_exec(ENVOY, *given)
+        try:
+            yield
+        finally:
+            process.terminate()
+            code = await process.wait()
+    assert code == 0
+
+
+@pytest.mark.parametrize("start", [by_command, by_bootstrap])
+async def test_changes_arrive_while_the_file_has_a_valid_token(tmp_path: Path, start: Any) -> None:
+    """No call fails meanwhile, and Envoy ends without a crash."""
+    file, admin = tmp_path / "token", free_port()
     async with environment() as env:
         await turn_on(env.registry, Mode.AUDIT)
         await let_anonymous(env.registry, OF_AGENT)
@@ -30,9 +67,10 @@ async def test_changes_arrive_while_the_file_has_a_valid_token(tmp_path: Path) -
         env.http.headers["X-Consul-Token"] = MANAGEMENT
         policy = await put_policy(env.registry, RULES)
 
-        async def renew(secret: str, text: str = "{}", encoding: str = "utf-8") -> str:
+        async def renew(secret: str) -> str:
             accessor = await put_token(env.registry, secret, [policy])
-            file.write_text(text.format(secret), encoding)
+            (tmp_path / "new").write_text(f"{secret}\n")
+            (tmp_path / "new").replace(file)
             return accessor
 
         async def delete(accessor: str) -> None:
@@ -45,7 +83,7 @@ async def test_changes_arrive_while_the_file_has_a_valid_token(tmp_path: Path) -
             await env.configure("service-resolver", "api", Redirect={"Service": name})
 
         async def refusals() -> int:
-            url = f"http://127.0.0.1:{admin[1]}/stats?filter=cds.update_failure"
+            url = f"http://127.0.0.1:{admin}/stats?filter=cds.update_failure"
             async with env.http.get(url) as answer:
                 return int((await answer.text()).split()[-1])
 
@@ -56,21 +94,15 @@ async def test_changes_arrive_while_the_file_has_a_valid_token(tmp_path: Path) -
         await env.serving(web.behind)
         await web.register()
         first = await renew("first")
-        settings = SidecarSettings(
-            service="web", http_addr=env.agent.http_address, http_token_file=str(file)
-        )
-        body = bootstrap_of(settings, "web-sidecar-proxy", admin, target_of(settings).token())
-        given = arguments(env.parts.enter_context(written(body)), ("--concurrency", "1"), drain_s=1)
-        process = await asyncio.create_subprocess_exec(ENVOY, *given)
-        env.parts.push_async_callback(process.wait)
-        env.parts.callback(process.terminate)
+        flags = [f"--token-file={file}", "--service=web", f"--admin-port={admin}", "--drain-s=0.1"]
+        await env.parts.enter_async_context(start(env, flags, tmp_path))
         await eventually(partial(reaches, "api"))
 
         async with web.calling("api") as statuses:
-            second = await renew("second", " {}\r\n", "utf-16")
+            second = await renew("second")
             await redirect("v2")  # the token changes between the steps of this update
             await eventually(partial(reaches, "v2"))
-            third = await renew("0" * 36, "AccessorID:  a\nSecretID:    {}\nDescription: b\n")
+            third = await renew("third")
             await delete(first)
             await delete(second)
             await redirect("v3")

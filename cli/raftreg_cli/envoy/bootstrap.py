@@ -6,20 +6,17 @@ everything else. https://www.envoyproxy.io/docs/envoy/latest/configuration/overv
 
 from __future__ import annotations
 
-import os
-import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
-from raftreg.client.http import TOKEN_HEADER
 from raftreg.config import join_host_port
-from raftreg.config.acl import TOKEN_BYTES_MAX
 from raftreg.config.addresses import is_address
 from raftreg_agent.mesh.xds.resources.clusters import BY_NAME
-from raftreg_agent.mesh.xds.resources.messages import AGENT, FILTERS, SOURCE, socket, span, typed
+from raftreg_agent.mesh.xds.resources.messages import AGENT, SOURCE, socket, span
+from raftreg_cli.envoy.token_secret import sending
 
 #: Limit of concurrent requests to the agent: Envoy keeps one open per upstream service.
 _WAITING_MAX: Final = 10_000
@@ -27,20 +24,6 @@ _WAITING_MAX: Final = 10_000
 _CONNECTIONS_MAX: Final = 50_000
 #: Interval at which Envoy merges its histograms.
 FLUSH_S: Final = 1.0
-#: Reads a token file in the forms of `token_in`; the other bytes are those of UTF-16 or of a byte
-#: order mark. The last token stays in use while the file is missing or has none.
-_SEND_TOKEN: Final = rf"""
-local token
-function envoy_on_request(handle)
-  local file = io.open(path, "rb")
-  if file then
-    local text = (file:read({TOKEN_BYTES_MAX}) or ""):gsub("[^\n -~]", "")
-    file:close()
-    token = text:match("\nSecretID: +(%S+)") or text:match("^%s*(%S[^\n]-)%s*$") or token
-  end
-  if token then handle:headers():replace("{TOKEN_HEADER}", token) end
-end
-"""
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
@@ -71,7 +54,7 @@ def bootstrap(
     tls: dict[str, Any] | None = None,
     token: str = "",
     *,
-    token_file: str = "",
+    secret: Path | None = None,
 ) -> dict[str, Any]:
     """Return the bootstrap configuration.
 
@@ -81,7 +64,7 @@ def bootstrap(
         admin: Listen address of Envoy's admin interface.
         tls: Transport socket for HTTPS; None for plain HTTP.
         token: Token for the agent; "" for none. Envoy sends it in the metadata of the node.
-        token_file: File with a token that has precedence, read for each request; "" for none.
+        secret: File of a secret with a token that has precedence, and may change; None for none.
     """
     monitor = {
         "name": "envoy.resource_monitors.global_downstream_max_connections",
@@ -105,7 +88,9 @@ def bootstrap(
         },
         "admin": {"address": socket(*admin)},
         "dynamic_resources": {"cds_config": SOURCE, "lds_config": SOURCE},
-        "static_resources": {"clusters": [_agent_cluster(agent, tls) | _following(token_file)]},
+        "static_resources": {
+            "clusters": [_agent_cluster(agent, tls) | (sending(secret) if secret else {})]
+        },
         "overload_manager": {"resource_monitors": [monitor]},
         "stats_flush_interval": span(FLUSH_S),
     }
@@ -138,25 +123,6 @@ _DEFAULTS: Final[Sequence[tuple[tuple[str, ...], tuple[str, ...]]]] = (
     (("--file-flush-interval-msec",), ("1000",)),
     (("--disable-hot-restart", "--restart-epoch", "--base-id", "--use-dynamic-base-id"), ()),
 )
-
-
-def _following(token_file: str) -> dict[str, Any]:
-    """Return the fields of a cluster whose requests have the present token of a file."""
-    if not token_file:
-        return {}
-    path = re.sub(rb"[^\w/.-]", lambda odd: b"\\%03d" % ord(odd[0]), os.fsencode(token_file))
-    code = {"inline_string": f'local path = "{path.decode()}"{_SEND_TOKEN}'}
-    filters = {
-        "raftreg.token": typed(f"{FILTERS}.http.lua.v3.Lua", default_source_code=code),
-        "codec": typed(f"{FILTERS}.http.upstream_codec.v3.UpstreamCodec"),
-    }
-    name = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
-    options = typed(
-        name,
-        explicit_http_config={"http_protocol_options": {}},
-        http_filters=[{"name": key, "typed_config": each} for key, each in filters.items()],
-    )
-    return {"typed_extension_protocol_options": {name: options}}
 
 
 def _agent_cluster(agent: Address | Path, tls: dict[str, Any] | None) -> dict[str, Any]:

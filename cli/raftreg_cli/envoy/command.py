@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import sys
+from pathlib import Path
 
 import click
 import msgspec
 
+from raftreg.client.access.tokens import TokenFile
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.schema.catalog.proxies import sidecar_id
 from raftreg_agent.process.notify import READY, STOPPING, sd_notify
@@ -18,6 +20,7 @@ from raftreg_cli.envoy.sidecar import (
     target_of,
     token_advice,
 )
+from raftreg_cli.envoy.token_secret import write_secret
 from raftreg_cli.processes import logs, process
 from raftreg_cli.processes.hosts_option import echo_hosts, hosts_option
 from raftreg_cli.processes.settings_options import settings_options
@@ -45,12 +48,19 @@ class EnvoySettings(SidecarSettings, frozen=True, kw_only=True):
     is_flag=True,
     help="Print Envoy's bootstrap configuration, which holds the token, and exit.",
 )
+@click.option(
+    "--sds-file",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="With --bootstrap: write this file, by which Envoy follows the token file.",
+)
 @hosts_option
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def envoy(
     settings: EnvoySettings,
     envoy_binary: str,
     bootstrap: bool,
+    sds_file: Path | None,
     print_hosts: bool,
     arguments: tuple[str, ...],
 ) -> None:
@@ -70,17 +80,33 @@ def envoy(
     if not settings.service:
         raise click.UsageError("--service is missing: write the name of the service")
     if bootstrap:
-        id_, token = sidecar_id(settings.instance_id), target_of(settings).token()
-        body = bootstrap_of(settings, id_, admin_address(settings), token)
-        click.echo(msgspec.json.format(msgspec.json.encode(body)).decode())
-        if advice := token_advice(settings):
-            click.echo(f"{advice}.", err=True)
+        _print_bootstrap(settings, sds_file)
         return
+    if sds_file:
+        raise click.UsageError("--sds-file needs --bootstrap")
     program = find_envoy(envoy_binary)
     logs.configure(settings.log_format, settings.log_level)
     stop_s = settings.drain_s + process.AFTER_DRAIN_S
     if code := process.run(_run(settings, program, arguments), stays=True, stop_s=stop_s):
         sys.exit(code)
+
+
+def _print_bootstrap(settings: EnvoySettings, sds_file: Path | None) -> None:
+    source = target_of(settings).token
+    token, file = source(), Path(source.path() if isinstance(source, TokenFile) else "")
+    if sds_file:
+        if not file.is_file() or file.read_bytes().removesuffix(b"\n") != token.encode():
+            raise click.UsageError("--sds-file needs a --token-file with nothing but the token")
+        if sds_file.suffix != ".json" or sds_file.resolve() == file.resolve():
+            raise click.UsageError("--sds-file is a new file, whose name ends with .json")
+        write_secret(sds_file, filename=str(file.absolute()))
+    elif file.is_file():
+        click.echo(f"Envoy will keep this token. With --sds-file it follows {file}.", err=True)
+    id_ = sidecar_id(settings.instance_id)
+    body = bootstrap_of(settings, id_, admin_address(settings), token, secret=sds_file)
+    click.echo(msgspec.json.format(msgspec.json.encode(body)).decode())
+    if advice := token_advice(settings):
+        click.echo(f"{advice}.", err=True)
 
 
 async def _run(settings: EnvoySettings, program: str, arguments: tuple[str, ...]) -> int:

@@ -37,6 +37,7 @@ from raftreg_agent.mesh.xds.resources.messages import INBOUND
 from raftreg_cli.envoy.agent_tls import agent_tls
 from raftreg_cli.envoy.bootstrap import FLUSH_S, Address, Identity, arguments, bootstrap
 from raftreg_cli.envoy.call_statistics import QUERY, EnvoyCallStatistics, Stats
+from raftreg_cli.envoy.token_secret import follow, temporary_secret
 from raftreg_cli.envoy.version_log import VersionLog
 from raftreg_cli.supervise.child import Child, started
 
@@ -74,6 +75,7 @@ class EnvoySidecar:
         self._proxy_id = ""
         self._died = False
         self._target = target_of(settings)
+        self._secret: Path | None = None
         self._agent = AgentClient.of(self._target)
         self._registration = Registration(self._agent, settings, self._found, is_envoy=True)
         #: Envoy's configuration file, deleted when Envoy has read it.
@@ -171,12 +173,16 @@ class EnvoySidecar:
         if reserved is not None:
             with reserved:
                 self._reserved.enter_context(reserve(*reserved.getsockname()[:2]))
+        token = self._target.token()
+        if isinstance(self._target.token, TokenFile):
+            self._secret = self._reserved.enter_context(temporary_secret(token))
         body = bootstrap_of(
             self._settings,
             self._proxy_id,
             self._admin_address,
-            self._target.token(),
+            token,
             self._versions.open(),
+            secret=self._secret,
         )
         file = self._file.enter_context(written(body))
         _log.info("envoy_starts", program=self._program, admin=join_host_port(*self._admin_address))
@@ -188,6 +194,9 @@ class EnvoySidecar:
         waiting = tasks.create_task(child.wait())
         waiting.add_done_callback(lambda _: ended.set())
         reporting = [tasks.create_task(each) for each in (self._watch_health(), self._report())]
+        if self._secret is not None:  # also while Envoy drains
+            following = tasks.create_task(follow(self._target.token, self._secret))
+            waiting.add_done_callback(lambda _: following.cancel())
         stopped = await _wait_for_either(tasks, stop, ended)
         for each in reporting:
             each.cancel()
@@ -294,14 +303,6 @@ def target_of(settings: SidecarSettings) -> Target:
     return Target(target.addresses, target.tls, token, None if file.is_owned else file)
 
 
-def _token_file(target: Target) -> str:
-    """Return the file that Envoy follows; "" for none. A pipe would block Envoy."""
-    if target.file is not None:
-        return target.file.grant_path()
-    path = target.token.path() if isinstance(target.token, TokenFile) else ""
-    return str(Path(path).absolute()) if Path(path).is_file() else ""
-
-
 def token_advice(settings: SidecarSettings) -> str:
     """Return how to give Envoy a token, if `target_of` withholds that of the host; else ""."""
     file = settings.target().file
@@ -329,7 +330,13 @@ def written(body: dict[str, Any]) -> Iterator[str]:
 
 
 def bootstrap_of(
-    settings: SidecarSettings, proxy_id: str, admin: Address, token: str, version_log: str = ""
+    settings: SidecarSettings,
+    proxy_id: str,
+    admin: Address,
+    token: str,
+    version_log: str = "",
+    *,
+    secret: Path | None = None,
 ) -> dict[str, Any]:
     """Return the bootstrap configuration of a sidecar.
 
@@ -337,7 +344,8 @@ def bootstrap_of(
         settings: Settings of the sidecar.
         proxy_id: Id of its registration.
         admin: Listen address of Envoy's admin interface.
-        token: Token for the agent until Envoy has read the token file; "" for none.
+        token: Token for the agent; "" for none.
+        secret: See `bootstrap`.
         version_log: Path of the file for the calls to services in a rollout; "": none.
 
     Raises:
@@ -349,14 +357,14 @@ def bootstrap_of(
         upstreams=tuple(map(str, settings.called)),
         version_log=version_log,
     )
-    options, target = TlsOptions.from_environment(), settings.target()
-    url, file = base_url(target.addresses[0], tls=options.enabled), _token_file(target)
+    options = TlsOptions.from_environment()
+    url = base_url(settings.target().addresses[0], tls=options.enabled)
     if (path := socket_path(url)) is not None:
-        return bootstrap(identity, Path(path), admin, token=token, token_file=file)
+        return bootstrap(identity, Path(path), admin, token=token, secret=secret)
     parts = urlsplit(url)
     host, port = parts.hostname or "", parts.port or 0  # `base_url` has checked both
     tls = agent_tls(host, options) if parts.scheme == "https" else None
-    return bootstrap(identity, (host, port), admin, tls, token, token_file=file)
+    return bootstrap(identity, (host, port), admin, tls, token, secret=secret)
 
 
 def admin_address(

@@ -46,14 +46,10 @@ class ClientFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
         """True if this user may read `token_file`."""
         return os.access(self.token_file, os.R_OK, effective_ids=True)
 
-    def grant_path(self) -> str:
-        """Return the path that a grant for this user has or will have; "" without `token_file`."""
-        return self.token_file and f"{self.token_file.rpartition('/')[0]}/{TOKENS}/{user_name()}"
-
     def grant_file(self) -> str:
         """Return the file with the token that this user was granted; "" if there is none."""
-        path = self.grant_path()
-        return path if os.access(path, os.R_OK, effective_ids=True) else ""
+        path = f"{self.token_file.rpartition('/')[0]}/{TOKENS}/{user_name()}"
+        return path if self.token_file and os.access(path, os.R_OK, effective_ids=True) else ""
 
     def present_token_file(self) -> str:
         """Return `grant_file`, or else `token_file`; "" if this user may read neither."""
