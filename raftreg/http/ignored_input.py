@@ -26,9 +26,16 @@ _NAME_CHARS_MAX: Final = 64
 #: Clients add these to all requests. A route that has no use for them is right without them.
 _OF_ALL: Final = ("dc", "token", "pretty", "stale", "consistent", "cached", "max_stale", "max_age")
 _OF_READS: Final = ("index", "wait", "filter")
-#: Routes don't declare these: the moment, the sender of a request from another datacenter, and a
-#: misspelling of Consul's first clients.
-_UNDECLARED: Final = ("at", "from-dc", "dc-index", "from-cluster", "seperator")
+#: Routes don't declare these: the moment, a misspelling of Consul's first clients, and the marks of
+#: requests that servers forward.
+_UNDECLARED: Final = (
+    "at",
+    "seperator",
+    "from-dc",
+    "dc-index",
+    "from-cluster",
+    "raftreg-for-consul",
+)
 _TENANCY: Final = ("ns", "partition")
 _WITH_PAST: Final = ("/v1/health/service/", "/v1/kv/")
 
@@ -75,7 +82,8 @@ def _parameters(request: web.Request, described: Operation) -> Iterator[Unknown]
 
 def _sentence(unknown: Unknown) -> str:
     """Describe an unknown name in ASCII, with the most similar known one."""
-    name, names = unknown.name[:_NAME_CHARS_MAX], {fold(each): each for each in unknown.known}
+    name = unknown.name[:_NAME_CHARS_MAX]
+    names = {fold(each): each for each in unknown.known if fold(each)[0] == fold(name)[:1]}
     similar = get_close_matches(fold(name), names, n=1, cutoff=0.65)
     end = f'; did you mean "{names[similar[0]]}"?' if similar else "."
     shown = dumps(unknown.where[-_NAME_CHARS_MAX:] + name)

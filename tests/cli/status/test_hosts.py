@@ -267,7 +267,7 @@ async def test_an_agent_without_the_route_still_gets_its_page(
     found: Registry, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Its statistics tell that something is refused."""
-    monkeypatch.setattr("raftreg_agent.api.problems.ProblemRoutes.table", lambda _: [])
+    monkeypatch.delattr("raftreg_agent.api.problems.ProblemRoutes.problems")
     (tmp_path / "web.json").write_text('{"service": {"name": "web"}}')
     own = await token(found, NODE_N1, "n1")
     async with host(found, own, config_dir=str(tmp_path)) as (app, shell):

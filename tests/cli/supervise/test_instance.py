@@ -37,10 +37,7 @@ async def settings(tmp_path):
 @pytest.fixture(params=["present", "without holds"])
 def any_agent(request, monkeypatch):
     if request.param != "present":
-        table = CheckRoutes.table
-        monkeypatch.setattr(
-            CheckRoutes, "table", lambda self: [row for row in table(self) if "hold" not in row[1]]
-        )
+        monkeypatch.delattr(CheckRoutes, "hold")
         monkeypatch.setattr(
             "raftreg_agent.registration.programs.Programs.make_room", lambda *_: None
         )
