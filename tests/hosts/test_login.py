@@ -68,6 +68,7 @@ async def a_ci_job(server, host, follow):
     jwt = issuer.sign(iss=url, sub="repo:shop/web", repository="shop/web", ref="refs/heads/main")
     for each in (server, host):
         (each.home / "jwt").write_text(jwt)
+    await host.run("printf '#!/bin/sh\\ncat jwt\\n' > jwt.sh && chmod +x jwt.sh")
     await follow("A CI job")
     assert "42" in await server.run("sudo raftreg kv get app/web/version")
 

@@ -3,24 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import sys
-from collections.abc import Callable
-from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final
 
 import click
 
 from raftreg.client.access.tokens import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
-from raftreg.config.text_files import read_text, text_in
 from raftreg.errors import ConfigurationError, Forbidden
 from raftreg_cli.call import Call, with_client, with_patient_client
+from raftreg_cli.login.jwt_source import COMMAND_S, jwt_source
 from raftreg_cli.login.token_file import TokenKeeper
 from raftreg_cli.output import printable
 from raftreg_cli.supervise import child
-
-_JWT_FILE_BYTES_MAX: Final = 128 * 1024
 
 
 @click.command()
@@ -28,10 +22,15 @@ _JWT_FILE_BYTES_MAX: Final = 128 * 1024
 @click.option(
     "--bearer-token-file",
     "source",
-    required=True,
     type=click.Path(path_type=Path, readable=False),
     metavar="FILE",
     help="File with the JWT of this workload; - for stdin.",
+)
+@click.option(
+    "--bearer-token-command",
+    "fetch",
+    metavar="COMMAND",
+    help=f"Command that prints a new JWT for each login, within {COMMAND_S:g} s. No shell is used.",
 )
 @click.option(
     "--token-sink-file",
@@ -50,7 +49,8 @@ async def login(
     call: Call,
     *,
     method: str,
-    source: Path,
+    source: Path | None,
+    fetch: str | None,
     sink: Path | None,
     meta: tuple[str, ...],
     dry_run: bool,
@@ -59,7 +59,7 @@ async def login(
     """Exchange the JWT of a job, pod or CI run for a token.
 
     \b
-    raftreg login --method ci --bearer-token-file jwt -- ./deploy.sh
+    raftreg login --method ci --bearer-token-command ./jwt.sh -- ./deploy.sh
     raftreg login --method ci --bearer-token-file jwt --token-sink-file token
 
     A program gets the token's file in RAFTREG_HTTP_TOKEN_FILE and CONSUL_HTTP_TOKEN_FILE. This
@@ -70,14 +70,15 @@ async def login(
         raise click.UsageError("name a program after --, or a --token-sink-file")
     if not all("=" in pair for pair in meta):
         raise click.UsageError("write --meta as KEY=VALUE")
+    jwt = jwt_source(source, fetch)
     if dry_run:
-        return await _dry_run(call, method, _jwt_in(source)())
+        return await _dry_run(call, method, await jwt())
 
     def keeper(path: Path) -> TokenKeeper:
         if path.exists() and not path.is_file():
             raise ConfigurationError(f"{path} is not a regular file")
         pairs = dict(pair.split("=", 1) for pair in meta)
-        return TokenKeeper(call.client, method, pairs, _jwt_in(source), path.resolve())
+        return TokenKeeper(call.client, method, pairs, jwt, path.resolve())
 
     if sink is None:
         with TemporaryDirectory(prefix="raftreg-login-") as directory:
@@ -96,23 +97,6 @@ async def logout(call: Call) -> None:
     """Delete the token of a login, which --token-file names."""
     await call.client.acl.logout()
     call.show({"LoggedOut": True}, "Logged out.")
-
-
-def _jwt_in(source: Path) -> Callable[[], str]:
-    """Return the reader of the JWT. A pipe can be read only once."""
-
-    def read() -> str:
-        if str(source) == "-":
-            text = text_in(sys.stdin.buffer.read(_JWT_FILE_BYTES_MAX), "stdin")
-        else:
-            text = read_text(source, _JWT_FILE_BYTES_MAX)
-        if not text.strip():
-            raise ConfigurationError(f"--bearer-token-file {source} is empty")
-        return "".join(text.split())
-
-    if str(source).startswith("eyJ"):  # the error for a missing file would print it
-        raise click.UsageError("--bearer-token-file takes a file, not the JWT itself")
-    return read if source.is_file() else cache(read)
 
 
 async def _run(keeper: TokenKeeper, command: tuple[str, ...]) -> int:

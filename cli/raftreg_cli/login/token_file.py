@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
@@ -18,6 +18,8 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.failures import IssuerDown
 from raftreg.durable import replacing
 from raftreg.errors import ConfigurationError, Forbidden, RaftregError
+from raftreg.wording import duration_text
+from raftreg_cli.login.jwt_source import JwtSource
 from raftreg_cli.output import printable
 
 #: Time between checks that the token still exists: a restore may have lost it.
@@ -42,48 +44,67 @@ class TokenKeeper:
         client: RegistryClient,
         method: str,
         meta: Mapping[str, str],
-        jwt: Callable[[], str],
+        jwt: JwtSource,
         path: Path,
     ) -> None:
         self.path = path
         self._acl, self._now = client.acl, client.clock.monotonic
-        self._login: Callable[[], Awaitable[Row]] = lambda: client.acl.login(method, jwt(), meta)
+        self._method, self._meta, self._jwt = method, meta, jwt
+        self._accepted_jwt = ""
         #: The former token stays valid until it expires, since a program may still use it.
         self._secrets: deque[str] = deque(maxlen=2)
-        self._renew_at_s = math.inf
+        self._renew_at_s = self._ends_s = math.inf
 
     async def log_in(self) -> Row:
         """Replace the file's token, and return the new one. Raises `RaftregError`."""
+        jwt = await self._jwt()
         try:
             with replacing(self.path, temporary=Path(f"{self.path}.tmp")) as file:
-                token = await self._patient_login()
+                token = await self._patient_login(jwt)
                 self._secrets.append(token["SecretID"])
                 file.write(token["SecretID"].encode())
         except OSError as error:
             raise ConfigurationError(f"can't write {self.path}: {error.strerror}") from None
+        except Forbidden as error:
+            if jwt != self._accepted_jwt:
+                raise
+            advice = "The JWT is the same as before: --bearer-token-command can fetch a new one"
+            raise Forbidden(f"{error.message}. {advice}") from None
+        self._accepted_jwt = jwt
         self._renew_at_s = self._now() + _lifetime_s(token) / 2
+        self._ends_s = self._now() + _lifetime_s(token)
         return token
 
-    async def _patient_login(self) -> Row:
+    async def _patient_login(self, jwt: str) -> Row:
         for _ in range(_ATTEMPTS - 1):
             with suppress(IssuerDown):
-                return await self._login()
+                return await self._acl.login(self._method, jwt, self._meta)
             await asyncio.sleep(1)
-        return await self._login()
+        return await self._acl.login(self._method, jwt, self._meta)
 
     async def keep_valid(self) -> None:
-        """Log in again after half of a token's life, or when it is gone, until cancelled."""
-        failure = ""
+        """Log in again after half of a token's life, or when it is gone, until cancelled.
+
+        Failures are retried, and reported once in `CHECK_S`.
+        """
+        warned_s = -math.inf
         while True:
             await asyncio.sleep(min(CHECK_S, max(self._renew_at_s - self._now(), RETRY_S)))
+            if self._now() < self._renew_at_s:
+                if not await self._is_gone():
+                    continue
+                self._renew_at_s = self._ends_s = self._now()
             try:
-                if self._now() >= self._renew_at_s or await self._is_gone():
-                    await self.log_in()
-                failure = ""
+                await self.log_in()
             except RaftregError as error:
-                if failure != error.code:
-                    _warn(f"the token was not renewed: {error.message}")
-                failure = error.code
+                if self._now() >= warned_s + CHECK_S:
+                    warned_s, left_s = self._now(), self._ends_s - self._now()
+                    end = f"expires in {duration_text(left_s)}" if left_s > 0 else "has ended"
+                    _warn(f"the token was not renewed, and {end}: {error.message}")
+            else:
+                if warned_s > -math.inf:
+                    _warn("the token was renewed")
+                warned_s = -math.inf
 
     async def _is_gone(self) -> bool:
         try:

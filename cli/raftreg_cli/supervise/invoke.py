@@ -31,11 +31,13 @@ class Ended(msgspec.Struct, frozen=True):
         code: Exit code; as in shells 128 + N when signal N ended it.
         output: The last 16 KiB of its output, if that was captured.
         timed_out: It was stopped at its time limit.
+        errors: The same as `output` for stderr, if that was captured apart.
     """
 
     code: int
     output: str = ""
     timed_out: bool = False
+    errors: str = ""
 
 
 async def invoke(
@@ -45,6 +47,7 @@ async def invoke(
     extra_env: Mapping[str, str] | None = None,
     timeout_s: float | None = None,
     capture: bool = False,
+    errors_apart: bool = False,
 ) -> Ended:
     """Run a program. If it can't be started, the result has a shell's exit code and a message.
 
@@ -57,28 +60,34 @@ async def invoke(
         extra_env: Variables to add to the environment of this process.
         timeout_s: Time limit in seconds; None: no limit.
         capture: Capture stdout and stderr. False: they are those of this process.
+        errors_apart: Capture stderr by itself.
     """
-    tail = bytearray()
+    tail, errors_tail = bytearray(), bytearray()
     # A file, not a pipe: the program may read its input late, or never.
     with tempfile.TemporaryFile() as given:
         await asyncio.to_thread(_fill, given, stdin)
-        async with _collected(tail) if capture else nullcontext() as output:
+        async with (
+            _collected(tail) if capture else nullcontext() as output,
+            _collected(errors_tail) if errors_apart else nullcontext(output) as errors,
+        ):
             try:
                 process = await asyncio.create_subprocess_exec(
                     *arguments,
                     stdin=given,
                     stdout=output,
-                    stderr=output,
+                    stderr=errors,
                     env={**os.environ, **(extra_env or {})},
                     start_new_session=True,
                 )
             except FileNotFoundError:
-                return Ended(_NOT_FOUND, not_found(arguments))
+                return Ended(_NOT_FOUND, not_found(arguments), errors=not_found(arguments))
             except (OSError, ValueError) as problem:
-                return Ended(_NOT_EXECUTABLE, f"{arguments[0]}: {problem}")
+                reason = f"{arguments[0]}: {problem}"
+                return Ended(_NOT_EXECUTABLE, reason, errors=reason)
             timed_out = await _waited(process, timeout_s)
     code = process.returncode or 0
-    return Ended(128 - code if code < 0 else code, tail.decode("utf-8", "replace"), timed_out)
+    text, errors_text = (each.decode("utf-8", "replace") for each in (tail, errors_tail))
+    return Ended(128 - code if code < 0 else code, text, timed_out, errors_text)
 
 
 def _fill(file: IO[bytes], data: bytes) -> None:

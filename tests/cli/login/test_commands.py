@@ -11,7 +11,8 @@ from subprocess import PIPE
 import pytest
 
 from raftreg.client.api import RegistryClient
-from raftreg_cli.login import token_file
+from raftreg.errors import ConfigurationError
+from raftreg_cli.login import jwt_source, token_file
 from tests.cli.access.test_commands import shell
 from tests.server.login.conftest import issuer
 from tests.support.waiting import eventually
@@ -88,13 +89,18 @@ async def test_a_program_has_its_token_until_it_ends(shell):
 
 
 @pytest.mark.parametrize("cause", ["age", "deletion"])
-async def test_a_running_client_gets_the_next_token(shell, tmp_path, monkeypatch, cause):
+async def test_a_running_client_gets_the_next_token(shell, tmp_path, monkeypatch, capsys, cause):
+    """The first attempt fails, and says why."""
+
+    async def jwt():
+        return jwts.pop()
+
     monkeypatch.setattr(token_file, "CHECK_S", 0.01)
     monkeypatch.setenv("RAFTREG_HTTP_TOKEN_FILE", "token")
     await shell.row("acl", "auth-method", "update", "ci", "--max-token-ttl=1h")
     url, jwts = shell.env["RAFTREG_HTTP_ADDR"], [issuer().sign(), "broken", issuer().sign()]
     async with RegistryClient(url, token="") as client, asyncio.TaskGroup() as tasks:
-        keeper = token_file.TokenKeeper(client, "ci", {}, jwts.pop, tmp_path / "token")
+        keeper = token_file.TokenKeeper(client, "ci", {}, jwt, tmp_path / "token")
         first = await keeper.log_in()
         async with RegistryClient(url) as program:
             keeping = tasks.create_task(keeper.keep_valid())
@@ -108,3 +114,37 @@ async def test_a_running_client_gets_the_next_token(shell, tmp_path, monkeypatch
         assert len(await tokens(shell)) == (2 if cause == "age" else 1)
         await keeper.log_out()
     assert await tokens(shell) == []
+    failed, renewed = capsys.readouterr().err.splitlines()
+    assert ("expires in 29m" if cause == "age" else "has ended") in failed
+    assert "the JWT is malformed" in failed
+    assert renewed == "raftreg: the token was renewed"
+
+
+async def test_a_command_is_run_for_each_login(shell, tmp_path):
+    (tmp_path / "a jwt").write_text(issuer().sign())
+    fetch = jwt_source.jwt_source(None, """sh -c 'echo noise >&2; cat "a jwt"; rm "a jwt"'""")
+    async with RegistryClient(shell.env["RAFTREG_HTTP_ADDR"], token="") as client:
+        keeper = token_file.TokenKeeper(client, "ci", {}, fetch, tmp_path / "token")
+        first = await keeper.log_in()
+        with pytest.raises(ConfigurationError, match="exited with 1: rm: "):
+            await keeper.log_in()
+    assert keeper.path.read_text() == first["SecretID"]
+
+
+@pytest.mark.parametrize(
+    ("command", "reason"),
+    [
+        ("true", "printed nothing"),
+        ("sleep 600", "did not end within"),
+        ("head -c 100000 /dev/zero", "printed 16 KiB or more"),
+        ("""echo '{"value": "eyJa.b.c"}'""", "printed more or other than a JWT"),
+        ("sh -c 'echo eyJa.b.c; echo bad eyJa.b.c >&2; exit 7'", "exited with 7: bad (JWT)"),
+        ("./missing eyJa.b.c", "./missing: command not found"),
+        *((each, "For a shell") for each in ("", "'", "eyJa.b.c", "echo eyJa.b.c | cat")),
+    ],
+)
+async def test_a_failed_command_says_why_without_the_jwt(shell, monkeypatch, command, reason):
+    if "sleep" in command:
+        monkeypatch.setattr(jwt_source, "COMMAND_S", 0.01)
+    ran = await shell.run(*LOGIN[:2], f"--bearer-token-command={command}", "--token-sink-file=t")
+    assert (ran.code, reason in ran.err, "eyJ" in ran.out + ran.err) == (2, True, False), ran.err
