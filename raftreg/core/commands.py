@@ -41,7 +41,7 @@ from raftreg.core.datacenters.records import (
     DatacenterRemove,
 )
 from raftreg.core.events import Event
-from raftreg.core.history.rules import HistoryConfigure, HistoryErase
+from raftreg.core.history.rules import HistoryConfigure, HistoryErase, HistoryEraseCatalog
 from raftreg.core.login.records import LoginCommand
 from raftreg.core.mesh.connect_ca import AuthoritySet
 from raftreg.core.migration.shared_keys import KeyCopies, SharedKeys
@@ -485,6 +485,7 @@ Command = (
     | AbsentSuspend
     | AbsentForget
     | HistoryErase
+    | HistoryEraseCatalog
     | HistoryConfigure
     | DatacenterAdd
     | DatacenterGrant

@@ -104,3 +104,5 @@ GATEWAYS: Final = 4
 GET_OR_EMPTY: Final = 4
 #: A session names the grant that has created it.
 SESSION_OWNERS: Final = 4
+#: The former rows of a service or a host can be erased.
+CATALOG_ERASURES: Final = 4

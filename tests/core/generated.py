@@ -282,6 +282,8 @@ class _Values:
     def _simple(self, kind: inspect.Type) -> Any:
         if isinstance(kind, inspect.EnumType):
             return list(kind.cls)
+        if isinstance(kind, inspect.LiteralType):
+            return kind.values
         usual, extreme = _VALUES[type(kind)]
         if isinstance(kind, inspect.StrType) and (kind.pattern or kind.max_length):
             texts = (text[: kind.max_length] for text in usual + extreme)

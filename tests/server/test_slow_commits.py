@@ -94,6 +94,7 @@ async def registry(write):
     await write("PUT /v1/txn", body=[{"KV": {"Verb": "cas", "Key": "b", "Index": 0}}])
     await write("DELETE /v1/kv/{key}", "a")
     await write("DELETE /v1/history/values/{key}", "a")
+    await write("DELETE /v1/history/catalog", query="?service=web")
     await write("PUT /v1/history/settings", body={"KeepsValues": False})
     await write("PUT /v1/session/destroy/{id}", session)
     await write("PUT /v1/catalog/deregister", body={"Node": "n1"})

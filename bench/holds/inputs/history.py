@@ -24,6 +24,7 @@ def inputs(size: Size) -> Iterator[Request]:
     yield from _service(size)
     yield from _deleted_trees(size)
     yield from also_refused(Request("DELETE /v1/history/values/?recurse"))
+    yield from also_refused(Request("DELETE /v1/history/catalog?service=big"))
     keep = Request("PUT /v1/history/settings", {"KeepsValues": True})
     yield from also_refused(keep.but(body={"KeepsValues": False}, after=[keep]))
 

@@ -9,7 +9,7 @@ import click
 
 from raftreg.client.history.api import PAGE_SIZE_MAX
 from raftreg.client.history.records import Gap, Page, Record
-from raftreg.client.options import Read
+from raftreg.client.options import Read, segment
 from raftreg.errors import RaftregError
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.history import reading
@@ -95,12 +95,25 @@ async def of_key(call: Call, key: str, limit: int, read: Read) -> None:
 
 
 @history.command()
-@click.argument("key")
+@click.argument("key", required=False)
 @click.option("--recurse", is_flag=True, help="Erase for all keys that begin with KEY.")
+@click.option("--service", metavar="NAME", help="Instead of KEY: this service and its sidecar.")
+@click.option("--node", metavar="NAME", help="Instead of KEY: this host and its own checks.")
 @yes_option
 @with_client
-async def erase(call: Call, key: str, recurse: bool, yes: bool) -> None:
-    """Erase the former values of KEY on all servers; its present value and its timeline stay."""
+async def erase(
+    call: Call, /, key: str | None, recurse: bool, yes: bool, **named: str | None
+) -> None:
+    """Erase the former values of KEY on all servers; its present value and its timeline stay.
+
+    For a service or a host, erase the former metadata, tags and outputs of checks.
+    """
+    wanted = {kind: name for kind, name in named.items() if name is not None}
+    if len(wanted) + (key is not None) != 1 or (wanted and recurse):
+        raise click.UsageError("give KEY, --service or --node; --recurse is only for KEY")
+    if key is None:
+        await _erase_catalog(call, *wanted.popitem())
+        return
     warn_of_slash(key)
     if recurse and not key:
         confirm("KEY is empty: erase the former values of ALL keys?", yes=yes)
@@ -139,6 +152,24 @@ async def values(call: Call, state: str | None, yes: bool) -> None:
     call.show({"keeps_values": keeps}, f"Former values of keys are {'' if keeps else 'not '}kept.")
     if state == "off":
         reading.note(_RETAINED)
+
+
+async def _erase_catalog(call: Call, kind: str, name: str) -> None:
+    names = await call.client.history.erase_catalog(**{kind: name})
+    text = f"Erased the former rows and check outputs of {' and '.join(map(repr, names))}."
+    call.show({kind: name, "erased": True, "names": names}, text)
+    reading.note(_RETAINED)
+    if kind == "service" and not names[-1].endswith("-sidecar-proxy"):
+        reading.note("The token may not write its sidecar, which may have the same metadata.")
+    with suppress(RaftregError):
+        page = await _newest(call, {kind: name}, 10, read=Read())
+        if await call.get(f"/v1/catalog/{kind}/{segment(name)}"):
+            reading.note(
+                f"{name!r} is still registered. If it still has the secret, change or deregister "
+                "it, and erase again."
+            )
+        elif not page.cursor and all(each.kind == "catalog-erasure" for each in page.changes):
+            reading.note(f"Warning: no change of {name!r} is recorded. Is the name right?")
 
 
 async def _newest(call: Call, wanted: dict[str, Any], limit: int, *, read: Read) -> Page:

@@ -152,6 +152,19 @@ class HistoryAPI:
         path = key_path(key).replace("/v1/kv", "/values", 1)
         await self._request("DELETE", path, params={"recurse": flag(recurse)})
 
+    async def erase_catalog(
+        self, *, service: str | None = None, node: str | None = None
+    ) -> list[str]:
+        """Erase the former rows of a service or a host, and the outputs of its checks.
+
+        Returns the erased names: also that of the service's sidecar, if the token may write it.
+        """
+        response = await self._request(
+            "DELETE", "/catalog", params={"service": service, "node": node}
+        )
+        names: list[str] = response.json(list[str])
+        return names
+
     async def settings(self, *, keeps_values: bool) -> None:
         """Set whether the cluster keeps former values. False also erases all former values."""
         body = {"KeepsValues": typed("keeps_values", keeps_values, bool)}

@@ -9,6 +9,8 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final
 
+from msgspec.structs import replace
+
 from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.changes import Action, Cause
 from raftreg.core.history.origin import Actor
@@ -50,8 +52,12 @@ def of_actor(actor: Actor, kind: str, action: Action) -> Cause | None:
 
 
 def of_failed_check(check: Check) -> Cause:
-    """Return the cause of the end of a session whose check is critical."""
-    text = check_text(check, " failed")
+    """Return the cause of the end of a session whose check is critical.
+
+    The text has no output: an erasure of the check's service does not reach the records of keys.
+    """
+    is_mode = is_maintenance(check.check_id)
+    text = "maintenance" if is_mode else check_text(replace(check, output=""), " failed")
     if check.check_id == SERF_HEALTH and not check.service_id:
         return Cause(text)
     service = [("service", check.service_name)] if check.service_name else []

@@ -7,17 +7,23 @@ from typing import Final
 from raftreg.core.changes import Changes
 from raftreg.core.declaration import Declaration
 from raftreg.core.history import rules as history
-from raftreg.core.history.rules import HistoryConfigure, HistoryErase
-from raftreg.core.levels import HISTORY
+from raftreg.core.history.rules import (
+    HistoryCommand,
+    HistoryConfigure,
+    HistoryErase,
+    HistoryEraseCatalog,
+)
+from raftreg.core.levels import CATALOG_ERASURES, HISTORY
 from raftreg.core.state import State
 
 
-def _change(state: State, command: HistoryErase | HistoryConfigure, changes: Changes) -> bool:
+def _change(state: State, command: HistoryCommand, changes: Changes) -> bool:
     state.history = history.change(state.history, command, state.index, changes)
     return True
 
 
 COMMANDS: Final = (
     Declaration(HistoryErase, _change, level=HISTORY),
+    Declaration(HistoryEraseCatalog, _change, level=CATALOG_ERASURES),
     Declaration(HistoryConfigure, _change, level=HISTORY),
 )

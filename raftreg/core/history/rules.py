@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 from msgspec.structs import replace
 
-from raftreg.core.changes import Changes, Note
+from raftreg.core.changes import Changes, Note, fold
 from raftreg.core.kv.key_ranges import KeyRange, key_range, prefix_range
 
 ERASURES_MAX: Final = 256
@@ -19,6 +19,13 @@ class HistoryErase(msgspec.Struct, frozen=True, kw_only=True, tag="history-erase
 
     key: str
     recurse: bool
+
+
+class HistoryEraseCatalog(msgspec.Struct, frozen=True, kw_only=True, tag="history-erase-catalog"):
+    """Erases the former rows of some services or hosts, and the outputs of their checks."""
+
+    kind: Literal["service", "node"]
+    names: tuple[str, ...]
 
 
 class HistoryConfigure(msgspec.Struct, frozen=True, kw_only=True, tag="history-configure"):
@@ -41,12 +48,21 @@ class HistoryRules(msgspec.Struct, frozen=True):
         erasures: The newest erasures, in order, for servers that were absent.
         dropped_index: Index of the newest erasure that is no longer listed.
         founded_index: Index with which a new cluster has first started. No gap lies before it.
+        catalog: The same list for services and hosts, whose keys are from `catalog_key`. Unset
+            until their first erasure.
     """
 
     keeps_values: bool = False
     erasures: tuple[Erasure, ...] = ()
     dropped_index: int = 0
     founded_index: int = 0
+    catalog: HistoryRules | msgspec.UnsetType = msgspec.UNSET
+
+    def of(self, part: str) -> HistoryRules:
+        """Return the rules with the erasures for the file "keys" or "catalog"; else without any."""
+        if part == "catalog" and isinstance(self.catalog, HistoryRules):
+            return self.catalog
+        return self if part == "keys" else _NO_ERASURES
 
     @property
     def erased_index(self) -> int:
@@ -58,10 +74,26 @@ class HistoryRules(msgspec.Struct, frozen=True):
         return [each for each in self.erasures if each.index > index]
 
 
+_NO_ERASURES: Final = HistoryRules()
+HistoryCommand = HistoryErase | HistoryEraseCatalog | HistoryConfigure
+
+
+def catalog_key(kind: str, name: str) -> str:
+    """Return the key by which an erasure names a service or a node."""
+    return f"{kind} {fold(name)}"
+
+
 def change(
-    rules: HistoryRules, command: HistoryErase | HistoryConfigure, index: int, changes: Changes
+    rules: HistoryRules, command: HistoryCommand, index: int, changes: Changes
 ) -> HistoryRules:
     """Return the rules after a command."""
+    if isinstance(command, HistoryEraseCatalog):
+        for name in command.names:
+            service = name if command.kind == "service" else ""
+            changes.replaced.append(Note("catalog-erasure", "created", name, command.kind, service))
+            erasure = Erasure(index, key_range(catalog_key(command.kind, name)))
+            rules = replace(rules, catalog=_with(rules.of("catalog"), erasure))
+        return rules
     if isinstance(command, HistoryErase):
         changes.replaced.append(Note("erasure", "created", command.key, "below" * command.recurse))
         keys = prefix_range(command.key) if command.recurse else key_range(command.key)

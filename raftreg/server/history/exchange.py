@@ -130,10 +130,10 @@ def _store(folder: Folder, parcel: Parcel) -> None:
     file, span = folder.files[parcel.part], parcel.span
     if file.partial.get(span.last, END) > parcel.below:
         return  # a repetition, or the records above were lost with their file
-    done = max(parcel.erased_index, span.after)
-    if parcel.part == "keys" and (folder.is_ahead or done < folder.rules.dropped_index):
+    done, rules = max(parcel.erased_index, span.after), folder.rules.of(parcel.part)
+    if parcel.part != "other" and (folder.is_ahead or done < rules.dropped_index):
         raise Busy("one of the two servers has yet to apply erasures")
-    file.begin(folder.rules.after(done), folder.now_ms)
+    file.begin(rules.after(done), folder.now_ms)
     for record, former in parcel.records:
         file.add(record, former)
     file.cover(span)

@@ -9,13 +9,22 @@ from typing import Final
 import msgspec
 
 from raftreg.core.history import spans
-from raftreg.core.history.erasures import Erased, erasure_of
-from raftreg.core.history.records import END, Record, Stored
+from raftreg.core.history.erasures import Erased, erasure_of, without_outputs
+from raftreg.core.history.records import END, Part, Record, Stored
 from raftreg.core.history.rules import ALL_KEYS, Erasure, HistoryRules
 from raftreg.core.history.spans import Span, Spans
 from raftreg.core.kv.key_ranges import prefix_range
 from raftreg.decoding import MsgpackDecoder
-from raftreg.server.history.table import PAGE_BYTES, Damaged, Table, Where, between, of_keys
+from raftreg.server.history.table import (
+    PAGE_BYTES,
+    Damaged,
+    Table,
+    Where,
+    between,
+    of_keys,
+    of_nodes,
+    of_service,
+)
 from raftreg.slices import Busy
 
 RECORDS_MS: Final = 30 * 86_400_000
@@ -28,7 +37,7 @@ _CACHE_PAGES_MAX: Final = 96
 _STEP_RECORDS: Final = 4096
 WITHHELD: Final = (
     "the server has missed erasures, and withholds older values until another server names the "
-    "erased keys"
+    "erased keys and services"
 )
 
 
@@ -40,7 +49,7 @@ class Head(msgspec.Struct):
         floor: Records up to this index were dropped on purpose, and are not fetched again.
         erased_index, expired_index: Erasures, and the expiry of values, are done up to these.
         skipped: Prefixes of the keys of which the file has no values.
-        has_deleted: Records were deleted since the last `Table.scrub`.
+        has_deleted: Records were deleted or rewritten since the last `Table.scrub`.
         missed_index: Unknown erasures lie after `erased_index`, up to this index; 0 for none.
             The values before it are neither erased nor shown.
         listed_index: The erasures after `missed_index` are done up to this one.
@@ -72,9 +81,9 @@ class HistoryFile:
         partial: For commands that are being fetched, the position from which all records are here.
     """
 
-    def __init__(self, path: Path, owner: str) -> None:
-        self.path = path
-        self.table = Table(path)
+    def __init__(self, directory: Path, part: Part, owner: str) -> None:
+        self.path, self.part = directory / f"{part}.db", part
+        self.table = Table(self.path)
         self.head = Head(owner)
         self.partial: dict[int, int] = {}
         self._pages_max = self._wal_bytes = 0
@@ -101,13 +110,17 @@ class HistoryFile:
         if any(row and record.index < self.head.missed_index for record, row in rows):
             raise Busy(f"{WITHHELD}; retry later, or ask another server")
 
-    def erasures(self, after: int, last: int) -> Iterator[Erasure]:
-        """Yield the recorded erasures after one index, up to and with another."""
+    def shown(self, record: Record) -> Record:
+        """Return a record without the outputs that a missed erasure may name."""
+        return without_outputs(record) if record.index < self.head.missed_index else record
+
+    def erasures(self, part: Part, after: int, last: int) -> Iterator[Erasure]:
+        """Yield the recorded erasures for a part after one index, up to and with another."""
         low = (after, END)
         while rows := self.table.select(
             between(low, (last, END)), "by_place", "idx, pos", _STEP_RECORDS
         )[0]:
-            yield from filter(None, (erasure_of(record) for record, _ in rows))
+            yield from filter(None, (erasure_of(record, part) for record, _ in rows))
             low = rows[-1][0].place
 
     # -- new records ---------------------------------------------------------------------------
@@ -126,6 +139,8 @@ class HistoryFile:
                 former = b""
             elif record.time_ms < self._expired_ms or (self._erased and record in self._erased):
                 former = None
+        elif self._erased and record.kind != "key" and record in self._erased:
+            record, former = without_outputs(record), None if former else former
         self.table.add(record, former)
         if self.table.uncommitted_bytes > self._wal_bytes // 4:
             self._commit()
@@ -217,7 +232,7 @@ class HistoryFile:
         )
         return last or 0
 
-    def erase(self, rules: HistoryRules, skipped: tuple[str, ...]) -> None:
+    def erase(self, rules: HistoryRules, skipped: tuple[str, ...] = ()) -> None:
         """Erase the values that new erasures, or new prefixes to skip, name."""
         head = self.head
         if rules.erased_index <= head.done_index and skipped == head.skipped:
@@ -242,13 +257,16 @@ class HistoryFile:
         has_values = self.table.run(unexpired, (head.expired_index, last))
         if not (has_values and other.gaps(head.erased_index, last, 0)):
             head.missed_index = 0
-            self._blank(other.erasures(head.erased_index, last))
+            self._blank(other.erasures(self.part, head.erased_index, last))
 
     def _blank(self, erasures: Iterable[Erasure]) -> None:
         """Erase values and their copies, and then save the head."""
         head, blocks = self.head, self.table.blocks()
         due = (of_keys(each.keys) & Where("+idx < ?", (each.index,)) for each in erasures)
-        if blocks:
+        if self.part == "catalog":
+            for each in erasures:
+                self._rewrite(each, blocks)
+        elif blocks:
             self.table.blank(block & where for where in due for block in blocks)
         if head.has_deleted:
             self.table.scrub()
@@ -256,3 +274,15 @@ class HistoryFile:
         if not head.missed_index:
             head.erased_index = head.done_index
         self._save()
+
+    def _rewrite(self, erasure: Erasure, blocks: list[Where]) -> None:
+        """Erase the former rows of a service or a host, and the outputs in its records."""
+        (kind, _, name), erased = erasure.keys[0].partition(" "), Erased([erasure])
+        where = of_service(name) if kind == "service" else of_service("") & of_nodes([name])
+        for block in blocks:
+            rows, _ = self.table.select(block & where, "by_name", "name", 1 << 30)
+            records = [without_outputs(record) for record, _ in rows if record in erased]
+            if records and not self.head.has_deleted:
+                self.head.has_deleted = True
+                self._save()
+            self.table.rewrite(records)

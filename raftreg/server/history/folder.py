@@ -11,7 +11,7 @@ from typing import Final
 from raftreg.config.history import HistorySettings
 from raftreg.core.changes import Replaced
 from raftreg.core.history.origin import Actor, Origin, origin_of
-from raftreg.core.history.records import Part, records_of
+from raftreg.core.history.records import PARTS, Part, records_of
 from raftreg.core.history.rules import HistoryRules
 from raftreg.core.history.spans import Span, Spans, joined
 from raftreg.server.history.file import HistoryFile
@@ -80,7 +80,7 @@ class Folder:
         for part, sixteenths in _SIXTEENTHS.items():
             if part not in self.files:
                 self._path.mkdir(0o700, exist_ok=True)
-                self.files[part] = HistoryFile(self._path / f"{part}.db", self._owner)
+                self.files[part] = HistoryFile(self._path, part, self._owner)
                 self.files[part].open()
                 for span in self._empty:
                     self.files[part].extend(span)
@@ -88,13 +88,18 @@ class Folder:
             if floor > self.files[part].head.floor:
                 self.files[part].drop(floor, now_ms)
         self.files["keys"].erase(rules, self._settings.skip_values)
+        self.files["catalog"].erase(rules.of("catalog"))
         if abs(now_ms - self._expired_ms) >= _EXPIRE_EVERY_MS:
             for file in self.files.values():
                 file.expire_records(now_ms)
             self.files["keys"].expire_values(now_ms)
             self._expired_ms = now_ms
         self.files["keys"].erase_missed(self.files["other"])
-        self.is_ahead = self.files["keys"].head.done_index > max(index, rules.erased_index)
+        self.files["catalog"].erase_missed(self.files["other"])
+        self.is_ahead = any(
+            file.head.done_index > max(index, rules.of(part).erased_index)
+            for part, file in self.files.items()
+        )
 
     def close(self, delete: str = "") -> None:
         """Close all files, and delete those whose name has a pattern, with their WAL."""
@@ -109,7 +114,8 @@ class Folder:
         """Record commands, except those that the log repeats after a restart."""
         files, unknown = self.files, Origin(self.now_ms, Actor())
         for run in self._runs(commands):
-            files["keys"].begin(self.rules.after(run[0][0]), self.now_ms)
+            for part, file in files.items():
+                file.begin(self.rules.of(part).after(run[0][0]), self.now_ms)
             is_empty = True
             for _, index, command, replaced, keeps_values in run:
                 origin = origin_of(command) or unknown
@@ -150,11 +156,12 @@ class Folder:
             for gap in file.gaps(max(commands[0][0], file.head.floor), commands[-1][1], 0)
         ]
         known, run = min(lacking, default=1 << 63), list[Captured]()
+        dropped = max(self.rules.of(part).dropped_index for part in PARTS)
         for command in commands:
             if run and run[-1][1] != command[0]:
                 yield run
                 run = []
-            if command[1] > known and command[1] >= self.rules.dropped_index:
+            if command[1] > known and command[1] >= dropped:
                 run.append(command)
         if run:
             yield run

@@ -246,5 +246,6 @@ def _summary(record: Record) -> str:
         "ca": f"{action} the CA of the mesh",
         "restore": "restored a snapshot",
         "erasure": f"erased the former values of {erased if detail else name}",
+        "catalog-erasure": f"erased the former rows of {detail} {name}",
         "history": f"turned the keeping of former values {detail}",
     }.get(record.kind, f'{action} {record.kind} "{detail or name}"')

@@ -6,6 +6,7 @@ replaced since. So no baseline is needed, and a gap can only leave out rows.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from copy import copy
 from typing import Any, Final
@@ -15,13 +16,17 @@ from raftreg.core.changes import fold
 from raftreg.core.history.records import Record, Stored
 from raftreg.core.kv.key_ranges import KeyRange
 from raftreg.decoding import MsgpackDecoder
-from raftreg.errors import TooLarge
+from raftreg.errors import Gone, TooLarge
 from raftreg.model import Check, KVEntry, Node, ServiceInstance
-from raftreg.server.history.file import VALUES_MS
+from raftreg.schema.config.author import UNDO_AUTHOR
+from raftreg.server.history.file import VALUES_MS, HistoryFile
 from raftreg.server.history.table import Table, Where, of_keys, of_nodes, of_service, present_at
 
 ROWS_MAX: Final = 100_000
 BYTES_MAX: Final = 64 << 20
+#: A key with more undone writes than this counts as changed.
+_UNDONE_MAX: Final = 32
+_UNDO: Final = re.compile(UNDO_AUTHOR + "([0-9]{1,18})")
 
 _DECODERS: Final = {
     kind: MsgpackDecoder[Any](row).decode
@@ -34,9 +39,13 @@ _DECODERS: Final = {
 }
 
 
-def service_at(table: Table, present: Catalog, name: str, index: int) -> Catalog:
-    """Return a catalog with a service as it was at an index, with its sidecars and hosts."""
-    then = present_at(index, present.index)
+def service_at(file: HistoryFile, present: Catalog, name: str, index: int) -> Catalog:
+    """Return a catalog with a service as it was at an index, with its sidecars and hosts.
+
+    Raises:
+        Gone, Busy: One of its rows was erased, or a missed erasure may name it.
+    """
+    table, then = file.table, present_at(index, present.index)
     stored = _all(table, [then & of_service(name)])
     sidecars = {fold(record.name) for record, _ in stored if record.kind == "proxy"}
     sidecars |= {fold(row.name) for row in present.connected(name)}
@@ -49,6 +58,9 @@ def service_at(table: Table, present: Catalog, name: str, index: int) -> Catalog
     instances = rows("instance", (*present.instances(name), *present.connected(name)))
     hosts = list({row.node for row in instances})
     stored += _all(table, [then & of_service("") & of_nodes(hosts)])
+    file.check_shown(stored)
+    if any(row is None for _, row in stored):
+        raise Gone("former rows of this service, or of its sidecars or hosts, were erased")
     catalog = Catalog(index)
     catalog.load(rows("node", map(present.nodes.get, hosts)), (), ())
     instances = [row for row in instances if row.node in catalog.nodes]
@@ -61,6 +73,29 @@ def service_at(table: Table, present: Catalog, name: str, index: int) -> Catalog
 def replaced_keys(table: Table, ranges: Sequence[KeyRange], index: int, now: int) -> list[Stored]:
     """Return the entries that were present at an index and replaced until now, by key."""
     return _all(table, [present_at(index, now) & of_keys(each) for each in ranges])
+
+
+def undone_since(table: Table, keys: Iterable[str], index: int, now: int) -> dict[str, int | None]:
+    """Return the keys that have records after an index, and whether those were all undone.
+
+    If so, the value is the key's ModifyIndex after the last undo, or 0 if that has deleted the key.
+    Otherwise it is None. An undo leads back to the record before the write that its author names.
+    """
+    last: dict[str, int] = {}
+    changed: list[str] = []
+    ends = dict.fromkeys(keys, now + 1)
+    for _ in range(_UNDONE_MAX):
+        records, ends = [*table.last_of_keys(index, ends)], {}
+        for record in records:
+            last.setdefault(record.name, 0 if record.action == "deleted" else record.index)
+            undo = _UNDO.fullmatch(record.actor.reported.author if record.actor.reported else "")
+            if undo and index < int(undo[1]) < record.index:
+                ends[record.name] = int(undo[1])
+            else:
+                changed.append(record.name)
+        if not ends:
+            break
+    return {**last, **dict.fromkeys((*changed, *ends))}
 
 
 def former_entry(record: Record, row: bytes | None, now_ms: int) -> KVEntry | str:

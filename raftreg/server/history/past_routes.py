@@ -81,7 +81,7 @@ class PastRoutes(HistoryEndpoints):
 
         def read(folder: Folder) -> tuple[Catalog, list[Span]]:
             index, file = at.past_index(folder, "catalog", present), folder.files["catalog"]
-            then = past.service_at(file.table, rows, name, index) if is_shown else Catalog(index)
+            then = past.service_at(file, rows, name, index) if is_shown else Catalog(index)
             return then, file.gaps(index, present.index, folder.now_ms)
 
         catalog, gaps = await self._recorder.run(read)
@@ -158,8 +158,8 @@ class PastRoutes(HistoryEndpoints):
     async def undo(self, request: web.Request) -> Reply:
         """Lists the keys that a change has written or deleted, with their former values.
 
-        To undo the change, write a deleted key with `cas=0`. Write a changed key, and delete a
-        created one, with the index of the change as `cas`.
+        To undo the change, write each changed or deleted key, and delete each created one, with its
+        `Cas` as `cas`. With `X-Raftreg-Author: undo of INDEX`, the prior change can be undone next.
         """
         index = parse_uint(request.match_info["change"], "Invalid index")
         _, position = parse_cursor(query_of(request)) or (index, -1)
@@ -167,7 +167,7 @@ class PastRoutes(HistoryEndpoints):
         await reading.ready()
         present, access = self._present(), reading.access
 
-        def read(folder: Folder) -> tuple[list[Stored], bool]:
+        def read(folder: Folder) -> tuple[list[Stored], bool, dict[str, int | None]]:
             for each in (index, index - 1):
                 Moment(each).past_index(folder, "keys", present)
             file, where = folder.files["keys"], between((index, position), (index, END))
@@ -175,22 +175,34 @@ class PastRoutes(HistoryEndpoints):
                 raise Gone(f"no records from {timestamp(gap.from_ms)} to {timestamp(gap.to_ms)}")
             page = file.table.select(where, "by_place", "idx, pos", PAGE_RECORDS_MAX, _PAGE_BYTES)
             file.check_shown(page[0])
-            return page
+            names = (record.name for record, _ in page[0])
+            later = past.undone_since(file.table, names, index, present.index)
+            has_gaps = file.gaps(index, present.index, folder.now_ms)  # they may hide a write
+            return *page, dict.fromkeys(later) if has_gaps else later
 
-        rows, has_more = await self._recorder.run(read)
+        rows, has_more, later = await self._recorder.run(read)
         shown = access.only(Resource.KEY, rows, lambda row: row[0].name)
         body: UndoJson = {
-            "Keys": await finish(listed(self._undo_json(access, *row) for row in shown)),
+            "Keys": await finish(listed(self._undo_json(access, later, *row) for row in shown)),
             "Cursor": f"{index}-{rows[-1][0].position}" if has_more else "",
         }
         return reading.reply(present.index, body)
 
-    def _undo_json(self, access: Authorization, record: Record, row: bytes | None) -> UndoKeyJson:
-        out = UndoKeyJson(Key=record.name, Action=record.action, Value=None, Flags=0, Skip="")
+    def _undo_json(
+        self, access: Authorization, later: dict[str, int | None], record: Record, row: bytes | None
+    ) -> UndoKeyJson:
+        """Return a key of an undo; `later` is the result of `past.undone_since`."""
+        left = 0 if record.action == "deleted" else record.index
+        cas = later.get(record.name, left)
+        out = UndoKeyJson(
+            Key=record.name, Action=record.action, Value=None, Flags=0, Skip="", Cas=cas or left
+        )
         if not access.rights.allows(Resource.KEY, record.name, Level.WRITE):
             out["Skip"] = "the token may not write it"
         elif record.detail:
             out["Skip"] = "it had a TTL" if record.detail == "ttl" else "it had a lock"
+        elif cas is None and not (left or record.name in self._context.machine.state.kv.rows):
+            out["Skip"] = "it has changed since"  # a check-and-set with 0 would not notice
         elif record.action != "created":
             entry = past.former_entry(record, row, self._now_ms())
             if isinstance(entry, str):

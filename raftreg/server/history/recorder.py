@@ -229,7 +229,7 @@ class Recorder:
         folder.write(commands)
         folder.save_empty(self._needed_index)
         with self._lock:
-            self._backlog.forget(folder.rules.erased_index)
+            self._backlog.forget(folder.rules)
 
     def _publish(self, folder: Folder, index: int, problem: str) -> None:
         if problem and problem != self._coverage.problem:

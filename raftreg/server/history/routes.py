@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import re
-from typing import Final
+from typing import Final, Literal
 
 from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import fold
 from raftreg.core.history.records import END, Part, Place
-from raftreg.core.history.rules import HistoryConfigure, HistoryErase
+from raftreg.core.history.rules import HistoryConfigure, HistoryErase, HistoryEraseCatalog
 from raftreg.core.history.spans import Span
 from raftreg.core.kv.key_ranges import key_range, prefix_range
 from raftreg.durations import timestamp
@@ -23,7 +23,8 @@ from raftreg.http.reads.discovery import source_topics
 from raftreg.http.reply import TRUE, Reply, value_reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
-from raftreg.model import KV_KEY_BYTES_MAX
+from raftreg.model import KV_KEY_BYTES_MAX, NAME_BYTES_MAX
+from raftreg.schema.catalog.proxies import SIDECAR_SUFFIX
 from raftreg.schema.fields import Fields
 from raftreg.server.handlers import Context, ReadRequest
 from raftreg.server.history.endpoints import GONE, MOMENT, HistoryEndpoints, text_of
@@ -234,6 +235,36 @@ class HistoryRoutes(HistoryEndpoints):
             raise InvalidRequest(f"Invalid key name: it has 1 to {KV_KEY_BYTES_MAX} bytes")
         outcome = await self._context.writes.run(request, HistoryErase(key=key, recurse=recurse))
         return Reply(TRUE, head=write_head(outcome))
+
+    @route(
+        "DELETE /v1/history/catalog",
+        needs=BY_HANDLER,
+        query=[
+            Param("service", "this service; also its sidecar, if the token may write that"),
+            Param("node", "instead: this host and its own checks"),
+        ],
+        answer=list[str],
+    )
+    async def erase_catalog(self, request: web.Request) -> Reply:
+        """Erases the former rows of a service or host, and outputs of its checks, on all servers.
+
+        Returns the erased names. The Raft log, its snapshots and backups may still have the rows.
+        """
+        params, access = query_of(request), authorization_of(request)
+        kind: Literal["service", "node"] = "node" if "node" in params else "service"
+        names = [text_of(params, kind)]
+        access.require(Resource(kind), names[0], Level.WRITE)
+        if kind == "node" and "service" in params:
+            raise InvalidRequest("Conflicting flags: give a service or a node")
+        if not 0 < len(names[0].encode()) <= NAME_BYTES_MAX:
+            raise InvalidRequest(f"Invalid {kind} name: it has 1 to {NAME_BYTES_MAX} bytes")
+        # A sidecar inherits the tags and metadata of its service.
+        sidecar = names[0].removesuffix(SIDECAR_SUFFIX) + SIDECAR_SUFFIX
+        if kind == "service" and access.rights.allows(Resource.SERVICE, sidecar, Level.WRITE):
+            names += {sidecar} - {*names}
+        command = HistoryEraseCatalog(kind=kind, names=tuple(names))
+        outcome = await self._context.writes.run(request, command)
+        return value_reply(request, names, write_head(outcome))
 
 
 def parse_cursor(params: Query) -> Place | None:

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn
 from zlib import crc32
@@ -31,6 +32,7 @@ _BLOCK_RECORDS: Final = 8192
 _STATEMENT_BYTES_MAX: Final = 256 * 1024
 _TABLE_LEAF: Final = 0x0D
 _COLUMNS: Final = 10
+_PAIRS_MAX: Final = 256
 #: An exclusive lock avoids the memory-mapped file, by which a full disk could kill the process.
 #: An empty file needs no sync.
 _SCHEMA: Final = f"""
@@ -230,6 +232,22 @@ class Table:
             )
         self.run("PRAGMA wal_checkpoint(TRUNCATE)")
 
+    def rewrite(self, records: Sequence[Record]) -> None:
+        """Replace stored records, and erase their replaced rows. Records may move; see `scrub`."""
+        step = self._inserts[0]
+        for start in range(0, len(records), step):
+            rows = [
+                (*each.place, bytearray(_encode(each))) for each in records[start : start + step]
+            ]
+            self.run(
+                f"WITH new(i, p, data) AS (VALUES {','.join(['(?,?,?)'] * len(rows))}) "
+                "UPDATE records SET body = (SELECT data FROM new WHERE i = idx AND p = pos), "
+                f"former = CASE WHEN length(former) > {len(_NOT_KEPT)} THEN x'00' ELSE former END "
+                "WHERE rowid IN (SELECT records.rowid FROM new CROSS JOIN records "
+                "ON idx = i AND pos = p)",
+                [value for row in rows for value in row],
+            )
+
     def scrub(self) -> None:
         """Zero the unused middle of each leaf page.
 
@@ -309,6 +327,22 @@ class Table:
             (newest, str(marks)),
         )
         return [each for each, _ in self._load([*filter(None, msgspec.json.decode(ids[0]))], False)]
+
+    def last_of_keys(self, after: int, ends: Mapping[str, int]) -> Iterator[Record]:
+        """Yield the last record of each key between an index and the key's index in `ends`."""
+        first = self.run("SELECT block FROM records WHERE idx >= ? ORDER BY idx LIMIT 1", (after,))
+        pairs = iter(ends.items())
+        while first and (some := [*islice(pairs, _PAIRS_MAX)]):
+            (ids,) = self.run(
+                f"WITH wanted(key, until) AS (VALUES {','.join(['(?,?)'] * len(some))}) "
+                "SELECT json_group_array((SELECT rowid FROM records INDEXED BY by_name WHERE "
+                f"block IN ({_BLOCKS} AND n >= ?) AND name = key AND idx > ? AND idx < until "
+                "ORDER BY idx DESC LIMIT 1)) FROM wanted",
+                (*chain.from_iterable(some), first[0], after),
+            )
+            yield from (
+                row for row, _ in self._load([*filter(None, msgspec.json.decode(ids))], False)
+            )
 
     def _load(self, ids: list[int], with_rows: bool) -> Iterator[Stored]:
         """Read records as one msgpack array of pairs, and verify the checksums of their rows."""

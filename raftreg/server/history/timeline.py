@@ -110,7 +110,9 @@ class Scan:
             for part in self.wanted.parts
             for result in self._read(folder.files[part].table, *self.wanted.conditions(part))
         ]
-        records = sorted((each for found, _ in results for each in found), key=attrgetter("place"))
+        shown = folder.files["catalog"].shown
+        records = [shown(each) for found, _ in results for each in found]
+        records.sort(key=attrgetter("place"))
         if self.oldest_first:
             reached = min(place for _, place in results)
             return [each for each in records if each.place <= reached], reached
@@ -200,6 +202,8 @@ def is_shown(record: Record, access: Authorization) -> bool:
             needed = Resource.KEY, record.name
         case "session":
             needed = Resource.SESSION, record.node
+        case "catalog-erasure":
+            needed = Resource(record.detail), record.name
         case "query" if record.name:
             needed = Resource.QUERY, record.name
         case _:  # most tokens may not read these, which is no reason to count a denial

@@ -112,7 +112,7 @@ def _recorded(name: str, entries: list[ServiceEntry], now: Present, folder: Fold
     def of_last_day(mark: int) -> tuple[list[Record], bool]:
         where = Where("mark > 0 AND mark = ? AND idx <= ?", (mark, newest))
         rows, is_cut = file.table.select(where, "by_mark", "idx DESC", _RECORDS_READ_MAX)
-        records = [record for record, _ in rows if record.time_ms >= day_ms]
+        records = [file.shown(record) for record, _ in rows if record.time_ms >= day_ms]
         return records, is_cut and len(records) == len(rows)
 
     removals, has_more = of_last_day(mark_of(fold(name)))

@@ -55,6 +55,15 @@ async def test_lookup_at(shell, client):
     assert len(await shell.row("lookup", "web", "--at", bad, "--all")) == 1
 
 
+async def test_a_service_is_erased_by_its_name(shell, server):
+    await server.register("n1", "web")
+    ran = await shell.run("history", "erase", "--service", "web")
+    assert ("'web' and 'web-sidecar-proxy'" in ran.out, "still registered" in ran.err) == (1, 1)
+    assert "Is the name right?" in (await shell.run("history", "erase", "--node", "n2")).err
+    for words in ("", "a --service web", "--service web --node n1", "--node n1 --recurse"):
+        assert (await shell.run("history", "erase", *words.split())).code == 2
+
+
 async def test_former_values_until_they_are_erased(shell, client):
     for value in ("old", "new"):
         await client.kv.put("a/b", value)

@@ -27,7 +27,7 @@ from raftreg.core.commands import (
 )
 from raftreg.core.coordinates.vivaldi import origin
 from raftreg.core.events import Event
-from raftreg.core.history.rules import HistoryErase
+from raftreg.core.history.rules import HistoryErase, HistoryEraseCatalog
 from raftreg.core.mesh.connect_ca import AuthoritySet, Root, SecretText
 from raftreg.core.snapshots.decoding import SnapshotError, header, restore, summary
 from raftreg.core.snapshots.encoding import snapshot
@@ -75,6 +75,7 @@ def filled() -> Registry:
     registry.run(login(registry))
     registry.run(InvitationCreate(invitation=Invitation(secret_hash=b"i")))
     registry.run(HistoryErase(key="a", recurse=True))
+    registry.run(HistoryEraseCatalog(kind="service", names=("web",)))
     registry.state.datacenters["east"] = row_of("east")
     registry.run(RestoreChunk(restore_id="r", sequence=0, data=b"part"))
     return registry

@@ -172,6 +172,10 @@ TRIES = {
     "PUT /v1/history/settings": [
         Try("/v1/history/settings", 'operator = "write"', json={"KeepsValues": True})
     ],
+    "DELETE /v1/history/catalog": [
+        Try("/v1/history/catalog?service=web", rule("service", "web", "write")),
+        Try("/v1/history/catalog?node=n1", rule("node", "n1", "write")),
+    ],
     "DELETE /v1/history/values/{key}": [
         Try("/v1/history/values/b", rule("key", "b", "write")),
         Try("/v1/history/values/c/?recurse", rule("key_prefix", "c/", "write")),

@@ -71,7 +71,7 @@ async def test_a_lost_lock_names_the_check_to_those_who_may_read_it(api):
     await sync(api, "n1", FAILING)
     await turn_on(api)
     last = (await changes(api, "key=job", **by(MANAGEMENT)))[0]
-    cause = 'its session ended: check "http" failed: connection refused'
+    cause = 'its session ended: check "http" failed'
     assert (last["Text"], last["By"]["Text"]) == (f"deleted key job ({cause})", "the agent on n1")
     rules = 'key "job" { policy = "read" } node "n1" { policy = "read" }'
     narrow = by(await token(api, rules + ' session "n1" { policy = "read" }'))
