@@ -88,3 +88,38 @@ async def test_only_a_possible_undo_is_offered(shell, client, server):
     assert (await shell.run("kv", "undo", str(server.machine.state.index))).code == 4
     await client.history.settings(keeps_values=False)
     assert await deleted(shell, client, 1) == []
+
+
+async def test_a_key_that_was_deleted_again_does_not_return_outdated(shell, client):
+    first = await deleted(shell, client, 2, b"outdated")
+    await client.kv.put("a/0", "new")
+    await client.kv.delete("a/0")
+    ran = await shell.run(*first)
+    assert (ran.code, ran.out) == (5, "Restored 1 key.\nSkipped a/0: it has changed since.\n")
+    assert await client.kv.keys("a/") == ["a/1"]
+
+
+async def test_writes_are_undone_one_after_another(shell, client, server):
+    values, indexes = [None, b"1", b"2", None, b"3", b"4"], []
+    for value in values[1:]:
+        await (client.kv.put("a", value) if value else client.kv.delete("a"))
+        indexes.append(server.machine.state.index)
+    assert (await shell.run("kv", "undo", str(indexes[-2]))).code == 5
+    for index, value in reversed([*zip(indexes, values, strict=False)]):
+        assert (await shell.run("kv", "undo", str(index))).code == 0
+        assert [entry.value for entry in await client.kv.list()] == [value] * bool(value)
+
+
+async def test_an_undone_write_hides_no_earlier_one(shell, client, server):
+    first = await deleted(shell, client, 1, b"outdated")
+    await client.kv.put("a/0", "new")
+    await client.kv.delete("a/0")
+    await client.kv.put("a/0", "newest")
+    await shell.row("kv", "undo", str(server.machine.state.index))
+    assert (await shell.run(*first)).code == 5
+
+
+async def test_invalid_indexes(shell):
+    for text in ("0", "", "x", "5-3", "1,", "1-2-3", "9" * 5000):
+        assert (await shell.run("kv", "undo", text)).code == 2, text
+    assert "no index" in (await shell.run("kv", "undo", f"1-{10**17}")).err

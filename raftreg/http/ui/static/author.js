@@ -20,6 +20,7 @@ export const author = {
 
 /** Return the header fields for the author of a write, and its reason. Ask for a name before the first write that can wait. */
 export async function signature(target, hasToken, reason) {
+  if (target === "txn" && reason) return { "X-Raftreg-Author": encodeURIComponent(reason) }; // the mark of an undo
   if (!RECORDED.test(target) || DRY_RUN.test(target)) return {};
   const name = hasToken ? "" : (author.get() ?? (URGENT.test(target) ? "" : await author.ask()));
   return {

@@ -15,8 +15,8 @@ const CHANGED = "it has changed since, or was already restored";
 const readPlan = async (index, cursor, signal) => (await read(path`history/undo/${index}?cursor=${cursor}`, { signal })).data;
 
 /** Return the operation that undoes the change of a key, as JSON. Large flags are no exact numbers in JavaScript. */
-function operationOf({ Key, Action, Value, Flags }, index) {
-  const KV = { Verb: Action === "created" ? "delete-cas" : "cas", Key, Value, Index: Action === "deleted" ? 0 : index };
+function operationOf({ Key, Action, Value, Flags, Cas }) {
+  const KV = { Verb: Action === "created" ? "delete-cas" : "cas", Key, Value, Index: Cas };
   return `{"KV":{"Flags":${Flags},${JSON.stringify(KV).slice(1)}}`;
 }
 
@@ -39,8 +39,8 @@ export async function undo(index, { only, signal, report = () => {} }) {
     result.skipped.push(...keys.filter((key) => key.Skip));
     for (const left = keys.filter((key) => !key.Skip); left.length; report({ ...result })) {
       const batch = takeBatch(left);
-      const body = `[${batch.map((key) => operationOf(key, index))}]`;
-      const { data } = await ask("txn", { method: "PUT", body, signal, accept: [409] });
+      const body = `[${batch.map(operationOf)}]`;
+      const { data } = await ask("txn", { method: "PUT", body, signal, accept: [409], reason: `undo of ${index}` });
       if (typeof data === "string") throw new Error(data);
       const errors = new Map(data.Errors?.map(({ OpIndex, What }) => [OpIndex, What.endsWith("index is stale") ? CHANGED : What]));
       errors.forEach((Skip, at) => result.skipped.push({ Key: batch[at].Key, Skip }));
