@@ -49,6 +49,7 @@ async def keys(site, _, name):
         await command.kv.delete(name)
         await command.kv.delete_tree(f"{name}/locks/")
     await site(f"DELETE history/values/{name}")
+    await site(f"DELETE history/catalog?service={name}")
 
 
 @life

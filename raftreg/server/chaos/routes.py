@@ -308,7 +308,8 @@ def _visible(access: Authorization, body: _Body) -> _Body:
         return body
     callers: dict[str, Any] = body["Callers"]
     shown = {name: each for name, each in callers.items() if access.shows(Resource.SERVICE, name)}
-    return with_shown_actor(access, {**body, "Callers": shown})
+    body = {**body, "Callers": shown}
+    return with_shown_actor(access, body)
 
 
 def _ended(access: Authorization, number: str, found: Experiment) -> ExperimentJson | EndedJson:
