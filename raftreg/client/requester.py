@@ -33,7 +33,13 @@ from raftreg.client.access.client_file import ClientFile
 from raftreg.client.access.hidden import refuse_if_hidden
 from raftreg.client.access.remedies import token_remedy
 from raftreg.client.failures import IssuerDown, NoPath, classify, transient
-from raftreg.client.http import FILTERED_HEADER, WARNING_HEADER, HttpTransport, Response
+from raftreg.client.http import (
+    FILTERED_HEADER,
+    TOKEN_HEADER,
+    WARNING_HEADER,
+    HttpTransport,
+    Response,
+)
 from raftreg.client.options import Params, encode_params
 from raftreg.client.records import duration_text
 from raftreg.client.retry import AddressPool, Backoff
@@ -280,6 +286,10 @@ class Requester:
         """Return whether a server (a URL as in `Response.address`) is among the present ones."""
         return url in self._pool
 
+    def present_token(self) -> str:
+        """Return the token of the next request; "" for none."""
+        return self._headers().get(TOKEN_HEADER, "")
+
     def use_headers(self, headers: Mapping[str, str]) -> None:
         """Replace the headers, with the token, that all later requests have."""
         self._headers = lambda: headers
@@ -333,14 +343,14 @@ class Requester:
         Raises:
             RaftregError: The error of the response (see `failures.classify`), or of the connection.
         """
-        reads = method in SAFE_METHODS
+        reads, own = method in SAFE_METHODS, self._headers()
         body = _body(data) if json is None else msgspec.json.encode(json)
         repeat = (not isinstance(body, AsyncIterable)) if idempotent is None else idempotent
         request = Request(
             method=method,
             path=path,
             query=encode_params(params, self.datacenter),
-            headers={**self._headers(), **(headers or {})},
+            headers={**own, **(headers or {})},
             body=body,
             idempotent=repeat,
             body_bytes_max=body_bytes_max,
@@ -355,8 +365,23 @@ class Requester:
         )
         attempts.wait_s, attempts.is_extended = longest_wait_s, progress is not None
         if reads or not repeat or REQUEST_ID_HEADER in request.headers:
-            with attempts:
-                return await self._send(request, attempts, accept)
+            try:
+                with attempts:
+                    return await self._send(request, attempts, accept)
+            except Forbidden:
+                if not (reads and wait_s) or own == self._headers():
+                    raise
+            return await self.request(  # the token was replaced during a blocking query
+                method,
+                path,
+                params=params,
+                headers=headers,
+                deadline_s=deadline_s,
+                repeat_s=repeat_s,
+                wait_s=wait_s,
+                accept=accept,
+                body_bytes_max=body_bytes_max,
+            )
         request_id = self._ids.take()
         try:
             named = msgspec.structs.replace(

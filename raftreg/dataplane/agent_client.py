@@ -51,7 +51,7 @@ class AgentClient:
         self._file = file
         tls = client_tls(None)
         self.address = base_url(address, tls=tls.enabled)
-        self._token = token
+        self.token = token
         self._transport = HttpTransport(
             connect_timeout_s=CONNECT_S, connections_max=CONNECTIONS_MAX, tls=tls, session=None
         )
@@ -102,7 +102,7 @@ class AgentClient:
             DeadlineExceeded: There was no response in time.
             RaftregError: The agent can't be reached, or answered with an error.
         """
-        token = self._token()
+        token = self.token()
         waiting: Params = {"wait": duration_text(wait_s)} if wait_s else {}
         request = Request(
             method=method,
@@ -121,6 +121,8 @@ class AgentClient:
             if not scope.expired():
                 raise
             raise DeadlineExceeded(f"{self.address}: no response within {limit_s:g} s") from error
+        if response.status == 403 and self.token() != token:  # replaced while the request waited
+            return await self.ask(method, path, params=params, json=json, wait_s=wait_s)
         if not 200 <= response.status < 300:
             raise classify(response.status, response.body, response.headers)
         return response

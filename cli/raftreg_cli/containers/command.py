@@ -67,4 +67,7 @@ async def _run(call: Call, rules: Rules) -> None:
             advice = _ADVICE_FOR_PERMISSION if is_denied else _ADVICE
             text = f"can't use the container engine at {host}: {explain(error)}. {advice}"
             raise ConfigurationError(text) from error
-        await Registrar(engine, info, call.client.agent, rules, call.client.clock).run()
+        client = call.client
+        await Registrar(
+            engine, info, client.agent, rules, client.clock, token=client.present_token
+        ).run()

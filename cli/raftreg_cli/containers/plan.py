@@ -65,6 +65,7 @@ def plan(
     *,
     stopping: Collection[str] = (),
     unread: Collection[str] = (),
+    anew: bool = False,
 ) -> tuple[list[Change], list[Mistake]]:
     """Return the changes that give the agent these instances, and the conflicts of ids.
 
@@ -74,6 +75,7 @@ def plan(
         engine: The mark of this registrar. Instances without it stay as they are.
         stopping: Ids of containers whose stop has begun.
         unread: Ids of containers that could not be inspected. Their instances stay as they are.
+        anew: Register unchanged instances too.
     """
     owned = {key: row for key, row in agent.services.items() if row.meta.get(ENGINE_META) == engine}
     taken = {key for key, row in owned.items() if _mark(row)[0] in unread}
@@ -93,7 +95,7 @@ def plan(
             continue
         taken.add(service_id)
         health = _STOPPING if container.id in stopping else _health(container)
-        change = _change(instance, health, agent, engine)
+        change = _change(instance, health, agent, engine, anew=anew)
         if change.register or change.health:
             changes.append(change)
     gone = [Change(key, f"instance {key}", deregister=True) for key in owned if key not in taken]
@@ -134,7 +136,9 @@ def _is_foreign(instance: Instance, agent: AgentState, engine: str) -> bool:
     return row.meta[ENGINE_META] != engine if ENGINE_META in row.meta else not instance.takes_over
 
 
-def _change(instance: Instance, health: Health, agent: AgentState, engine: str) -> Change:
+def _change(
+    instance: Instance, health: Health, agent: AgentState, engine: str, *, anew: bool
+) -> Change:
     """Return the writes that an instance needs."""
     body, service_id = instance.body, instance.body["ID"]
     digest = hashlib.sha256(msgspec.json.encode(body)).hexdigest()[:16]
@@ -148,7 +152,7 @@ def _change(instance: Instance, health: Health, agent: AgentState, engine: str) 
     checks = [*body["Checks"], state_check]
     meta = body["Meta"] | {ENGINE_META: engine, CONTAINER_META: " ".join(mark)}
     row = agent.services.get(service_id)
-    is_current = row is not None and _mark(row) == mark
+    is_current = row is not None and _mark(row) == mark and not anew
     is_complete = all(check["CheckID"] in agent.checks for check in checks)
     # Checks outlast a new registration. The results of an earlier process must not.
     is_outdated = row is not None and ENGINE_META in row.meta and _mark(row)[:2] != mark[:2]

@@ -15,6 +15,7 @@ import msgspec
 import structlog
 
 from raftreg.background import in_own_task
+from raftreg.client.access.tokens import TokenSource
 from raftreg.client.agent import AgentAPI
 from raftreg.clock import Clock
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError, Rejected, TooLarge
@@ -58,6 +59,7 @@ class Registrar:
         rules: The options; the agent supplies node and address.
         clock: Measures how long a container has survived a stop signal.
         every_s: Time between two comparisons without an event.
+        token: Returns the token of `agent`. Instances are registered again with each new one.
     """
 
     def __init__(
@@ -68,7 +70,9 @@ class Registrar:
         rules: Rules,
         clock: Clock,
         every_s: float = COMPARE_EVERY_S,
+        token: TokenSource = str,
     ) -> None:
+        self._token, self._registered_with = token, ""
         self._engine = engine
         self._info = info
         self._agent = agent
@@ -245,10 +249,12 @@ class Registrar:
         mistakes = [mistake for _, wrong in mapped.values() for mistake in wrong]
         mistakes += [*self._unread.values(), *network_mistakes(rules, self._driver)]
         unknown = self._unread.keys() - self._containers.keys()
+        anew = (token := self._token()) != self._registered_with
         changes, conflicts = plan(
-            instances, agent, self._info.directory, stopping=self._stops, unread=unknown
+            instances, agent, self._info.directory, stopping=self._stops, unread=unknown, anew=anew
         )
         refusals = await _each(self._apply, changes)
+        self._registered_with = token
         self._mistakes.update([*mistakes, *conflicts, *filter(None, refusals)])
 
     async def _apply(self, change: Change) -> Mistake | None:

@@ -49,6 +49,7 @@ class Instance:
         self._client = client
         self._body = body
         self._secret = new_id()
+        self._token = client.present_token()  # that of the registration, which the agent keeps
         self._check_id = program_check.check_id_of(self._secret)
         self.id = ""
         self.owner = program_check.Owner(body["Name"], body["ID"], self._check_id)
@@ -127,9 +128,13 @@ class Instance:
     async def _update(self) -> None:
         if self.id:
             with suppress(NotFound, Rejected):  # the agent does not have the check
-                return await self._send_heartbeat()
+                await self._send_heartbeat()
+                if (token := self._client.present_token()) != self._token:
+                    await self._claim(self.id, replace_checks=False)
+                    self._token = token
+                return
         await self._register()
-        return await self._send_heartbeat()
+        await self._send_heartbeat()
 
     async def _send_heartbeat(self) -> None:
         output = self.output

@@ -113,6 +113,7 @@ class Registration:
         self._was_registered = False
         self._due = asyncio.Event()
         self._logged = ""
+        self._token = ""  # that of the registration, which the agent keeps
 
     @property
     def service_place(self) -> tuple[str, int]:
@@ -177,7 +178,7 @@ class Registration:
     # -- updates -------------------------------------------------------------------------------
 
     async def _update(self) -> None:
-        """Renew the check; register if the check is gone, or if the service has a new id."""
+        """Renew the check; register if the check is gone, or for a new id or token."""
         if self._leaving:
             return
         if self.proxy_id:
@@ -188,7 +189,7 @@ class Registration:
                     raise
                 self.proxy_id = ""  # the agent does not know the check any more
             else:
-                if not await self._is_outdated():
+                if not await self._is_outdated() and self._agent.token() == self._token:
                     await self._update_own_service()
                     return
         await self._find_or_register()
@@ -240,7 +241,7 @@ class Registration:
             ConfigurationError: Another service or another sidecar has the id.
             RaftregError: The agent refused a request, or can't be reached.
         """
-        service = await self._service()
+        token, service = self._agent.token(), await self._service()
         if service is not None:
             self._id = sidecar_id(service["ID"])
             self._registered_port = service.get("Port", 0)
@@ -261,7 +262,7 @@ class Registration:
             self._registered(self._id)
             await self._put("check/register", json=self._check() | {"ServiceID": self._id})
         await self._renew_check()
-        self._was_registered = True
+        self._was_registered, self._token = True, token
         self.proxy_id = self._id
         self.instance = self._id if service is None else str(service["ID"])
         self._registered(self._id)

@@ -38,6 +38,7 @@ class ServiceRegistration:
         self._settings = settings
         self._id = settings.instance_id
         self._check_id = f"raftreg-proxy-service:{self._id}"
+        self._token = ""  # that of the registration, which the agent keeps
 
     async def update(self, sidecar: Mapping[str, Any]) -> str:
         """Register the service, or withdraw that if somebody else has; return the instance's id.
@@ -55,9 +56,10 @@ class ServiceRegistration:
                 await self._deregister(services)
                 return id_
         body = self._body(sidecar)
-        found = services.get(self._id, {})
-        if any(found.get(field) != body[field] for field in ("Address", "Port")):
+        found, token = services.get(self._id, {}), self._agent.token()
+        if token != self._token or any(found.get(key) != body[key] for key in ("Address", "Port")):
             await self._agent.ask("PUT", "/v1/agent/service/register", json=body)
+            self._token = token
         return self._id
 
     async def remove(self) -> None:

@@ -37,7 +37,7 @@ class Host:
         self.engine, self.client = engine, client
         self.service = f"web-{secrets.token_hex(3)}"
         self.clock = ManualClock()
-        self.is_cut = False
+        self.is_cut, self.token = False, ""
         self.writes = []
         self.attempts = 0
 
@@ -60,7 +60,15 @@ class Host:
         """Run a registrar, by default for the engine of this host."""
         async with aclosing(Engine((stand_in or self.engine).host)) as engine:
             info = await engine.info()
-            registrar = Registrar(engine, info, AgentAPI(self), Rules(**rules), self.clock, every_s)
+            registrar = Registrar(
+                engine,
+                info,
+                AgentAPI(self),
+                Rules(**rules),
+                self.clock,
+                every_s,
+                lambda: self.token,
+            )
             async with asyncio.TaskGroup() as group:
                 running = group.create_task(registrar.run())
                 yield
@@ -101,6 +109,23 @@ async def host(dev, tmp_path_factory):
         yield (host := Host(engine, client))
         for key in await host.statuses():
             await client.agent.deregister_service(key)
+
+
+async def test_instances_are_registered_once_with_each_new_token(host):
+    host.run("a")
+    async with host.registrar(OFTEN_S):
+        await host.shows(a="passing")
+        await host.client.agent.service_maintenance("a", enable=True)
+        await host.compares_again()
+        host.token, host.writes = "new", []
+        await host.compares_again()
+        await host.compares_again()
+        assert host.writes == ["/v1/agent/service/register"]
+        checks = (await host.client.agent.checks()).values()
+        assert sorted(c.status.value for c in checks if c.service_id == "a") == [
+            "critical",
+            "passing",
+        ]
 
 
 async def test_events_alone_follow_a_container_and_inspect_no_other(host):
