@@ -54,7 +54,7 @@ def _example(param: click.Parameter, file: Path) -> str:
         return str(file)
     if isinstance(kind, click.types.IntParamType | click.types.FloatParamType):
         return str(getattr(kind, "min", None) or 1)
-    return "10s" if kind.name == "duration" else "x"
+    return "10s" if kind.name == "duration" else "1" if param.name == "index" else "x"
 
 
 @pytest.mark.parametrize("name", ALL)

@@ -94,7 +94,8 @@ def test_the_samples_set_every_field(row):
         default = (
             field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
         )
-        assert getattr(row, field.name) != default, field.name
+        # No response has the owner of a session.
+        assert getattr(row, field.name) != default or field.name == "owner", field.name
 
 
 def test_health_entries():

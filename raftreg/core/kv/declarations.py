@@ -6,10 +6,10 @@ from typing import Final
 
 from raftreg.core import txn
 from raftreg.core.changes import Changes
-from raftreg.core.commands import KVExpire, KVOp, ReapTombstones, Txn
+from raftreg.core.commands import KVExpire, KVOp, KVVerb, ReapTombstones, Txn
 from raftreg.core.declaration import Declaration
 from raftreg.core.kv import writes
-from raftreg.core.levels import FIRST
+from raftreg.core.levels import FIRST, GET_OR_EMPTY
 from raftreg.core.limits import effort, growth
 from raftreg.core.limits import rules as limits
 from raftreg.core.state import State
@@ -29,6 +29,7 @@ COMMANDS: Final = (
         KVOp,
         writes.write,
         level=FIRST,
+        content_level=lambda op: GET_OR_EMPTY if op.verb is KVVerb.GET_OR_EMPTY else FIRST,
         refusal=limits.kv_refusal,
         effort=effort.of_operation,
         stores=lambda state, op: growth.of_operations(state, (op,)),

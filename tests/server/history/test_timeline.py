@@ -64,7 +64,8 @@ async def test_hidden_rows_change_no_response(api, tmp_path):
 
     def plain(value):
         if isinstance(value, dict):
-            return {k: bool(v) if k in ("Index", "Cursor") else plain(v) for k, v in value.items()}
+            indexes = ("Index", "Cursor", "Cas")
+            return {k: bool(v) if k in indexes else plain(v) for k, v in value.items()}
         return list(map(plain, value)) if isinstance(value, list) else value
 
     async with running(ManualClock(), tmp_path / "bare") as bare:
