@@ -235,6 +235,17 @@ def test_the_bootstrap_can_be_had_alone() -> None:
     assert '"id": "web-sidecar-proxy"' in ran.output
 
 
+@pytest.mark.parametrize(("encoding", "name"), [("utf-16", "sds.json"), ("utf-8", "token.json")])
+def test_a_file_that_envoy_can_t_follow_is_refused(
+    tmp_path: Path, encoding: str, name: str
+) -> None:
+    """Envoy sends the bytes of the token file, which must not be overwritten either."""
+    (tmp_path / "token.json").write_text("secret\n", encoding)
+    flags = f"--token-file={tmp_path}/token.json", f"--sds-file={tmp_path}/{name}"
+    ran = CliRunner().invoke(cli, ["envoy", "--service=web", "--bootstrap", *flags])
+    assert (ran.exit_code, ran.stdout, "--sds-file" in ran.stderr) == (2, "", True)
+
+
 @in_session
 async def test_its_figures_are_on_the_agent_s_page(shared: dict[str, Sidecar]) -> None:
     """Prometheus needs one address for sidecars of all kinds."""

@@ -68,7 +68,8 @@ class EdgeRegistration:
         self._registered = registered
         self._check_id = CHECK_PREFIX + self.id
         self._state = (0, Status.CRITICAL, "")
-        self._sent_port: int | None = None  # of the registration that this process has made
+        #: Port and token of the registration that this process has made.
+        self._sent: tuple[int, str] | None = None
         self._due = asyncio.Event()
 
     def report(self, port: int, status: Status, output: str) -> None:
@@ -123,8 +124,8 @@ class EdgeRegistration:
             self._note_known()
             await self._renew(status, output)
         except NotFound:
-            self._sent_port = None
-        if self._sent_port != port:
+            self._sent = None
+        if self._sent != (wanted := (port, self._agent.token())):
             body = {
                 "ID": self.id,
                 "Name": self._name,
@@ -134,7 +135,7 @@ class EdgeRegistration:
                 "Checks": [self._check(CRASHED_S) | {"Status": self._state[1].value}],
             }
             await self._put("service/register", body)
-            self._sent_port = port
+            self._sent = wanted
             self._due.set()
 
     def _note_known(self) -> None:

@@ -12,9 +12,11 @@ from raftreg.config import AccessSettings
 from raftreg.config.acl import AclTokens
 from raftreg.core.commands import AclTokenDelete
 from raftreg.dataplane.agent_client import AgentClient
+from raftreg.dataplane.edge.registration import EdgeRegistration
 from raftreg.dataplane.sidecar.registration import Registration
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.errors import Forbidden
+from raftreg.model import Status
 from raftreg_cli.supervise.instance import Instance
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running
@@ -105,7 +107,7 @@ async def test_a_waiting_sidecar_is_not_refused(host):
         await host.admin.kv.put("k", b"2")
 
 
-@pytest.mark.parametrize("kind", ["run", "sidecar"])
+@pytest.mark.parametrize("kind", ["run", "sidecar", "edge"])
 async def test_a_registration_gets_the_new_token(host, kind):
     """The agent needs a valid token to register the instance anew, as after a long partition."""
     async with (
@@ -118,7 +120,10 @@ async def test_a_registration_gets_the_new_token(host, kind):
         sidecar = Registration(agent, settings, lambda _: None)
         program.report(RUNNING)
         sidecar.serving = True
-        keeping = tasks.create_task(program.keep() if kind == "run" else sidecar.run())
+        edge = EdgeRegistration(agent, "edge", "127.0.0.1", 1, lambda: None)
+        edge.report(80, Status.PASSING, "")
+        keep = {"run": program.keep, "sidecar": sidecar.run, "edge": edge.run}[kind]
+        keeping = tasks.create_task(keep())
         await host.shows("passing")
         await host.renew("second")
         for _ in range(20):
