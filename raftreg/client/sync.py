@@ -145,6 +145,7 @@ class History(_BlockingAPI[HistoryAPI]):
     undo_pages = _iterate(HistoryAPI.undo_pages)
     status = _call(HistoryAPI.status)
     erase = _call(HistoryAPI.erase)
+    erase_catalog = _call(HistoryAPI.erase_catalog)
     settings = _call(HistoryAPI.settings)
 
 
