@@ -35,7 +35,7 @@ RUN groupadd --system --gid 8300 raftreg \
     && install -d -o raftreg -g raftreg -m 0700 /consul/data
 COPY --from=build /opt/raftreg /opt/raftreg
 COPY deploy/docker/healthcheck.py /opt/raftreg/
-COPY deploy/docker/consul /usr/local/bin/
+COPY deploy/docker/consul /opt/raftreg/bin/
 # Not RAFTREG_CLIENT: a sidecar would obey it, and let the whole network call as its service.
 ENV PATH=/opt/raftreg/bin:$PATH \
     PYTHONUNBUFFERED=1 \

@@ -56,3 +56,18 @@ async def test_a_sidecar_is_healthy_and_takes_calls_only_on_loopback(shell, imag
             assert "Connection refused" in outside.errors
     finally:
         await shell.run("docker rm --force --volumes image-{web,api,httpd,dev}")
+
+
+async def test_the_start_line_of_a_consul_server_keeps_its_data_in_its_volume(shell, image):
+    line = "agent -server -ui -bootstrap-expect=1 -client=0.0.0.0 -node=one"
+    start = f"{RUN} --name image-swap --volume image-swap:/consul/data $IMAGE {line}"
+    consul = "docker exec image-swap consul"
+    try:
+        await shell.run(start)
+        await shell.until(f"{HEALTH} image-swap", "<healthy>")
+        await shell.until(f"{consul} members", "one")
+        await shell.run(f"{consul} kv put colour blue")
+        await shell.run(f"docker rm --force image-swap && {start}")
+        await shell.until(f"curl -f http://$({ADDRESS} image-swap):8500/v1/kv/colour?raw", "blue")
+    finally:
+        await shell.run("docker rm --force --volumes image-swap && docker volume rm image-swap")

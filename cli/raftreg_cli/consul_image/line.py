@@ -124,8 +124,8 @@ def _flags(words: Iterator[str]) -> Iterator[tuple[str, Any]]:
         name, equals, text = word.partition("=")
         if not name.startswith("-") or name.lstrip("-") not in FLAGS:
             raise ConfigurationError(
-                f"{name} is no flag of Consul's agent that raftreg knows. Do not mix these flags "
-                "with those of `raftreg server --help` and `raftreg agent --help`"
+                f"{name} is no flag of Consul's agent that raftreg knows. Beside Consul's flags, "
+                "give raftreg's settings as variables: `raftreg server --help` names them"
             )
         setting, kind = FLAGS[name.lstrip("-")]
         try:

@@ -48,7 +48,7 @@ def own_words(words: list[str]) -> list[str]:
     """Return the words for raftreg's commands. A start of Consul's agent does not return.
 
     Raises:
-        RaftregError: The line has no equivalent; the text has the closest one.
+        RaftregError: The line has no equivalent; the text says what to change.
     """
     env = os.environ
     if words[0] == "consul" and words[1:2] != ["agent"]:
@@ -84,9 +84,8 @@ def prepare(words: Sequence[str], env: Mapping[str, str]) -> Start:
     start = translate(line, tables, list(map(str, directories)))
     if start.refusals:
         reasons = "".join(f"\n  - {each}" for each in start.refusals)
-        raise ConfigurationError(
-            f"this start of Consul needs changes:{reasons}\nThe rest translates to: {start}"
-        )
+        # Without these settings, the translated line might be a less secure start.
+        raise ConfigurationError(f"this start of Consul works after these changes:{reasons}")
     if start.words[0] != "dev":
         require_own_directory(start.data_dir)
     return start

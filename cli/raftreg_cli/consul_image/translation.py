@@ -38,19 +38,20 @@ _HARMLESS_VALUES: Final = {
     "ports.grpc_tls": (-1,),
 }
 _TLS: Final = (
-    "servers take --encrypt-key-file, HTTPS takes RAFTREG_TLS_VERIFY_CLIENT=true, and agents "
+    "remove it. Servers take -encrypt, HTTPS takes RAFTREG_TLS_VERIFY_CLIENT=true, and agents "
     "RAFTREG_TLS_OUTGOING=true; see docs/operations/tls.md"
 )
+_DENY_CALLS: Final = "`raftreg intention create --deny '*' '*'`"
 #: Patterns of settings that stop the start, with their replacement. The first match counts.
 _INSTEAD: Final = {
     "*verify_*": _TLS,
-    "acl_datacenter": "write acl { enabled = true }",
+    "acl_datacenter": "replace it by acl { enabled = true }",
     "encrypt": "only servers have a shared key. Remove it here; access control and TLS protect "
     "the requests of agents: see docs/operations/security.md",
     "enable_local_script_checks": "enable_script_checks allows them, but also through the HTTP "
     "API, so use it with access control or on loopback",
     "*_join_wan": "`raftreg datacenter join` joins datacenters",
-    "default_intention_policy": "run `raftreg intention create --deny '*' '*'`",
+    "default_intention_policy": f"remove it, and run {_DENY_CALLS}",
     **{f"{name}*": text for name, text in consul.INSTEAD.items()},
 }
 #: Settings that translate to less protection than they give in Consul.
@@ -117,6 +118,8 @@ def translate(line: Line, tables: Sequence[Table], directories: Sequence[str]) -
     own = _merged(role, [each for each in tables if config_dir and each.directory == config_dir])
     values["config_dir"] = config_dir
     warnings = _with_defaults(role, values, line.home)
+    if role != "agent" and values.get("acl.enabled") and values["acl.default_policy"] == "deny":
+        warnings.append(f"default_policy denies no calls in the mesh; {_DENY_CALLS} does")
     files = {}
     if role == "server" and "encrypt" in unused:
         values["encrypt_key_file"] = str(Path(values.get("data_dir", ""), "encrypt.key"))

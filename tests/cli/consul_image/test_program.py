@@ -99,11 +99,18 @@ def test_a_start_fails_rather_than_lose_a_setting(
     with pytest.raises(ConfigurationError, match=re.escape(text)) as refusal:
         start(line, local)
     assert KEY not in refusal.value.message
+    assert "--bind" not in refusal.value.message, "a line to copy would lack the setting"
+
+
+def test_a_denying_policy_warns_that_it_leaves_the_mesh_open(home: Path) -> None:
+    for policy, count in ("deny", 1), ("allow", 0):
+        found = start(SERVER, f'acl {{ enabled = true, default_policy = "{policy}" }}')
+        assert sum("intention create --deny" in text for text in found.warnings) == count
 
 
 def test_a_file_in_the_folder_is_held_to_the_same_rule(home: Path) -> None:
     (home / "config/tls.hcl").write_text("verify_outgoing = true")
-    with pytest.raises(ConfigurationError, match=r"(?s)verify_outgoing.*raftreg server --boot"):
+    with pytest.raises(ConfigurationError, match="verify_outgoing: remove it"):
         start(SERVER)
 
 
@@ -186,4 +193,4 @@ async def test_the_default_command_enforces_the_access_control_of_its_variable(h
     finally:
         process.terminate()
         await process.wait()
-    assert "Warning" not in (home / "dev.log").read_text()
+    assert re.findall(r"Warning: (\w+)", (home / "dev.log").read_text()) == ["default_policy"]
