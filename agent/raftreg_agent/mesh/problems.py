@@ -64,8 +64,9 @@ class ProxyProblems:
             f"The token of a sidecar or MeshClient of {service} is refused, so it gets no "
             "configuration and no certificate.",
             f"On that host, run `sudo raftreg grant {quote(service)}`, with --user if it runs as "
-            f"another user. Or give it a token with service:write on {service}. Envoy then needs "
-            "a restart.",
+            f"another user. Or give it a token with service:write on {service}. If its token is "
+            "from `raftreg login`, read that command's output. Restart it unless it reads a token "
+            "file.",
         )
         self._see(service, problem, now_s)
 

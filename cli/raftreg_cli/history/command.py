@@ -17,7 +17,9 @@ from raftreg_cli.kv.slash import warn_of_slash
 from raftreg_cli.lazy import CreatingGroup
 from raftreg_cli.output import Output, columns, confirm, printable, yes_option
 
-_RETAINED = "Warning: Raft's files and backups may retain erased values. Replace a leaked secret."
+_RETAINED = (
+    "Warning: Raft's files, logs and backups may retain erased values. Replace a leaked secret."
+)
 _limit_option = click.option(
     "--limit",
     type=click.IntRange(min=1),

@@ -154,8 +154,8 @@ def _silent_sidecar(state: State, check: Check) -> Problem:
     return Problem(
         "sidecar_silent",
         f"The sidecar of {service} on {check.node} no longer reports to its agent: it has ended "
-        "or hangs, unless its token is refused. Calls through it fail.",
-        "Read its log, and start it again.",
+        "or hangs, or its token is refused. Callers avoid this instance.",
+        "Read its log, and start it again or renew its token.",
         subject=f"service {service}",
         part=f"{check.node}/{check.service_id}",
         reads=(("node", check.node), ("service", service), ("service", check.service_name)),
