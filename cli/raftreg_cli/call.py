@@ -99,19 +99,22 @@ class Call(msgspec.Struct, frozen=True):
         """Send a GET request and return the JSON of the response."""
         return (await self.client.request("GET", path, params=params)).json()
 
-    async def warn_if_missing(self, path: str, what: str, **params: ParamValue) -> None:
-        """Warn that there is no `what` if a read finds nothing, unless the token hides it."""
+    async def warn_if_missing(self, path: str, what: str, **params: ParamValue) -> bool:
+        """Warn that there is no `what`, and return True, if a read finds and hides nothing."""
         was_filtered, self.client.was_filtered = self.client.was_filtered, False
+        is_missing = False
         with suppress(Forbidden):
             found = await self.client.request("GET", path, params=params, accept=(200, 404))
-            if (found.status == 404 or not found.json()) and not self.client.was_filtered:
-                click.echo(printable(f"Warning: there is no {what}."), err=True)
+            is_missing = (found.status == 404 or not found.json()) and not self.client.was_filtered
+        if is_missing:
+            click.echo(printable(f"Warning: there is no {what}."), err=True)
         self.client.was_filtered = was_filtered  # the result of the command lacks nothing
+        return is_missing
 
-    async def warn_if_unregistered(self, service: str, **params: ParamValue) -> None:
+    async def warn_if_unregistered(self, service: str, **params: ParamValue) -> bool:
         """Warn of a service without instances, whose name may be mistyped."""
         path = f"/v1/catalog/service/{segment(service)}"
-        await self.warn_if_missing(path, f"instance of a service {service!r}", **params)
+        return await self.warn_if_missing(path, f"instance of a service {service!r}", **params)
 
     def show(self, data: Any, table: Columns | str) -> None:
         """Print the result of the command, as `output.show`."""

@@ -92,12 +92,15 @@ class AgentAPI:
 
     async def set_check(self, check_id: str, status: Status, *, note: str = "") -> None:
         """Update the status of a TTL check."""
-        await self._put(f"check/{_VERB[status]}/{segment(check_id)}", query={"note": note or None})
+        await self._put(
+            f"check/{_VERB[Status(status)]}/{segment(check_id)}", query={"note": note or None}
+        )
 
     async def update_check(self, check_id: str, status: Status, *, output: str = "") -> None:
         """Update status and output of a TTL check; for outputs that are too long for a URL."""
         await self._put(
-            f"check/update/{segment(check_id)}", json={"Status": status.value, "Output": output}
+            f"check/update/{segment(check_id)}",
+            json={"Status": Status(status).value, "Output": output},
         )
 
     async def maintenance(self, enable: bool, *, reason: str = "") -> None:

@@ -185,7 +185,10 @@ def _outside_routes(request: web.BaseRequest) -> tuple[str, web.Response] | None
         return None
     # After 301, many clients repeat a PUT as a GET. 308 keeps the method and body.
     status = 301 if request.method in SAFE_METHODS else 308
-    return "redirect", text_response("", status, {"Location": location(clean, query)})
+    text = "Nothing was done: see Location. In a name, write the slashes of // as %2F.\n"
+    return "redirect", text_response(
+        text if status == 308 else "", status, {"Location": location(clean, query)}
+    )
 
 
 def _front_page(request: web.BaseRequest) -> web.Response:

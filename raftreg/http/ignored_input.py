@@ -5,6 +5,7 @@ Programs written for Consul send more than raftreg reads, so most routes can't r
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from difflib import get_close_matches
 from itertools import chain, islice
@@ -21,8 +22,12 @@ from raftreg.schema.bodies import Unknown, unknown_fields
 from raftreg.schema.fields import fold
 
 WARNING_HEADER: Final = "X-Raftreg-Warning"
+#: Further warnings of a handler about the body.
+REMARKS: Final = web.RequestKey("REMARKS", list[str])
 _NAMED_MAX: Final = 4
 _NAME_CHARS_MAX: Final = 64
+_REMARK_CHARS_MAX: Final = 300
+_UNPRINTABLE: Final = re.compile("[^ -~]")
 #: Clients add these to all requests. A route that has no use for them is right without them.
 _OF_ALL: Final = ("dc", "token", "pretty", "stale", "consistent", "cached", "max_stale", "max_age")
 _OF_READS: Final = ("index", "wait", "filter")
@@ -63,7 +68,10 @@ def warn_of_ignored(request: web.Request, response: web.StreamResponse) -> None:
     # A refusal that names the input has not ignored it.
     refusal = response.status == 400 and isinstance(response, web.Response) and response.text
     ignored = (each for each in unknown if each.name[:_NAME_CHARS_MAX] not in (refusal or ""))
-    if not (text := " ".join(map(_sentence, islice(ignored, _NAMED_MAX)))):
+    remarks = (
+        _UNPRINTABLE.sub("?", f"{each[:_REMARK_CHARS_MAX]}.") for each in request.get(REMARKS, ())
+    )
+    if not (text := " ".join(islice(chain(remarks, map(_sentence, ignored)), _NAMED_MAX))):
         return
     if not isinstance(response, Reply):
         response.headers.setdefault(WARNING_HEADER, text)

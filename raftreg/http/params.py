@@ -232,13 +232,13 @@ def _passing(query: Query) -> bool:
         return False
     if text in _TRUE or text == "":
         return True
-    if text in _FALSE:
+    if text in FALSE_TEXTS:
         return False
     raise InvalidRequest("Invalid value for ?passing")
 
 
 _TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
-_FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False"})
+FALSE_TEXTS = frozenset({"0", "f", "F", "FALSE", "false", "False"})
 
 
 def _pair(text: str) -> tuple[str, str]:
@@ -259,7 +259,7 @@ def parse_bool(text: str, what: str) -> bool:
     """
     if text in _TRUE:
         return True
-    if text in _FALSE:
+    if text in FALSE_TEXTS:
         return False
     raise InvalidRequest(f"Invalid value for {what}: {text[:_SHOWN_CHARS_MAX]!r}")
 

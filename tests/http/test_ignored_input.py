@@ -194,6 +194,7 @@ def test_every_route_names_an_unknown_parameter(http):
         ("kv/a?ns=prod", None, 'parameter "ns" is unknown and was ignored.'),
         ("kv/a?%0d%0a%c3%a4", None, r'parameter "\r\n\u00e4" is unknown and was ignored.'),
         ("catalog/register", NODE | {"Checks": [{"Name": "c", "Zork": 1}]}, '"Checks[0].Zork"'),
+        ("agent/check/register", {"Name": "ä", "TTL": "1h", "ServiceName": "web"}, "to the host"),
         ("kv/a?ns=default&stale&dc=dc1", None, None),
         ("session/create", {"Namespace": "default", "CreateIndex": 7, "Newer": None}, None),
     ],
@@ -203,6 +204,34 @@ def test_the_warning_suggests_a_name_and_spares_what_clients_add(http, target, b
     found = response.headers.get(WARNING_HEADER)
     assert response.status_code == 200
     assert warning in found if warning else found is None
+
+
+def test_a_filter_that_a_frequent_lookup_lacks_is_named(http):
+    assert '"passing"' in http.get("/v1/catalog/service/web?passing").headers[WARNING_HEADER]
+
+
+@pytest.mark.parametrize(("value", "status"), [("false", 200), ("0", 200), ("true", 404)])
+def test_a_write_does_not_get_a_flag_that_is_false(http, value, status):
+    http.put("/v1/kv/tree/a")
+    http.delete(f"/v1/kv/tree/?recurse={value}")
+    assert http.get("/v1/kv/tree/a").status_code == status
+
+
+@pytest.mark.parametrize("field", ["ServiceName", "SerivceID", "service", "CheckName"])
+def test_a_misspelt_part_of_a_node_does_not_remove_the_node(http, field):
+    http.put("/v1/catalog/register", json=NODE)
+    assert http.put("/v1/catalog/deregister", json={"Node": "n1", field: "a"}).status_code == 400
+    assert http.get("/v1/catalog/node/n1").json()
+
+
+@pytest.mark.parametrize("line", ["services deregister --node=n1 ", "maint --enable --service "])
+def test_an_empty_name_does_not_mean_the_whole_host(raftreg_here, line):
+    ran = raftreg_here(*line.split(" "), f"--token={SECRET}")
+    assert (ran.code, "is empty" in ran.err) == (2, True)
+
+
+def test_a_monitor_fails_for_a_missing_service(raftreg_here):
+    assert raftreg_here("health", "--service=wbe", "--fail", f"--token={SECRET}").code == 1
 
 
 def test_a_warning_names_only_a_few_of_many_fields(http):

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 
 import structlog
 from aiohttp import web
 
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import authorization_of
+from raftreg.http.ignored_input import REMARKS
 from raftreg.schema import json
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -54,8 +55,9 @@ class RemarkLog:
     def __init__(self) -> None:
         self._logged: set[str] = set()
 
-    def add(self, remarks: Iterable[str]) -> None:
-        """Log the remarks that were not logged before."""
+    def add(self, request: web.Request, remarks: list[str]) -> None:
+        """Add remarks to the warning of the response, and log those that were not logged before."""
+        request[REMARKS] = remarks
         for remark in remarks:
             if remark in self._logged:
                 continue

@@ -88,7 +88,7 @@ class CheckRoutes:
         await self._local.requests.register_check(
             check, token=token_of(request).secret, by=cause_of(access)
         )
-        self._remarks.add(check_warnings(body))
+        self._remarks.add(request, check_warnings(body))
         return web.Response()
 
     @route(

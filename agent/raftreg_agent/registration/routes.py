@@ -151,7 +151,7 @@ class ServiceRoutes:
         await self._local.requests.register_service(
             definition, replace_checks=replace, token=token_of(request).secret, by=cause_of(access)
         )
-        self._remarks.add(service_warnings(body))  # logs probable mistakes
+        self._remarks.add(request, service_warnings(body))
         return Reply(b"", kind=b"")
 
     @route(

@@ -25,7 +25,9 @@ _OUTPUT_LENGTH_MAX = 80
     show_default=True,
     help="Only checks in this state.",
 )
-@click.option("--fail", is_flag=True, help="Exit with code 1 when a check is critical.")
+@click.option(
+    "--fail", is_flag=True, help="Exit with code 1 for a critical check, or a missing name."
+)
 @reads
 @in_datacenter
 @with_client
@@ -36,16 +38,17 @@ async def health(
     if node and service:
         raise click.UsageError("--node and --service exclude each other")
     found = await call.get(_path(node, service, state), **read.params())
+    is_missing = False
     if service and not found:
-        await call.warn_if_unregistered(service, **read.params())
+        is_missing = await call.warn_if_unregistered(service, **read.params())
     if node and not found:
         path = f"/v1/catalog/node/{segment(node)}"
-        await call.warn_if_missing(path, f"host {node!r}", **read.params())
+        is_missing = await call.warn_if_missing(path, f"host {node!r}", **read.params())
     shown = [check for check in found if state in ("any", check["Status"])]
     shown.sort(key=lambda c: (_WORST_FIRST.get(c["Status"], 3), c["Node"], c["CheckID"]))
     headers = ("STATUS", "NODE", "SERVICE", "CHECK", "OUTPUT")
     call.show(shown, columns(headers, [_row(check) for check in shown]))
-    return int(fail and any(check["Status"] == "critical" for check in shown))
+    return int(fail and (is_missing or any(check["Status"] == "critical" for check in shown)))
 
 
 def _path(node: str | None, service: str | None, state: str) -> str:

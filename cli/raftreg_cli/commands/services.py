@@ -129,6 +129,8 @@ async def deregister(call: Call, service_id: str, node: str | None) -> None:
     Run it on the instance's host; elsewhere the command names that host. With --node, an instance
     returns if the agent of that host still has it: agents register their services again.
     """
+    if not service_id:  # the catalog would remove the host
+        raise click.UsageError("ID is empty")
     if call.client.datacenter and not node:
         raise click.UsageError("--datacenter needs --node, a host of that datacenter")
     entry = await call.client.catalog.node(node) if node else None
@@ -198,6 +200,8 @@ async def _missing(call: Call, service_id: str, node: str | None) -> str:
         return text
     if advice := await _outside_advice(call, rows[0]["Node"]):
         return text + advice
+    if all(row["ServiceID"] == service_id for row in rows):  # see `_elsewhere`
+        return text
     ids = ", ".join(f"{row['ServiceID']} on {row['Node']}" for row in rows[:_NAMED_MAX])
     return (
         f"{text}\nThe service {service_id!r} has {counted(len(rows), 'instance')}: {printable(ids)}"

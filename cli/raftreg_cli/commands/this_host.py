@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 import click
+from click.core import ParameterSource
 
 from raftreg.errors import ConfigurationError, InvalidRequest, NotFound
 from raftreg.model import NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX
@@ -39,6 +40,9 @@ async def maint(call: Call, enable: bool, disable: bool, service: str, reason: s
         raise click.UsageError("--enable and --disable exclude each other")
     if reason and not enable:
         raise click.UsageError("--reason needs --enable")
+    is_given = click.get_current_context().get_parameter_source("service")
+    if not service and is_given is ParameterSource.COMMANDLINE:
+        raise click.UsageError("--service is empty; for the whole host, leave it out")
     if service and not (enable or disable):
         raise click.UsageError("--service needs --enable or --disable")
     _require_one_address(call)

@@ -10,7 +10,7 @@ import click
 from raftreg.client.history.api import PAGE_SIZE_MAX
 from raftreg.client.history.records import Gap, Page, Record
 from raftreg.client.options import Read, segment
-from raftreg.errors import RaftregError
+from raftreg.errors import Forbidden, RaftregError
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.history import reading
 from raftreg_cli.kv.slash import warn_of_slash
@@ -197,6 +197,11 @@ async def _show(call: Call, wanted: dict[str, Any], limit: int, read: Read) -> N
     rows = [_cells(change)[:count] for change in page.changes]
     table = columns(("INDEX", "TIME", "CHANGE", "BY")[:count], rows, "No change is recorded.")
     call.show({"Changes": page.changes, "Gaps": page.gaps, "More": bool(page.cursor)}, table)
+    if not page.changes and wanted.get("key"):
+        try:
+            await call.client.kv.get(wanted["key"], read=read)
+        except Forbidden:
+            reading.note("The token may not read this key, so it sees no changes of it.")
     if page.cursor:
         reading.note(f"There are older changes: raise --limit above {limit}.")
     reading.report_gaps(page.gaps, has_since=wanted.get("since") is not None)

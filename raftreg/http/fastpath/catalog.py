@@ -203,11 +203,11 @@ def catalog_endpoints(
         remote: Makes the routes of all other requests. None leaves them to aiohttp.
     """
 
-    def endpoint(prefix: str, make_query: MakeQuery) -> FastEndpoint:
+    def endpoint(prefix: str, make_query: MakeQuery, allowed: frozenset[str]) -> FastEndpoint:
         label = f"{prefix}{{name}}"
 
         def make(name: str, text: str) -> FastRoute | None:
-            options = fast_options(text, OPTIONS, source.datacenter)
+            options = fast_options(text, allowed, source.datacenter)
             if options is None or not _NAME.fullmatch(name):
                 return None
             query = make_query(name, options)
@@ -222,6 +222,6 @@ def catalog_endpoints(
         return FastEndpoint(b"GET", prefix.encode("ascii"), make)
 
     return (
-        endpoint("/v1/health/service/", health_service_query),
-        endpoint("/v1/catalog/service/", service_query),
+        endpoint("/v1/health/service/", health_service_query, OPTIONS),
+        endpoint("/v1/catalog/service/", service_query, OPTIONS - {"passing"}),
     )

@@ -1,7 +1,7 @@
 """Warnings about registrations that are accepted but probably contain a mistake. Pure.
 
 Consul accepts fields without effect and checks with a wrong URL, and programs rely on that. So the
-agent accepts them too, and logs these warnings.
+agent accepts them too, and logs and returns these warnings.
 """
 
 from __future__ import annotations
@@ -38,16 +38,21 @@ def service_warnings(obj: object) -> list[str]:
         warnings.append(f"{what}: of Ports, only the default one is used")
     for item in (fields.get("Check"), *fields.items("Checks")):
         if item:
-            warnings += [f"{what}: {warning}" for warning in check_warnings(item)]
+            warnings += [f"{what}: {warning}" for warning in check_warnings(item, of_service=True)]
     return warnings
 
 
-def check_warnings(obj: object) -> list[str]:
+def check_warnings(obj: object, *, of_service: bool = False) -> list[str]:
     """List the probable mistakes in a check registration that `check_definition` has accepted."""
     fields = Fields(obj)
     name = fields.text("Name", "CheckID", "ID")
     what = f"check {quoted(name)}" if name else "its check"
     warnings = [*_without_effect(fields, what, ())]
+    if fields.get("ServiceName") and not fields.get("ServiceID") and not of_service:
+        warnings.append(
+            f"{what}: ServiceName has no effect. Without ServiceID the check belongs to the host, "
+            "and its failure takes all services of the host out of discovery"
+        )
     if len(kinds := kinds_of(fields)) > 1:
         named = ", ".join(kind.value for kind in kinds)
         warnings.append(f"{what}: it has several kinds ({named}); only the first one runs")

@@ -199,13 +199,15 @@ class PastRoutes(HistoryEndpoints):
         )
         if not access.rights.allows(Resource.KEY, record.name, Level.WRITE):
             out["Skip"] = "the token may not write it"
-        elif record.detail:
-            out["Skip"] = "it had a TTL" if record.detail == "ttl" else "it had a lock"
+        elif record.detail not in ("", "ttl"):
+            out["Skip"] = "it had a lock"
         elif cas is None and not (left or record.name in self._context.machine.state.kv.rows):
             out["Skip"] = "it has changed since"  # a check-and-set with 0 would not notice
         elif record.action != "created":
             entry = past.former_entry(record, row, self._now_ms())
-            if isinstance(entry, str):
+            if record.detail and (isinstance(entry, str) or entry.ttl_ms):
+                out["Skip"] = "it had a TTL"
+            elif isinstance(entry, str):
                 out["Skip"] = f"its former value {entry}"
             else:
                 out["Value"], out["Flags"] = b64encode(entry.value).decode(), entry.flags

@@ -164,4 +164,4 @@ def _id_of(request: web.Request) -> str:
     session_id = request.match_info["id"]
     if not session_id:
         raise InvalidRequest("Missing session")
-    return session_id
+    return session_id.lower()

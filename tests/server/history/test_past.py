@@ -77,6 +77,14 @@ async def test_an_undo_names_the_keys_that_it_cannot_restore(api):
     }
 
 
+async def test_an_undo_reverts_a_write_that_added_a_ttl(api):
+    await api.server.write(put("old"))
+    keys = put("old", ttl_ms=9000), put("new", ttl_ms=9000)
+    index = (await api.server.write(Txn(operations=keys))).index
+    found = await api.json("GET", f"/v1/history/undo/{index}")
+    assert {each["Key"]: each["Skip"] for each in found["Keys"]} == {"old": "", "new": ""}
+
+
 async def test_a_reader_learns_no_former_value_and_erases_none(api):
     await turn_on(api)
     reader = by(await token(api, 'key_prefix "" { policy = "read" }'))

@@ -46,7 +46,8 @@ async def test_a_sessions_life(api: Running) -> None:
     assert await api.json("GET", "/v1/session/list") == [row]
     assert await api.json("GET", "/v1/session/node/n1") == [row]
     assert await api.json("PUT", f"/v1/session/renew/{session}") == [row]
-    assert await api.json("PUT", f"/v1/session/destroy/{session}") is True
+    assert await api.json("PUT", f"/v1/session/destroy/{session.upper()}") is True
+    assert await api.json("GET", "/v1/session/list") == []
     assert await api.json("PUT", f"/v1/session/destroy/{session}") is True
     assert await api.json("GET", f"/v1/session/info/{session}") == []
     status, body, _ = await api.ask("PUT", f"/v1/session/renew/{session}")
