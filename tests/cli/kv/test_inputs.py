@@ -91,7 +91,9 @@ async def test_the_response_of_the_api_is_imported(imports, client):
     await client.kv.put("b", "", flags=2**64 - 1, ttl_s=3600)
     rows = (await client.request("GET", "/v1/kv/", params={"recurse": ""})).json(list)
     await client.kv.put("b", "later")
-    assert (await imports(*rows)).err == "Keys: 1 replaced (b), 1 unchanged.\n"
+    assert (await imports(*rows)).err.startswith(
+        "Keys: 1 replaced (b), 1 unchanged.\nTo undo: raftreg kv undo "
+    )
     found = [(each.value, each.flags, each.ttl_ms) for each in await client.kv.list("")]
     assert found == [(b"old", 0, 0), (b"", 2**64 - 1, 3_600_000)]
 
