@@ -12,19 +12,23 @@ from raftreg.http.reply import AGENT_HEADER
 
 
 def query_of(request: web.Request) -> Query:
-    """Return the parsed query string of a request.
-
-    A flag is set by its presence, as in Consul. But a write does not get one whose value is false:
-    `?recurse=false` must not delete a tree.
-    """
+    """Return the parsed query string of a request; see `as_meant`."""
     if not request.query_string:
         return NO_QUERY
-    pairs = request.query.items()
-    if request.method in ("GET", "HEAD") or FALSE_TEXTS.isdisjoint(request.query.values()):
-        return Query(pairs)
+    return as_meant(request, Query(request.query.items()))
+
+
+def as_meant(request: web.Request, query: Query) -> Query:
+    """Leave out the flags of a write whose value is false: `?recurse=false` deletes no tree.
+
+    Otherwise a flag is set by its presence, as in Consul.
+    """
+    if request.method in ("GET", "HEAD") or FALSE_TEXTS.isdisjoint(query.values()):
+        return query
     described = operation_of(request.match_info.handler)
     flags = [param.name for param in described.query if param.kind is Flag] if described else []
-    return Query(pair for pair in pairs if pair[0] not in flags or pair[1] not in FALSE_TEXTS)
+    kept = (name for name in query if name not in flags or query[name] not in FALSE_TEXTS)
+    return Query((name, value) for name in kept for value in query.all(name))
 
 
 def options_of(request: web.Request) -> ReadOptions:

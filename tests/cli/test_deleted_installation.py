@@ -44,6 +44,7 @@ ONLY_AT_THE_START = {
 NEVER_USED = {
     *("rich", "rich.console", "rich.table", "rich.text"),  # for the tables of short commands
     "raftreg.client.history.api",  # for short commands
+    *("raftreg_cli.consul_image.program", "raftreg_cli.consul_image.info"),  # before any command
     "raftreg.client.registration",  # for users of the library
     "raftreg.client.transport.user_session",  # likewise
 }
