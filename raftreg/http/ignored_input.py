@@ -47,7 +47,7 @@ _WITH_PAST: Final = ("/v1/health/service/", "/v1/kv/")
 
 def check_moment(request: web.Request) -> None:
     """Refuse `?at=` on a route of the API that would act on the present state instead."""
-    if "at" not in request.rel_url.query:
+    if "at" not in request.rel_url.query or request.match_info.http_exception is not None:
         return
     has_past = request.method in ("GET", "HEAD") and request.path.startswith(_WITH_PAST)
     if not has_past and request.path.startswith("/v1/"):
