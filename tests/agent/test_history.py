@@ -155,7 +155,7 @@ async def test_no_route_ignores_a_moment(
         for path, methods in paths.items():
             for method, described in methods.items():
                 has_past = any(each.get("name") == "at" for each in described.get("parameters", ()))
-                target = base + re.sub(r"{.*?}", "web", path)
+                target = base + re.sub(r"{.*?}", "web", path.replace("{verb}", "pass"))
                 for query in ("at=999999", "stale&at=999999"):
                     async with session.request(method, f"{target}?{query}") as answer:
                         assert answer.status == 400, (method, path)
