@@ -6,7 +6,7 @@ Programs written for Consul send more than raftreg reads, so most routes can't r
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
 from itertools import chain, islice
 from json import dumps
@@ -25,6 +25,7 @@ WARNING_HEADER: Final = "X-Raftreg-Warning"
 #: Further warnings of a handler about the body.
 REMARKS: Final = web.RequestKey("REMARKS", list[str])
 _NAMED_MAX: Final = 4
+_VALUES_MAX: Final = 32
 _NAME_CHARS_MAX: Final = 64
 _REMARK_CHARS_MAX: Final = 300
 _UNPRINTABLE: Final = re.compile("[^ -~]")
@@ -77,6 +78,19 @@ def warn_of_ignored(request: web.Request, response: web.StreamResponse) -> None:
         response.headers.setdefault(WARNING_HEADER, text)
     elif WARNING_HEADER.lower().encode() not in response.head.lower():
         response.head += header(WARNING_HEADER, text)
+
+
+def ignored_values(request: web.Request, body: Mapping[str, object]) -> dict[str, object]:
+    """Return the first unknown parameters, and unknown fields at the top of a body, by name."""
+    described = operation_of(request.match_info.handler)
+    if described is None:
+        return {}
+    unknown = chain(_parameters(request, described), unknown_fields(described.body, body))
+    return {
+        each.name: (body if each.kind == "field" else request.query)[each.name]
+        for each in islice(unknown, _VALUES_MAX)
+        if not each.where
+    }
 
 
 def _parameters(request: web.Request, described: Operation) -> Iterator[Unknown]:

@@ -10,6 +10,8 @@ from raftreg.http.operation import Flag, operation_of
 from raftreg.http.params import FALSE_TEXTS, NO_QUERY, Query, ReadOptions, read_options
 from raftreg.http.reply import AGENT_HEADER
 
+_NO = FALSE_TEXTS | {"n", "no", "off"}
+
 
 def query_of(request: web.Request) -> Query:
     """Return the parsed query string of a request; see `as_meant`."""
@@ -23,11 +25,11 @@ def as_meant(request: web.Request, query: Query) -> Query:
 
     Otherwise a flag is set by its presence, as in Consul.
     """
-    if request.method in ("GET", "HEAD") or FALSE_TEXTS.isdisjoint(query.values()):
+    if request.method in ("GET", "HEAD") or _NO.isdisjoint(map(str.lower, query.values())):
         return query
     described = operation_of(request.match_info.handler)
     flags = [param.name for param in described.query if param.kind is Flag] if described else []
-    kept = (name for name in query if name not in flags or query[name] not in FALSE_TEXTS)
+    kept = (name for name in query if name not in flags or query[name].lower() not in _NO)
     return Query((name, value) for name in kept for value in query.all(name))
 
 

@@ -210,7 +210,7 @@ def test_a_filter_that_a_frequent_lookup_lacks_is_named(http):
     assert '"passing"' in http.get("/v1/catalog/service/web?passing").headers[WARNING_HEADER]
 
 
-@pytest.mark.parametrize(("value", "status"), [("false", 200), ("0", 200), ("true", 404)])
+@pytest.mark.parametrize(("value", "status"), [("false", 200), ("Off", 200), ("true", 404)])
 def test_a_write_does_not_get_a_flag_that_is_false(http, value, status):
     http.put("/v1/kv/tree/a")
     http.delete(f"/v1/kv/tree/?recurse={value}")
@@ -224,6 +224,33 @@ def test_a_misspelt_part_of_a_node_does_not_remove_the_node(http, field):
     assert http.get("/v1/catalog/node/n1").json()
 
 
+@pytest.mark.parametrize(
+    ("query", "fields", "status"),
+    [
+        ("", {"Service": {"ID": "db1"}}, 400),
+        ("", {"ID": "db1"}, 400),
+        ("", {"Name": "db"}, 400),
+        ("?ServiceID=db1", {}, 400),
+        ("?id=db1", {}, 400),
+        ("", {"ID": NOBODY, "Name": "two", "Reason": "sold", "ServiceID": ""}, 200),
+    ],
+)
+def test_ignored_input_that_names_an_instance_does_not_remove_the_node(http, query, fields, status):
+    for name in ("db", "two"):
+        service = {"ID": f"{name}1", "Service": name}
+        http.put("/v1/catalog/register", json=NODE | {"Node": "two", "Service": service})
+    found = http.put(f"/v1/catalog/deregister{query}", json={"Node": "two"} | fields)
+    assert found.status_code == status
+    assert bool(http.get("/v1/catalog/node/two").json()) == (status == 400)
+
+
+def test_a_misspelt_prefix_does_not_delete_all_keys(http):
+    http.put("/v1/kv/other")
+    found = http.put("/v1/txn", json=[{"KV": {"Verb": "delete-tree", "Prefix": "q/"}}])
+    assert (found.status_code, '"Prefix"' in found.text) == (400, True)
+    assert http.get("/v1/kv/other").status_code == 200
+
+
 @pytest.mark.parametrize("line", ["services deregister --node=n1 ", "maint --enable --service "])
 def test_an_empty_name_does_not_mean_the_whole_host(raftreg_here, line):
     ran = raftreg_here(*line.split(" "), f"--token={SECRET}")
@@ -232,6 +259,7 @@ def test_an_empty_name_does_not_mean_the_whole_host(raftreg_here, line):
 
 def test_a_monitor_fails_for_a_missing_service(raftreg_here):
     assert raftreg_here("health", "--service=wbe", "--fail", f"--token={SECRET}").code == 1
+    assert "empty name" in raftreg_here("health", "--service=", f"--token={SECRET}").err
 
 
 def test_a_warning_names_only_a_few_of_many_fields(http):

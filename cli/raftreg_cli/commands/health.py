@@ -37,6 +37,8 @@ async def health(
     """List health checks, the worst first."""
     if node and service:
         raise click.UsageError("--node and --service exclude each other")
+    if "" in (node, service):
+        click.echo("Warning: an empty name is ignored.", err=True)
     found = await call.get(_path(node, service, state), **read.params())
     is_missing = False
     if service and not found:

@@ -25,13 +25,14 @@ from raftreg_cli.kv import etcd
 from raftreg_cli.kv.entry import BareKey, Entry, entry_of, unknown_fields
 from raftreg_cli.kv.import_report import Tally
 from raftreg_cli.kv.slash import keys_to_export, warn_of_slash
-from raftreg_cli.output import Advance, progress
+from raftreg_cli.output import Advance, confirm, progress
 from raftreg_cli.replacement import rewriting
 
 if TYPE_CHECKING:
     from raftreg.client.history.api import Moment
 
 FILE_BYTES_MAX = 1 << 30
+_EMPTY = b"[\n]\n"
 
 
 async def export(
@@ -42,7 +43,8 @@ async def export(
     Args:
         client: Client of the registry.
         prefix: Prefix of the keys.
-        target: File to write; None: stdout. A file that exists is replaced at the end.
+        target: File to write; None: stdout. A file that exists is replaced at the end; by an
+            empty export only after a question, if stdin is a terminal.
         at: Moment of the entries; None: now.
     """
     entries = _entries_under(client, prefix, at)
@@ -51,9 +53,16 @@ async def export(
     # Blocking writes are fine: nothing else runs in this process.
     try:
         with rewriting(target) as file:
-            return await _export_to(file, entries)
+            count = await _export_to(file, entries)
+            if not count and _has_content(target):
+                confirm(f"There are no keys under {prefix!r}. Empty {target}?", yes=False)
+            return count
     except OSError as problem:
         raise click.FileError(str(target), problem.strerror) from None
+
+
+def _has_content(path: Path) -> bool:
+    return path.is_file() and path.stat().st_size > len(_EMPTY)
 
 
 async def _entries_under(
@@ -81,7 +90,7 @@ async def _export_to(file: IO[bytes], entries: AsyncIterator[KVEntry]) -> int:
         file.write(b",\n" if count else b"[\n")
         file.write(msgspec.json.encode(shape))
         count += 1
-    file.write(b"\n]\n" if count else b"[\n]\n")
+    file.write(b"\n]\n" if count else _EMPTY)
     return count
 
 

@@ -10,14 +10,16 @@ from typing import Final
 
 from raftreg.client.failures import transient
 from raftreg.errors import NotFound, RaftregError
+from raftreg.wording import listed
 from raftreg_cli.call import Call, undo_command
 from raftreg_cli.history.reading import note
+from raftreg_cli.output import printable
 
 _CHECK_S: Final = 3.0
 
 
 async def offer_undo(call: Call, indexes: Sequence[int], is_own: Callable[[str], bool]) -> None:
-    """Print the command that undoes the writes at these indexes, unless it would restore nothing.
+    """Print the command that undoes the writes at these indexes, and the keys that it would skip.
 
     `is_own` tells the keys of the writes. An index with other keys is one of Consul, which owns the
     keys during a migration.
@@ -28,7 +30,7 @@ async def offer_undo(call: Call, indexes: Sequence[int], is_own: Callable[[str],
     unverified = f"To undo: {command}  # not verified: --dry-run shows whether that is possible"
     try:
         async with asyncio.timeout(_CHECK_S):
-            skips = {skip for index in indexes for skip in await _skips(call, index, is_own)}
+            skips = [skip for index in indexes for skip in await _skips(call, index, is_own)]
     except asyncio.CancelledError:  # Ctrl-C must not lose the indexes
         note(unverified)
         raise
@@ -36,16 +38,24 @@ async def offer_undo(call: Call, indexes: Sequence[int], is_own: Callable[[str],
         if isinstance(error, TimeoutError) or transient(error):
             note(unverified)
     else:
-        if "" in skips:
-            note(f"To undo{' a part' if len(skips) > 1 else ''}: {command}")
+        _offer(command, skips)
 
 
-async def _skips(call: Call, index: int, is_own: Callable[[str], bool]) -> set[str]:
-    """Return the reasons to skip the first keys of a write; "" for a key that can be restored."""
+def _offer(command: str, skips: Sequence[tuple[str, str]]) -> None:
+    reasons = dict.fromkeys(reason for _, reason in skips)
+    for reason in filter(None, reasons):
+        keys = [key for key, each in skips if each == reason]
+        note(printable(f"No undo for {listed(keys)}: {reason}."))
+    if "" in reasons:
+        note(f"To undo{' a part' if len(reasons) > 1 else ''}: {command}")
+
+
+async def _skips(call: Call, index: int, is_own: Callable[[str], bool]) -> list[tuple[str, str]]:
+    """Return the first keys of a write, each with the reason to skip it; "" if there is none."""
     async with aclosing(call.client.history.undo_pages(index)) as pages:
         async for page in pages:
             if all(is_own(former.key) for former in page):
-                return {former.skip for former in page}
+                return [(former.key, former.skip) for former in page]
             break
     raise NotFound(f"index {index} is not this write")
 

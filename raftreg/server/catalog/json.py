@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from difflib import get_close_matches
 from typing import Any, Required, TypedDict
 
 import msgspec
 
 from raftreg.core.commands import Deregister, Register
-from raftreg.core.results import quoted
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
 from raftreg.model import Check, Node, ServiceInstance, Status
-from raftreg.schema.bodies import also_accepts, unknown_fields
+from raftreg.schema.bodies import also_accepts
 from raftreg.schema.catalog.checks import catalog_definition, type_of
 from raftreg.schema.catalog.json import StatusName
 from raftreg.schema.catalog.proxies import check_mesh_parts
@@ -24,7 +22,6 @@ from raftreg.schema.fields import (
     MetaMap,
     Name,
     Text,
-    fold,
     meta_of,
     name_of,
     node_id_of,
@@ -194,21 +191,12 @@ def catalog_deregistration(obj: object) -> Deregister:
     """Read the body of PUT /v1/catalog/deregister.
 
     Raises:
-        InvalidRequest: The node is missing, or a misspelt field was meant to name a part of it.
+        InvalidRequest: The node is missing.
     """
     fields = Fields(obj)
     node = fields.text("Node")
     if not node:
         raise InvalidRequest("Must provide node")
-    command = Deregister(
+    return Deregister(
         node=node, service_id=fields.text("ServiceID"), check_id=fields.text("CheckID")
     )
-    if not (command.service_id or command.check_id):
-        for _, name, *_ in unknown_fields(CatalogDeregistrationBody, obj):
-            is_similar = get_close_matches(fold(name[:64]), ("serviceid", "checkid"))
-            if is_similar and isinstance(fields.get(name), str):
-                raise InvalidRequest(
-                    f"unknown field {quoted(name)}: without ServiceID or CheckID, this request "
-                    "would remove the whole node"
-                )
-    return command

@@ -14,6 +14,7 @@ from raftreg.dns.labels import NameWarnings
 from raftreg.errors import NotFound
 from raftreg.http.access.early_refusal import refuse_early, writes_on_node
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
+from raftreg.http.ignored_input import ignored_values
 from raftreg.http.operation import Param, route
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_body import json_body
@@ -30,6 +31,7 @@ from raftreg.server.catalog.json import (
     catalog_registration,
 )
 from raftreg.server.catalog.spelling import as_stored, respelled
+from raftreg.server.catalog.whole_node import check_whole_node_is_meant
 from raftreg.server.expiry.external_ttl import ExternalTtls, Heartbeat
 from raftreg.server.handlers import Context, Endpoints
 from raftreg.server.writes import write_head
@@ -93,6 +95,9 @@ class Catalog(Endpoints):
             stored = await as_stored(reads, command)
         else:
             stored = respelled(reads.catalog(), command)
+        if not (stored.service_id or stored.check_id):
+            ignored = ignored_values(request, body)
+            check_whole_node_is_meant(reads.catalog(), stored.node, ignored)
         outcome = await self._context.writes.run(request, stored)
         return Reply(TRUE, head=write_head(outcome))
 

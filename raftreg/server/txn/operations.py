@@ -19,8 +19,10 @@ from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest, RaftregError, TooLarge
 from raftreg.http.operation import Unsigned
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, Node
+from raftreg.schema.bodies import known_fields
 from raftreg.schema.fields import Fields, key_ttl_ms_of
 from raftreg.server.catalog.json import check_row, node_row, service_row
+from raftreg.server.txn.json import KVOperationBody
 
 _Verb = TypeVar("_Verb", KVVerb, CatalogVerb)
 _READ_VERBS = frozenset(
@@ -35,6 +37,7 @@ _READ_VERBS = frozenset(
     }
 )
 _KEYLESS_VERBS = frozenset({KVVerb.GET_TREE, KVVerb.DELETE_TREE})
+_KV_FIELDS = known_fields(KVOperationBody)
 
 
 class _Unfit(Exception):
@@ -155,6 +158,8 @@ def _kv_operation(fields: Fields, number: int) -> KVOp:
     """Parse an operation on a key."""
     verb = _verb(KVVerb, fields, "KV")
     key = fields.text("Key")
+    if verb is KVVerb.DELETE_TREE and "Key" not in fields:  # `Prefix` must not delete all keys
+        fields.refuse_unknown(_KV_FIELDS)
     _check_key(verb, key, number)
     return KVOp(
         verb=verb,

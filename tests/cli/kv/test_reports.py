@@ -111,7 +111,21 @@ async def test_no_whole_undo_is_promised_without_former_values(shell, client, fi
     assert "To undo a part: " in (await shell.run("kv", "import", file)).err
     await client.kv.put("k/000", "other")
     ran = await shell.run("kv", "import", file)
-    assert (ran.code, ran.err) == (0, "Keys: 1 replaced (k/000), 519 unchanged.\n")
+    assert (ran.code, "To undo" in ran.err) == (0, False)
+    assert "519 unchanged.\nNo undo for k/000: its former value " in ran.err
+
+
+async def test_an_empty_export_asks_before_it_replaces_a_file(shell, tmp_path, monkeypatch):
+    def decline(question, *, yes):
+        raise click.Abort
+
+    monkeypatch.setattr(bulk, "confirm", decline)
+    target = tmp_path / "backup.json"
+    for _ in range(2):  # nothing is lost yet
+        assert (await shell.run("kv", "export", "typo/", f"--file={target}")).code == 0
+    target.write_text('[{"key": "a"}]')
+    assert (await shell.run("kv", "export", "typo/", f"--file={target}")).code
+    assert target.read_text() == '[{"key": "a"}]'
 
 
 async def test_an_export_of_the_past(shell, client, server):
