@@ -146,9 +146,11 @@ class Environment:
         return instance
 
     async def register(self, service: str, instance: Instance, **body: Any) -> None:
-        """Register an instance, or change its registration."""
+        """Register an instance, or change its registration; wait until the agent's view has it."""
         given = {"Name": service, "ID": instance.name, "Port": instance.port, **body}
         await self.ask("PUT", "/v1/agent/service/register", {"Address": "127.0.0.1", **given})
+        view = self.agent.view
+        await eventually(lambda: given["ID"] in {row.id for row in view.catalog.all_services()})
 
 
 class Sidecar:
