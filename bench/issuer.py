@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from jwt.algorithms import RSAAlgorithm
 
-from raftreg.clock import SystemClock, new_id
+from raftreg.runtime.clock import SystemClock, new_id
 
 #: A binding rule for `Issuer.method`.
 RULE = {"AuthMethod": "ci", "BindType": "service", "BindName": "${value.job}"}

@@ -8,11 +8,11 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from random import Random
 
-from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings
 from raftreg.config.history import HistorySettings
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from raftreg import caches
 from raftreg.caches import ENTRY_BYTES, KIB, Cache, Scale, memo
-from raftreg.clock import ManualClock
-from raftreg.slices import SWEEP_EVERY_S, sweep_caches
+from raftreg.runtime.clock import ManualClock
+from raftreg.runtime.slices import SWEEP_EVERY_S, sweep_caches
 
 
 def test_an_entry_expires_unless_it_is_used_between_two_sweeps() -> None:

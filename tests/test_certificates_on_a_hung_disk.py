@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import threading
 
-from raftreg.clock import ManualClock
 from raftreg.config.tls import TlsSettings
+from raftreg.runtime.clock import ManualClock
 from raftreg.tls.reloading import CHECK_EVERY_S, CertificateFiles
 
 

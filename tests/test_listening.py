@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 from aiohttp import web
 
-from raftreg.clock import SystemClock
 from raftreg.http.fastpath.listener import HttpListener
 from raftreg.listening import AppRunner
+from raftreg.runtime.clock import SystemClock
 from tests.dns.test_server import serving
 from tests.support.streams import stream_server
 

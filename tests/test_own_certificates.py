@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from raftreg.clock import SystemClock
 from raftreg.config import HttpLimits, ServerSettings
 from raftreg.config.authority import write_authority
 from raftreg.errors import ConfigurationError
+from raftreg.runtime.clock import SystemClock
 from raftreg.tls import own_certificates
 from raftreg.tls.authority import Validity, make_authority
 from raftreg.tls.own_certificates import OwnCertificates, new_authority

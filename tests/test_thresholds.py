@@ -4,9 +4,9 @@ from contextvars import copy_context
 
 import pytest
 
-from raftreg.background import logged_errors, watch_crashes
-from raftreg.clock import ManualClock
 from raftreg.problems.thresholds import KEYS_MAX, Failures
+from raftreg.runtime.background import logged_errors, watch_crashes
+from raftreg.runtime.clock import ManualClock
 
 
 @pytest.mark.parametrize(

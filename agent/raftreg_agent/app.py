@@ -14,8 +14,6 @@ import structlog
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
-from raftreg.background import keep_running, logged_errors, run_logged, watch_crashes
-from raftreg.clock import Clock
 from raftreg.config import AgentSettings, join_host_port
 from raftreg.config.processes import local_host
 from raftreg.dns.backends import Backends
@@ -49,6 +47,8 @@ from raftreg.remote.links import Links
 from raftreg.remote.servers import ServerFinder
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.remote.view.saved_view import SavedView
+from raftreg.runtime.background import keep_running, logged_errors, run_logged, watch_crashes
+from raftreg.runtime.clock import Clock
 from raftreg.tls.reloading import CertificateCollector
 from raftreg_agent.access.decisions import AgentAuthorizer, DnsIdentity
 from raftreg_agent.access.host_rights import HostRights

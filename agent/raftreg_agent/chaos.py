@@ -15,13 +15,13 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.config.chaos import ChaosHostSettings
 from raftreg.core.config.entries.chaos import FaultKind
 from raftreg.errors import NotProposed, Rejected
 from raftreg.mesh.chaos.orders import HOST_ROWS_MAX, HostReport, Order, OrderTable
 from raftreg.mesh.chaos.targets import OF_THE_AGENT, may_be_hit
 from raftreg.model import Status
+from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg_agent.registration.registrations import Registrations
 from raftreg_agent.registration.state import LocalState, Source

@@ -26,12 +26,12 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.failures import BadAnswer
 from raftreg.client.http import Tunnel
 from raftreg.client.tls import ClientTls
-from raftreg.clock import Clock
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.coordinates.vivaldi import Position
 from raftreg.core.expiry.hold import SMALL_FLEET
 from raftreg.errors import RaftregError
 from raftreg.model import SERVER_SERVICE, Coordinate
+from raftreg.runtime.clock import Clock
 from raftreg.schema.coordinate_json import coord_json
 from raftreg.schema.servers import HTTP_META
 

@@ -15,11 +15,9 @@ from random import Random
 import msgspec
 import structlog
 
-from raftreg.background import finish_in_thread, keep_running
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import Tunnel
 from raftreg.client.liveness.port_check import reports_closed_port
-from raftreg.clock import Clock
 from raftreg.config import AgentSettings
 from raftreg.config.node_name import is_whole_host_name
 from raftreg.config.processes import ProcessSettings
@@ -28,6 +26,8 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.errors import ConfigurationError, NotProposed, RaftregError
 from raftreg.model import SERVER_SERVICE, Node, ServiceInstance
 from raftreg.problems import Problems
+from raftreg.runtime.background import finish_in_thread, keep_running
+from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.checks import CheckKind
 from raftreg.schema.catalog.node_sync import CAUSE_HEADER
 from raftreg.schema.catalog.service_definition import ServiceDefinition

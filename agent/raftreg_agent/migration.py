@@ -24,14 +24,14 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from raftreg.background import finish_in_thread, keep_running
 from raftreg.client.api import RegistryClient
-from raftreg.clock import Clock
 from raftreg.config import AgentSettings
-from raftreg.durable import write_durably
 from raftreg.errors import ConfigurationError, InvalidRequest, RaftregError
 from raftreg.http.fastpath.unix_socket import is_served
 from raftreg.model import Status
+from raftreg.runtime.background import finish_in_thread, keep_running
+from raftreg.runtime.clock import Clock
+from raftreg.runtime.durable import write_durably
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind, check_definition
 from raftreg.schema.catalog.node_sync import check_key, service_key
 from raftreg.schema.catalog.service_definition import ServiceDefinition, service_definition

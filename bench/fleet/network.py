@@ -10,8 +10,8 @@ from urllib.parse import urlsplit
 
 from bench.fleet.wire import Wire
 from raftreg.client.tls import ClientTls
-from raftreg.clock import SystemClock
 from raftreg.remote.links import CONNECT_S, Links
+from raftreg.runtime.clock import SystemClock
 from raftreg.tls.transport import TlsChannel, TlsTransport
 
 CLOCK = SystemClock()

@@ -7,7 +7,7 @@ from pathlib import Path
 from bench.fleet.slow_clock import ONE_CORE
 from bench.secured import HTTPS_PORT, tls_files, write_certificates
 from bench.systems import Raftreg
-from raftreg.clock import new_id
+from raftreg.runtime.clock import new_id
 from raftreg_cli.demo.plan import Host, Plan
 
 

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from raftreg.clock import SystemClock
+from raftreg.runtime.clock import SystemClock
 
 #: Longer steps would let renewals arrive in bursts, which cost a server less.
 _STEP_S: Final = 0.002

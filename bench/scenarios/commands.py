@@ -23,7 +23,7 @@ from bench.measurement import RunSettings
 from bench.report import Goal, Row
 from bench.systems import Raftreg
 from bench.targets import files
-from raftreg.clock import new_id
+from raftreg.runtime.clock import new_id
 
 COMMANDS = ("lookup consul", "kv put key value", "kv get key", "services list", "status")
 _DEV = "raftreg dev until it is ready"

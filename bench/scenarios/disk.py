@@ -9,7 +9,7 @@ import time
 
 from bench.measurement import RunSettings, milliseconds
 from bench.report import Row
-from raftreg.durable import sync_data
+from raftreg.runtime.durable import sync_data
 
 RECORD_BYTES = 230  #: size of a write of 200 B in the log
 

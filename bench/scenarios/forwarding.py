@@ -28,7 +28,7 @@ from bench.scenarios.discovery import WATCHERS, fill
 from bench.scenarios.idle import one_at_a_time
 from bench.scenarios.rates import KEY_LOADS, fill_keys, session_for
 from bench.secured import ConsulWithTls, RaftregWithTls
-from raftreg.clock import new_id
+from raftreg.runtime.clock import new_id
 
 CONNECTIONS = 32
 #: Agents choose their server at random, and it may be the leader. So each turn has another agent.

@@ -16,7 +16,7 @@ from bench.failure import BenchFailure
 from bench.measurement import RunSettings
 from bench.report import Goal, Row
 from bench.secured import RaftregWithTls
-from raftreg.clock import new_id
+from raftreg.runtime.clock import new_id
 
 GOAL_MIB = 80.0
 ROUNDS = 600

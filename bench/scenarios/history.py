@@ -21,15 +21,15 @@ from bench.own_server import own_server
 from bench.report import Goal, Row
 from bench.systems import Raftreg
 from bench.targets import files
-from raftreg.clock import SystemClock
 from raftreg.core import commands
 from raftreg.core.history.origin import Actor, Origin, signed
 from raftreg.core.history.records import Part
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.raft.memory_replica import InMemoryReplica
+from raftreg.runtime.clock import SystemClock
+from raftreg.runtime.slices import Busy
 from raftreg.server.app import RegistryServer
 from raftreg.server.history.folder import BYTES_DEFAULT
-from raftreg.slices import Busy
 from raftreg_cli.demo.plan import Host, Plan
 
 LOSS_PERCENT_MAX = 5.0

@@ -32,10 +32,10 @@ from bench.soak.site import (
 )
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import client_tls
-from raftreg.clock import SystemClock, new_id
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.model import FORGET_AFTER_META
 from raftreg.remote.links import Links
+from raftreg.runtime.clock import SystemClock, new_id
 from raftreg.schema.access.joining import JOIN_PATH, JoinBody, parse_word
 from raftreg_agent.expiry.lease import RENEW_PATH
 from raftreg_agent.registration.ledger import SyncLedger

@@ -27,9 +27,9 @@ from raftreg.client.access.tokens import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
 from raftreg.client.api import RegistryClient
 from raftreg.client.options import Consistency, ParamValue, Read, segment
 from raftreg.client.tls import ClientTls, TlsOptions, client_tls
-from raftreg.clock import SystemClock
 from raftreg.config import token_in
 from raftreg.errors import Forbidden
+from raftreg.runtime.clock import SystemClock
 from raftreg_cli import imports
 from raftreg_cli.durations import Duration
 from raftreg_cli.hidden_rows import EMPTY, explained, warn_of_old_copy

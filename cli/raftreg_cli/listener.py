@@ -12,11 +12,11 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
-from raftreg import resolver
 from raftreg.client.retry import base_url, socket_path
 from raftreg.client.tls import ClientTls, TlsFailed, client_tls, tls_failure
 from raftreg.config.addresses import DNS_PORT_DEFAULT, HTTPS_PORT_DEFAULT, RAFT_PORT_DEFAULT
 from raftreg.errors import NotHttp, Unreachable
+from raftreg.runtime import resolver
 
 #: Default ports that users confuse with the HTTP port.
 _OTHER_PORTS: Final[Mapping[int, str]] = {

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO
 
-from raftreg import durable
-from raftreg.clock import new_id
+from raftreg.runtime import durable
+from raftreg.runtime.clock import new_id
 
 
 def replaceable(path: Path) -> Path:

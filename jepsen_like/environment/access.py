@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, Final
 
 from jepsen_like.mesh import layout
-from raftreg.clock import new_id
+from raftreg.runtime.clock import new_id
 
 #: Rights of every workload: to change what has a name of its own, and to see instances on any host.
 COMMON_RULES: Final = """\

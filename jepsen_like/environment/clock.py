@@ -21,8 +21,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from raftreg.clock import Clock as Time
-from raftreg.clock import SystemClock
+from raftreg.runtime.clock import Clock as Time
+from raftreg.runtime.clock import SystemClock
 
 _SOURCE: Final = Path(__file__).with_name("wallclock.c")
 _LIBRARY_NAME: Final = "wallclock.so"

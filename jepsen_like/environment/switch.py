@@ -37,7 +37,7 @@ from jepsen_like.environment.fabric import (
     SetAddresses,
     SetRules,
 )
-from raftreg.clock import SystemClock
+from raftreg.runtime.clock import SystemClock
 
 DEVICE: Final = "lan0"  #: name of the device in each host
 MTU_BYTES: Final = 9000

@@ -16,7 +16,6 @@ from typing import Any, Final
 import msgspec
 from structlog.testing import capture_logs
 
-from raftreg.clock import SystemClock
 from raftreg.raft.errors import CorruptLog, CorruptSnapshot, StorageError
 from raftreg.raft.replica import open_replica
 from raftreg.raft.settings import ReplicaSettings
@@ -24,6 +23,7 @@ from raftreg.raft.storage import segment
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.real_disk import RealDisk
 from raftreg.raft.storage.snapshots import SnapshotStore
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.machine import RegistryMachine
 
 APPLY_S_MAX: Final = 20.0

@@ -18,7 +18,7 @@ from jepsen_like.environment.api import ClockControl, Environment, Host, Need
 from jepsen_like.environment.hosts import HTTP_PORT
 from jepsen_like.nemeses import operators
 from jepsen_like.nemeses.base import Evidence, Fault
-from raftreg.clock import SystemClock
+from raftreg.runtime.clock import SystemClock
 
 _DAY_S: Final = 86_400.0
 _ASK_S: Final = 1.0

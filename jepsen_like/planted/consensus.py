@@ -16,8 +16,6 @@ from typing import Any, Final
 from pysyncobj.node import Node
 
 from jepsen_like.planted.bug import replace
-from raftreg.clock import SystemClock
-from raftreg.durable import sync_data
 from raftreg.raft import engine, proposals
 from raftreg.raft.api import Role
 from raftreg.raft.dedup import AppliedRequests
@@ -30,6 +28,8 @@ from raftreg.raft.reads.linear_reads import LinearReads
 from raftreg.raft.reads.read_index import ReadDone
 from raftreg.raft.storage import real_disk
 from raftreg.raft.storage.journal import DurableJournal, RecordKind
+from raftreg.runtime.clock import SystemClock
+from raftreg.runtime.durable import sync_data
 
 #: Number by which the index of a restarted server goes back.
 _BACK: Final = 7

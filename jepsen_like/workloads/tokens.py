@@ -24,7 +24,7 @@ from jepsen_like.client import TOKEN_HEADER, Client, NoResponse, NotSent, Respon
 from jepsen_like.history import Type
 from jepsen_like.workloads.base import Completion, Context, Invocation
 from jepsen_like.workloads.steps import Ended, Stepwise, decoded, refusal, write
-from raftreg.clock import new_id
+from raftreg.runtime.clock import new_id
 
 PREFIX: Final = "jepsen/tokens/"
 NEWEST_MAX: Final = 12  #: number of tokens that the workers use

@@ -26,7 +26,7 @@ from raftreg.client.retry import DEFAULT_HTTPS_PORT, DEFAULT_PORT, AddressPool, 
 from raftreg.client.semaphore import Semaphore
 from raftreg.client.sessions import SessionAPI
 from raftreg.client.tls import ClientTls, TlsOptions, client_tls
-from raftreg.clock import Clock, SystemClock
+from raftreg.runtime.clock import Clock, SystemClock
 
 if TYPE_CHECKING:
     import aiohttp

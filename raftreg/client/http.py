@@ -28,7 +28,7 @@ from raftreg.client.transport.pool import ConnectionPool
 from raftreg.client.transport.progress import Progress
 from raftreg.client.transport.request import SAFE_METHODS, Body, Request, failure_of
 from raftreg.errors import TooLarge
-from raftreg.tracebacks import without_frames
+from raftreg.runtime.tracebacks import without_frames
 
 if TYPE_CHECKING:
     import aiohttp

@@ -49,7 +49,6 @@ from raftreg.client.transport.progress import Progress
 from raftreg.client.transport.request import SAFE_METHODS, Body, Request, failure_of
 from raftreg.client.transport.request_ids import RequestIds
 from raftreg.client.watch import Change, Cursor
-from raftreg.clock import Clock, new_id
 from raftreg.errors import (
     DeadlineExceeded,
     Forbidden,
@@ -58,7 +57,8 @@ from raftreg.errors import (
     UnknownOutcome,
     Unreachable,
 )
-from raftreg.tracebacks import without_frames
+from raftreg.runtime.clock import Clock, new_id
+from raftreg.runtime.tracebacks import without_frames
 
 T = TypeVar("T")
 _Answer = TypeVar("_Answer", Response, Stream)

@@ -20,8 +20,8 @@ import msgspec
 
 from raftreg.config.text_files import plain_pem, read_bytes
 from raftreg.decoding import JsonDecoder
-from raftreg.durable import FILE_MODE, make_directory_durably, replacing
 from raftreg.errors import ConfigurationError
+from raftreg.runtime.durable import FILE_MODE, make_directory_durably, replacing
 
 HTTPS_CA: Final = "ca.pem"
 HTTPS_CA_KEY: Final = "ca-key.pem"

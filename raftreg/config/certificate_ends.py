@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from raftreg.caches import KIB, memo
 from raftreg.config.text_files import read_plain_pem
 from raftreg.errors import ConfigurationError
-from raftreg.late_imports import NotLoaded, late_import
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import expiry
+from raftreg.runtime.late_imports import NotLoaded, late_import
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate

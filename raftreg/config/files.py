@@ -12,8 +12,8 @@ import orjson
 from raftreg.config import hcl
 from raftreg.config.text_files import read_bytes
 from raftreg.decoding import file_text
-from raftreg.durable import exists
 from raftreg.errors import ConfigurationError
+from raftreg.runtime.durable import exists
 
 CONFIG_FILE_BYTES_MAX: Final = 1 << 20
 DEFINITION_FILES_MAX: Final = 10_000

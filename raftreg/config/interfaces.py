@@ -128,7 +128,7 @@ def own_address(versions: Sequence[int]) -> str:
 
 def resolved(hosts: Sequence[str]) -> list[str]:
     """Return the IP addresses of hosts; a name that does not resolve in time is returned itself."""
-    from raftreg.resolver import look_up_all  # noqa: PLC0415  # imports asyncio
+    from raftreg.runtime.resolver import look_up_all  # noqa: PLC0415  # imports asyncio
 
     found = {host: [host] for host in hosts}
     names = [host for host in found if not is_address(host)]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
@@ -28,7 +28,9 @@ from raftreg.config.http import HttpLimits
 from raftreg.config.interfaces import is_local_only
 from raftreg.config.node_name import short_host_name
 from raftreg.config.tls import TlsSettings
-from raftreg.quota import QUOTA_BYTES_DEFAULT
+
+#: Half of `RESTORE_BYTES_MAX`, so that the backup of a full store can be restored.
+QUOTA_BYTES_DEFAULT: Final = 512 << 20
 
 LogFormat = Annotated[Literal["text", "json"], Flag(help="Format of log lines.")]
 LogLevel = Annotated[

@@ -22,7 +22,7 @@ from typing import Any, Final
 
 from raftreg.caches import KIB, MIB, memo
 from raftreg.errors import InvalidRequest
-from raftreg.late_imports import late_import
+from raftreg.runtime.late_imports import late_import
 
 PATTERN_MEMORY_BYTES_MAX: Final = 1 << 20
 #: Usual memory of a pattern besides its program. RE2 does not tell how much its matches have added.

@@ -18,7 +18,6 @@ from raftreg.client.failures import BadAnswer
 from raftreg.client.http import Response
 from raftreg.client.options import segment
 from raftreg.client.retry import Backoff
-from raftreg.clock import Clock, SystemClock
 from raftreg.core.changes import fold
 from raftreg.core.mesh.spiffe import parse_service
 from raftreg.dataplane.agent_client import AgentClient
@@ -30,6 +29,7 @@ from raftreg.mesh.clock_offset import Validity, offset_text
 from raftreg.mesh.intention import source_of
 from raftreg.mesh.proxy_config import PeerBody
 from raftreg.mesh.route import Target
+from raftreg.runtime.clock import Clock, SystemClock
 from raftreg.schema.certificate_json import LeafJson, RootsJson
 
 ROOTS_PATH: Final = "/v1/agent/connect/ca/roots"

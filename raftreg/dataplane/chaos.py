@@ -15,7 +15,6 @@ from typing import Final
 
 import msgspec
 
-from raftreg.clock import Clock
 from raftreg.core.changes import fold
 from raftreg.core.config.entries.chaos import FaultKind
 from raftreg.core.config.entries.mesh_settings import Abort, Delay
@@ -26,6 +25,7 @@ from raftreg.dataplane.log import get_logger
 from raftreg.errors import Forbidden, NotFound, RaftregError
 from raftreg.mesh.chaos.orders import ORDERS_PATH, REFUSED_S, RETRY_S, WAIT_S, Order, OrderTable
 from raftreg.mesh.resilience.fault import FaultRule, Outage
+from raftreg.runtime.clock import Clock
 
 _OUTAGES: Final = {FaultKind.RESET: Outage.RESET, FaultKind.EXHAUST: Outage.EXHAUSTED}
 ABLE: Final = (FaultKind.DELAY, FaultKind.ERRORS, *_OUTAGES)

@@ -8,7 +8,6 @@ import ssl
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from raftreg import resolver
 from raftreg.client.transport.dead_peers import probing
 from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates, WrongPeer
 from raftreg.dataplane.outside_tls import outside_context, tls_failure
@@ -16,8 +15,9 @@ from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.mesh.outside import OutsideTls
 from raftreg.mesh.route import Target
 from raftreg.mesh.types import Cause, Instance
+from raftreg.runtime import resolver
+from raftreg.runtime.tracebacks import without_frames
 from raftreg.tls.transport import TlsChannel, TlsTransport
-from raftreg.tracebacks import without_frames
 
 HANDSHAKE_S: Final = 10.0
 #: Limits on a DNS name and on its labels (RFC 1035, section 2.3.4).

@@ -7,7 +7,6 @@ from random import Random
 
 import re2  # noqa: F401  # new intentions must apply even when file descriptors have run out
 
-from raftreg.clock import Clock
 from raftreg.core.changes import fold
 from raftreg.dataplane.long_connections import LongConnections
 from raftreg.mesh.decide import Mesh
@@ -23,7 +22,8 @@ from raftreg.mesh.proxy_config import (
 from raftreg.mesh.resilience.fault import FaultRule, Outage
 from raftreg.mesh.types import Instance
 from raftreg.mesh.upstream import MeshTable, Moment
-from raftreg.slices import at_once
+from raftreg.runtime.clock import Clock
+from raftreg.runtime.slices import at_once
 
 #: Interval at which `sweep` must be called.
 SWEEP_S = 1.0

@@ -10,7 +10,6 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from raftreg.clock import Clock, new_id
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.telemetry.telemetry import Window
@@ -20,6 +19,7 @@ from raftreg.mesh.stats.breaker_rows import BreakerRow
 from raftreg.mesh.stats.report import REPORT_PATH, ReportBuffer, Troubles, decode_plans
 from raftreg.mesh.stats.traffic import NAME_CHARS_MAX
 from raftreg.problems.installation import own_change
+from raftreg.runtime.clock import Clock, new_id
 
 REPORT_EVERY_S: Final = 2.0
 LAST_S: Final = 2.0

@@ -54,7 +54,7 @@ from raftreg.dns.question import (
     read_name,
 )
 from raftreg.model import SERVER_SERVICE, Node
-from raftreg.slices import Steps, listed
+from raftreg.runtime.slices import Steps, listed
 
 NAME_SERVERS_MAX = 3
 CNAME_CHAIN_MAX = 3

@@ -38,7 +38,7 @@ class Draft:
         usage: That of the remote rows behind the records.
         shuffles: The order of the answers is random.
         work: Work so far, in records.
-        rest: Steps that complete a long draft (`raftreg.slices`); None if it is complete.
+        rest: Steps that complete a long draft (`raftreg.runtime.slices`); None if it is complete.
     """
 
     def __init__(self, aliases: int = 0) -> None:

@@ -19,7 +19,7 @@ import dns.renderer
 import dns.rrset
 import msgspec
 
-from raftreg.slices import Steps
+from raftreg.runtime.slices import Steps
 
 
 class Fitted(msgspec.Struct, frozen=True):

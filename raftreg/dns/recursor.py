@@ -14,7 +14,6 @@ import dns.rcode
 import dns.rdatatype
 import dns.rrset
 
-from raftreg import resolver
 from raftreg.config import is_loopback, is_wildcard
 from raftreg.dns import records
 from raftreg.dns.answer import HEADER_BYTES, Transport
@@ -23,7 +22,8 @@ from raftreg.dns.lookup import as_ip
 from raftreg.dns.problems import RecursorFailures
 from raftreg.errors import ConfigurationError
 from raftreg.problems import Problem
-from raftreg.tracebacks import Ignored
+from raftreg.runtime import resolver
+from raftreg.runtime.tracebacks import Ignored
 
 PORT = 53
 _REPLY_BYTES_MAX = 65_535

@@ -18,7 +18,6 @@ from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily
 from prometheus_client.registry import Collector
 
-from raftreg.clock import Clock
 from raftreg.config import DnsSettings
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.datacenters.rows import RemoteRows
@@ -40,7 +39,8 @@ from raftreg.dns.fastpath.packets import NotReady, PacketCache
 from raftreg.dns.missed_names import NameSample
 from raftreg.dns.recursor import Recursors
 from raftreg.errors import RaftregError
-from raftreg.slices import Busy, finish
+from raftreg.runtime.clock import Clock
+from raftreg.runtime.slices import Busy, finish
 
 ROUNDS_MAX = 3  #: rounds of external lookups for one answer
 QUERY_DEADLINE_S = 5.0  #: the timeout of most resolvers

@@ -9,7 +9,6 @@ from random import Random
 
 from prometheus_client import CollectorRegistry
 
-from raftreg.clock import Clock
 from raftreg.config import DnsSettings, join_host_port
 from raftreg.config.binding import listen_on_all, listening_sockets
 from raftreg.config.descriptors import descriptor_limit
@@ -25,6 +24,7 @@ from raftreg.listening.acceptor import Acceptor
 from raftreg.listening.turns import StepQueue
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
+from raftreg.runtime.clock import Clock
 
 PORT_TRIES = 20
 _BACKLOG = 4096

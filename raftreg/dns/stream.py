@@ -10,7 +10,7 @@ import structlog
 from raftreg.dns.answer import HEADER_BYTES, Transport
 from raftreg.dns.responder import ClientQuery, Pending, Responder
 from raftreg.listening.turns import StepQueue
-from raftreg.tracebacks import Ignored, without_frames
+from raftreg.runtime.tracebacks import Ignored, without_frames
 
 QUERY_BYTES_MAX = 4_096
 

@@ -28,7 +28,7 @@ from raftreg.http.error_responses import (
 from raftreg.http.ignored_input import check_moment, warn_of_ignored
 from raftreg.http.reads.lookups import HttpLookups
 from raftreg.http.reply import Reply
-from raftreg.tracebacks import without_frames
+from raftreg.runtime.tracebacks import without_frames
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

@@ -17,8 +17,8 @@ from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 from aiohttp.helpers import rfc822_formatted_time
 
+from raftreg.runtime.slices import pause
 from raftreg.schema.json import pieces
-from raftreg.slices import pause
 
 JSON = b"application/json"
 TEXT = b"text/plain; charset=utf-8"

@@ -7,8 +7,8 @@ import datetime
 from collections.abc import Callable, Hashable
 from typing import Final, Generic, NamedTuple, TypeVar
 
-from raftreg.quota import WARNING_SHARE
-
+#: Share of a limit or quota from which it is reported.
+WARNING_SHARE: Final = 0.8
 #: Time before an expiry from which it is reported.
 NOTICE_S: Final = 30 * 86_400.0
 #: Work keeps failing after this many failures without a success, spread over this time.

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from raftreg.clock import Clock
 from raftreg.errors import NotFound, NotProposed, Rejected, TooLarge
 from raftreg.raft.api import ReplicaStatus, RequestId, Role, Server, StateMachine
 from raftreg.raft.dedup import AppliedRequests
 from raftreg.raft.entries import COMMAND_BYTES_MAX
+from raftreg.runtime.clock import Clock
 
 
 class InMemoryReplica:

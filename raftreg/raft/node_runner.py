@@ -9,10 +9,10 @@ from typing import Any
 
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.raft.errors import DiskFailure
 from raftreg.raft.node import RaftNode
 from raftreg.raft.ticks import Tick
+from raftreg.runtime.clock import Clock
 
 log = structlog.get_logger(__name__)
 

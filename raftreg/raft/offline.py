@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from random import Random
 
-from raftreg.clock import new_id
 from raftreg.raft.api import Server, StateMachine
 from raftreg.raft.cluster.membership import Configuration, encode_configuration
 from raftreg.raft.cluster.state import PIN_FILE, PinFile
@@ -27,6 +26,7 @@ from raftreg.raft.storage.disk import Disk
 from raftreg.raft.storage.journal import DurableJournal, has_entries
 from raftreg.raft.storage.real_disk import RealDisk
 from raftreg.raft.storage.snapshots import SnapshotMeta, SnapshotStore, is_snapshot_name
+from raftreg.runtime.clock import new_id
 
 
 @contextlib.contextmanager

@@ -13,7 +13,6 @@ from typing import Any
 import msgspec
 import structlog
 
-from raftreg.clock import Clock, new_id, pause
 from raftreg.config.certificate_ends import End
 from raftreg.errors import InvalidRequest, NoLeader, NotProposed, RaftregError, UnknownOutcome
 from raftreg.model import Lineage
@@ -42,6 +41,7 @@ from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.real_disk import RealDisk
 from raftreg.raft.storage.snapshots import SnapshotStore
 from raftreg.raft.ticks import Tick, tick_after
+from raftreg.runtime.clock import Clock, new_id, pause
 
 log = structlog.get_logger(__name__)
 

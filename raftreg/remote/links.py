@@ -22,19 +22,19 @@ from random import Random
 from typing import Final, cast
 from urllib.parse import urlsplit
 
-from raftreg import resolver
 from raftreg.client.failures import classify
 from raftreg.client.http import HttpTransport, keepalive_socket
 from raftreg.client.tls import ClientTls
 from raftreg.client.transport.hedge import Hedge, Late
 from raftreg.client.transport.request import Request
-from raftreg.clock import Clock
 from raftreg.core.expiry.hold import SMALL_FLEET
 from raftreg.errors import RaftregError
 from raftreg.http.link import ALIVE, ALIVE_EVERY_S, Factory, Link, upgrade_request
+from raftreg.runtime import resolver
+from raftreg.runtime.clock import Clock
+from raftreg.runtime.tracebacks import without_frames
 from raftreg.schema.servers import IDENTITY_PATH, Identity
 from raftreg.tls.transport import TlsChannel, TlsTransport
-from raftreg.tracebacks import without_frames
 
 #: Time limit for the TCP connection, and for the whole dial: a busy server queues handshakes.
 CONNECT_S: Final = 1.0

@@ -14,8 +14,8 @@ from random import Random
 from typing import Final
 
 from raftreg.client.retry import Backoff, second_url
-from raftreg.clock import Clock
 from raftreg.remote.links import Links
+from raftreg.runtime.clock import Clock
 
 #: Pause between two checks of the links. A TCP proxy does not pass on the silence of a server.
 CHECK_EVERY_S: Final = 5.0

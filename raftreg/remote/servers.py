@@ -32,14 +32,10 @@ from urllib.parse import urlsplit
 import msgspec
 import structlog
 
-from raftreg import resolver
-from raftreg.background import finish_in_thread
 from raftreg.client.api import RegistryClient
 from raftreg.client.retry import ADDRESSES_MAX, Backoff, base_url
 from raftreg.client.tls import ClientTls
-from raftreg.clock import Clock
 from raftreg.config import join_host_port
-from raftreg.durable import write_durably
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.problems import Problem
 from raftreg.remote.known_servers import LINKS_KEPT, KnownServers, Member
@@ -47,6 +43,10 @@ from raftreg.remote.links import Links, spread_s
 from raftreg.remote.own_cluster import OwnCluster
 from raftreg.remote.reserve import Reserve
 from raftreg.remote.view.catalog_view import CatalogView
+from raftreg.runtime import resolver
+from raftreg.runtime.background import finish_in_thread
+from raftreg.runtime.clock import Clock
+from raftreg.runtime.durable import write_durably
 from raftreg.schema.servers import IDENTITY_PATH, Identity, ListedServer
 
 FILE_NAME: Final = "servers.json"

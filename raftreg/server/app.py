@@ -15,8 +15,6 @@ import re2  # noqa: F401  # a server must not depend on a late import; see core.
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
-from raftreg.background import keep_running, run_logged
-from raftreg.clock import Clock, new_id
 from raftreg.config import ServerSettings
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import hash_secret
@@ -44,6 +42,8 @@ from raftreg.problems import Problems
 from raftreg.problems.thresholds import LimitUse
 from raftreg.raft.api import ReplicaAPI
 from raftreg.raft.metrics import Distribution
+from raftreg.runtime.background import keep_running, run_logged
+from raftreg.runtime.clock import Clock, new_id
 from raftreg.server.access.absent_hosts import AbsentHosts
 from raftreg.server.access.authority import AuthorityRoutes
 from raftreg.server.access.denials import AccessModes
@@ -501,7 +501,7 @@ class RegistryServer:
         await self._store.close()
 
     async def _run(self) -> None:
-        """Run the background tasks; see `raftreg.background` for their errors."""
+        """Run the background tasks; see `raftreg.runtime.background` for their errors."""
         optional = {
             "waiting reads": self.reads.run,
             "maintenance": self._upkeep.run,

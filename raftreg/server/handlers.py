@@ -9,7 +9,6 @@ from typing import Any, TypeVar
 
 from aiohttp import web
 
-from raftreg.clock import Clock
 from raftreg.config import ServerSettings
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.catalog.frozen import frozen
@@ -28,6 +27,7 @@ from raftreg.http.reads.discovery import ReadHead, read_head_bytes
 from raftreg.http.reply import Reply, value_reply
 from raftreg.http.request_options import options_of
 from raftreg.raft.api import ReplicaAPI
+from raftreg.runtime.clock import Clock
 from raftreg.server.access.reports import AccessReports
 from raftreg.server.cluster.leader_channel import LeaderChannel
 from raftreg.server.expiry.renewals import RenewalQueue

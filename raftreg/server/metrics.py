@@ -14,14 +14,14 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
-from raftreg.clock import Clock, SystemClock
-from raftreg.comparisons import ages_s
 from raftreg.config.certificate_ends import End
 from raftreg.http.access.url_tokens import UrlTokens
 from raftreg.http.reads.watch import WatchHub
 from raftreg.model import BRIDGE_TIMES, KUBERNETES_TIMES, SERF_HEALTH, SERVER_SERVICE, Status
+from raftreg.problems.comparisons import ages_s
 from raftreg.raft.api import ReplicaAPI, ReplicaStatus, Role
 from raftreg.raft.metrics import Distribution, NodeMetrics
+from raftreg.runtime.clock import Clock, SystemClock
 from raftreg.server.cluster.autopilot import health_json, settings_of
 from raftreg.server.expiry.keys import KeyExpiry
 from raftreg.server.expiry.leases import Leases

@@ -15,7 +15,6 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from raftreg.clock import Clock
 from raftreg.core.access.records import row_topic
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ALL, Topic
@@ -28,6 +27,7 @@ from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.source_age import LOST_S, LossDetector, Wait, next_look_s
 from raftreg.http.reads.watch import NEEDS_CURRENT, Indexed, WatchHub, block
 from raftreg.raft.api import ReplicaAPI
+from raftreg.runtime.clock import Clock
 from raftreg.server.machine import RegistryMachine
 
 _Found = TypeVar("_Found", bound=Indexed)

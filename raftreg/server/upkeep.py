@@ -13,8 +13,6 @@ from contextlib import suppress
 
 import structlog
 
-from raftreg.background import keep_running, logged_errors
-from raftreg.clock import Clock
 from raftreg.core import levels
 from raftreg.core.changes import ALL, Topic, fold
 from raftreg.core.commands import Command, ConfigSet, Deregister, ReapTombstones, VersionsTrim
@@ -23,6 +21,8 @@ from raftreg.core.results import Outcome, Refused
 from raftreg.errors import RaftregError
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Status
 from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.runtime.background import keep_running, logged_errors
+from raftreg.runtime.clock import Clock
 from raftreg.schema.servers import HTTP_META
 from raftreg.server.access.upkeep import AccessUpkeep
 from raftreg.server.config.bootstrap_entries import BootstrapEntries

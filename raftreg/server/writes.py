@@ -10,7 +10,6 @@ from uuid import UUID
 from aiohttp import web
 from msgspec.structs import replace
 
-from raftreg.clock import Clock
 from raftreg.core import commands, levels
 from raftreg.core.apply import DECLARATIONS
 from raftreg.core.commands import Command
@@ -25,6 +24,7 @@ from raftreg.http.params import parse_uint
 from raftreg.raft.api import ReplicaAPI, RequestId
 from raftreg.raft.dedup import owned
 from raftreg.raft.entries import BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX
+from raftreg.runtime.clock import Clock
 from raftreg.server.history.actors import actor_of
 from raftreg.server.limits.quota import Quota
 from raftreg.server.machine import RegistryMachine

@@ -39,10 +39,10 @@ from raftreg.client.threads.forks import (
 )
 from raftreg.client.threads.greenlets import is_patched, reinit, stay_in
 from raftreg.client.threads.signals import signals_blocked
-from raftreg.clock import SystemClock, pause
 from raftreg.config.addresses import is_loopback, join_host_port
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.model import Status
+from raftreg.runtime.clock import SystemClock, pause
 from raftreg.service.endpoint import DIGEST_HEADER, HealthEndpoint
 from raftreg.service.listeners import Listener, has_other_socket, listeners
 from raftreg.service.refusals import remedies

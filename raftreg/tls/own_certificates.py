@@ -12,7 +12,6 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.config import ServerSettings
 from raftreg.config.authority import (
     HTTPS_CA,
@@ -30,6 +29,7 @@ from raftreg.config.authority import (
 from raftreg.errors import ConfigurationError
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
+from raftreg.runtime.clock import Clock
 from raftreg.tls.authority import (
     Pair,
     Role,

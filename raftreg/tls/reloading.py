@@ -15,7 +15,6 @@ import structlog
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from raftreg.clock import Clock, SystemClock
 from raftreg.config.authority import current_ca
 from raftreg.config.certificate_ends import End, certificate_problems, chain_ends, trusted_ends
 from raftreg.config.certificates import client_context, server_context
@@ -23,6 +22,7 @@ from raftreg.config.processes import AgentSettings, ProcessSettings, ServerSetti
 from raftreg.config.tls import TlsSettings
 from raftreg.errors import ConfigurationError
 from raftreg.problems import Problem
+from raftreg.runtime.clock import Clock, SystemClock
 
 #: Shortest time between two looks at the files.
 CHECK_EVERY_S: Final = 5.0

@@ -16,7 +16,7 @@ import ssl
 from collections.abc import Callable, Iterable
 from typing import Any, cast
 
-from raftreg.tracebacks import without_frames
+from raftreg.runtime.tracebacks import without_frames
 
 _READ_BYTES = 16 * 1024  #: the largest record (RFC 8446, section 5.1)
 

@@ -13,9 +13,9 @@ from random import Random
 
 from click.testing import CliRunner
 
-from raftreg.clock import new_id
 from raftreg.config import ServerSettings
 from raftreg.raft.api import Role
+from raftreg.runtime.clock import new_id
 from raftreg.schema.access.joining import parse_word
 from raftreg_cli.main import cli
 from raftreg_cli.processes import run_server

@@ -14,7 +14,7 @@ import dns.message
 
 from bench.issuer import RULE
 from raftreg.client.api import RegistryClient
-from raftreg.clock import new_id
+from raftreg.runtime.clock import new_id
 from raftreg.schema.access.joining import parse_word
 from tests.cli.containers.engine import described
 from tests.cli.kubernetes.objects import SYNC, pod, service, slice_

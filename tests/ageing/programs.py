@@ -11,11 +11,11 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from bench.issuer import RULE, Issuer
-from raftreg.clock import SystemClock
 from raftreg.dataplane.client import MeshClient
 from raftreg.dataplane.sidecar.app import Sidecar
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.errors import RaftregError
+from raftreg.runtime.clock import SystemClock
 from raftreg_cli.containers.engine import Engine
 from raftreg_cli.containers.instances import Rules
 from raftreg_cli.containers.registrar import Registrar as ContainerRegistrar

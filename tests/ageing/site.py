@@ -18,7 +18,6 @@ from random import Random
 import aiohttp
 
 from raftreg.client.api import RegistryClient
-from raftreg.clock import SystemClock
 from raftreg.config import (
     AccessSettings,
     AgentSettings,
@@ -29,6 +28,7 @@ from raftreg.config.acl import AclTokens
 from raftreg.config.tls import TlsSettings
 from raftreg.raft.api import Role
 from raftreg.raft.storage import real_disk
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.history import recorder
 from raftreg.tls.own_certificates import new_authority
 from raftreg_agent.app import AgentApp

@@ -24,7 +24,6 @@ from msgspec.structs import replace
 
 from raftreg.client import RegistryClient, TlsOptions
 from raftreg.client.transport.aiohttp_connector import tcp_connector
-from raftreg.clock import SystemClock
 from raftreg.config import AgentSettings, HttpLimits, ServerSettings
 from raftreg.config.acl import AccessSettings, AclTokens
 from raftreg.config.dns import DnsSettings
@@ -39,6 +38,7 @@ from raftreg.http import link
 from raftreg.http.fastpath import https
 from raftreg.mesh.outside import Outside
 from raftreg.raft.storage import real_disk
+from raftreg.runtime.clock import SystemClock
 from raftreg_agent.process.main import run_agent
 from raftreg_cli.kubernetes.api import Kubernetes
 from raftreg_cli.kubernetes.objects import Object

@@ -10,11 +10,11 @@ from random import Random
 from typing import Any
 
 from raftreg.client.api import RegistryClient
-from raftreg.clock import SystemClock
 from raftreg.config import AgentSettings, ServerSettings
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.raft.api import Server as Member
 from raftreg.raft.memory_replica import InMemoryReplica
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.api.routes import agent_routes

@@ -16,7 +16,6 @@ from random import Random
 import msgspec
 from aiohttp import web
 
-from raftreg.clock import Clock, SystemClock
 from raftreg.config import AgentSettings
 from raftreg.core import commands
 from raftreg.core.catalog.digest import node_digest
@@ -31,6 +30,7 @@ from raftreg.http.reads.discovery import ReadHead, discovery_routes
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.watch import WatchHub
 from raftreg.listening import AppRunner
+from raftreg.runtime.clock import Clock, SystemClock
 from raftreg.schema import json
 from raftreg.schema.view_frames import frame
 from raftreg.server.machine import RegistryMachine

@@ -11,11 +11,11 @@ from typing import Any
 import aiohttp
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.config import HttpLimits
 from raftreg.core.commands import Deregister, NodeSync, SetLiveness
 from raftreg.errors import ConfigurationError
 from raftreg.model import SERF_HEALTH, SIDECAR_CHECK_PREFIX, ServiceInstance, Status
+from raftreg.runtime.clock import ManualClock
 from raftreg.schema.catalog.service_definition import ServiceDefinition, service_definition
 from raftreg_agent.registration.record_log import RecordLog
 from raftreg_agent.registration.state import Source

@@ -8,11 +8,11 @@ from typing import Any
 import aiohttp
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.config import ChaosHostSettings
 from raftreg.core.config.entries.chaos import Fault, FaultKind
 from raftreg.mesh.chaos.orders import ORDER_S_MAX, WAIT_S, Order
 from raftreg.model import Status
+from raftreg.runtime.clock import ManualClock
 from raftreg_agent.api.chaos import is_local
 from raftreg_agent.chaos import ABLE_S
 from tests.agent.registry import Registry, agent_of, registry

@@ -12,10 +12,10 @@ import pytest
 from msgspec.structs import replace
 
 from raftreg.client.api import RegistryClient
-from raftreg.clock import ManualClock
 from raftreg.core.coordinates.vivaldi import origin
 from raftreg.errors import Unreachable
 from raftreg.model import Coordinate
+from raftreg.runtime.clock import ManualClock
 from raftreg_agent.coordinates import (
     MOVED_S,
     REPORT_EVERY_S,

@@ -12,12 +12,12 @@ import pytest
 from aiohttp import web
 
 from raftreg.client import RegistryClient
-from raftreg.clock import ManualClock
 from raftreg.config import HttpLimits
 from raftreg.config.acl import AccessSettings, AclTokens
 from raftreg.core.access.records import MANAGEMENT_ID
 from raftreg.core.commands import Deregister
 from raftreg.model import Status
+from raftreg.runtime.clock import ManualClock
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import Mood, Server, running, servers, settings_for
 from tests.server.access_rig import MANAGEMENT, by, put_token, turn_on

@@ -16,8 +16,8 @@ from bench.fleet.outcome import Outcome, delay_s
 from bench.fleet.slow_clock import ONE_CORE, slow_clock, why_unavailable
 from bench.fleet.view import Feed
 from bench.scenarios.fleet import summary
-from raftreg.clock import SystemClock
 from raftreg.core.view.delta import CatalogDelta
+from raftreg.runtime.clock import SystemClock
 from raftreg.schema.view_frames import deltas_frame, frame, reset_frame
 from tests.support.tools import missing
 

@@ -15,8 +15,8 @@ from bench.holds.request import Request
 from bench.holds.runner import Outcome, Runner
 from bench.holds.store import QUICK
 from bench.scenarios.holds import summary
-from raftreg.clock import SystemClock
 from raftreg.config import AgentSettings
+from raftreg.runtime.clock import SystemClock
 from raftreg_agent.app import AgentApp
 from tests.openapi.document import application
 

@@ -8,8 +8,8 @@ import uuid
 import pytest
 from structlog.testing import capture_logs
 
-from raftreg.clock import SystemClock
 from raftreg.core.config.entries import KINDS
+from raftreg.runtime.clock import SystemClock
 from tests.cli.access.test_commands import Shell
 from tests.server.conftest import running
 

@@ -9,7 +9,7 @@ _PROGRAM = """
 import resource
 from raftreg.core.patterns import check_pattern
 from raftreg.core.mesh.spiffe import ServiceIdentity
-from raftreg.late_imports import NotLoaded
+from raftreg.runtime.late_imports import NotLoaded
 from raftreg_agent.api.host_info import host_json
 from raftreg_agent.mesh.leaf_keys import new_key
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from raftreg.clock import SystemClock
 from raftreg.config import DevSettings
+from raftreg.runtime.clock import SystemClock
 from raftreg_cli.main import cli
 from raftreg_cli.processes.run_dev import welcome
 from tests.cli.conftest import Dev, Ran, command_line

@@ -10,8 +10,8 @@ import pytest
 from click.testing import CliRunner
 
 from raftreg.client.tls import TlsFailed, TlsOptions, client_tls
-from raftreg.clock import SystemClock
 from raftreg.errors import NotHttp, Unreachable
+from raftreg.runtime.clock import SystemClock
 from raftreg_cli.listener import check_listener
 from raftreg_cli.main import cli
 from tests.cli.conftest import free_address

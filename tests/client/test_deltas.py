@@ -16,9 +16,9 @@ from hypothesis import strategies as st
 
 from raftreg.client import BadAnswer, RegistryClient
 from raftreg.client.deltas import Event, EventReader, Table, deltas
-from raftreg.clock import SystemClock
 from raftreg.errors import InvalidRequest, RaftregError
 from raftreg.listening import AppRunner
+from raftreg.runtime.clock import SystemClock
 from tests.server.conftest import running
 
 _BYTES = (

@@ -10,8 +10,8 @@ import pytest
 from yarl import URL
 
 from raftreg.client import sync
-from raftreg.clock import SystemClock
 from raftreg.errors import Gone, InvalidRequest, NoLeader
+from raftreg.runtime.clock import SystemClock
 from tests.client.rigs import client_of, drops, fails, running, says
 from tests.server import conftest as real
 

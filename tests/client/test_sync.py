@@ -14,8 +14,8 @@ import pytest
 from raftreg.client import LockLost, LockOptions, kv_op, sync
 from raftreg.client import RegistryClient as AsyncClient
 from raftreg.client.threads.blocking import BackgroundLoop
-from raftreg.clock import SystemClock
 from raftreg.errors import Conflict, InvalidRequest, Unreachable
+from raftreg.runtime.clock import SystemClock
 from tests.client.test_with_server import NODE
 from tests.server.conftest import running
 

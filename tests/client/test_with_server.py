@@ -8,8 +8,8 @@ from contextlib import aclosing
 import pytest
 
 from raftreg.client import Consistency, LockLost, LockOptions, Read, RegistryClient, kv_op
-from raftreg.clock import SystemClock
 from raftreg.model import Status
+from raftreg.runtime.clock import SystemClock
 from tests.server.conftest import running
 
 STALE = Read(consistency=Consistency.STALE)

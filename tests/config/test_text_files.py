@@ -14,12 +14,12 @@ from raftreg import config
 from raftreg.client.access.client_file import read_client_file
 from raftreg.client.access.tokens import token_source
 from raftreg.client.tls import TlsOptions
-from raftreg.clock import SystemClock
 from raftreg.config.authority import read_pem
 from raftreg.config.certificates import client_context
 from raftreg.config.tls import TlsSettings
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.raft.network.security import Security
+from raftreg.runtime.clock import SystemClock
 from raftreg.schema.access.joining import Word
 from raftreg.schema.config.files import read_entries
 from raftreg.server.access import bootstrap_reset

@@ -10,9 +10,9 @@ from typing import Any
 
 from aiohttp import web
 
-from raftreg.clock import SystemClock
 from raftreg.core.mesh.connect_ca import Authority, Root
 from raftreg.core.mesh.spiffe import ServiceIdentity
+from raftreg.runtime.clock import SystemClock
 from raftreg.schema import json
 from raftreg.server.mesh.ca_routes import roots_json
 from raftreg.server.mesh.certificates import new_root, sign_leaf

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-from raftreg.clock import ManualClock
 from raftreg.core.config.chain import compile_chain
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.dataplane.engine import MeshEngine
@@ -14,6 +13,7 @@ from raftreg.mesh.call_machine import CallMachine
 from raftreg.mesh.proxy_config import Endpoint, InboundBody, ProxyConfig, UpstreamBody
 from raftreg.mesh.steps import Done, Send, Wait
 from raftreg.mesh.types import Call, Failure, Outcome
+from raftreg.runtime.clock import ManualClock
 
 GET = Call(method="GET", path="/x", source="web")
 OK = Outcome(status=200, duration_s=0.01)

@@ -8,7 +8,6 @@ from typing import Any
 
 import msgspec
 
-from raftreg.clock import ManualClock
 from raftreg.core.config.entries.chaos import Fault, FaultKind
 from raftreg.core.config.entries.mesh_settings import Abort
 from raftreg.dataplane.chaos import FaultFollower
@@ -16,6 +15,7 @@ from raftreg.errors import Forbidden, Unreachable
 from raftreg.mesh.chaos.orders import REFUSED_S, RETRY_S, Order
 from raftreg.mesh.resilience.fault import Faults, Outage
 from raftreg.mesh.types import Call
+from raftreg.runtime.clock import ManualClock
 
 CALL = Call(method="GET", path="/", source="web")
 

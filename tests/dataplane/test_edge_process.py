@@ -9,7 +9,6 @@ from random import Random
 import msgspec
 import pytest
 
-from raftreg.clock import SystemClock
 from raftreg.dataplane import follower
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.edge.app import Edge
@@ -18,6 +17,7 @@ from raftreg.dataplane.http.edge_policy import Front
 from raftreg.errors import ConfigurationError
 from raftreg.mesh.edge import READY_PATH
 from raftreg.problems import SETTLE_S
+from raftreg.runtime.clock import SystemClock
 from raftreg_agent.mesh.problems import ProxyProblems
 from tests.envoy.environment import connected, environment
 from tests.mesh.report_stand import Proxy

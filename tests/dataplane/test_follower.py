@@ -13,7 +13,6 @@ import pytest
 
 from raftreg.client.access.tokens import TokenSource, token_source
 from raftreg.client.retry import Backoff
-from raftreg.clock import ManualClock
 from raftreg.dataplane import follower as followers
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.engine import MeshEngine
@@ -21,6 +20,7 @@ from raftreg.dataplane.follower import ASKED_MAX, ConfigFollower
 from raftreg.errors import DeadlineExceeded, NotFound
 from raftreg.mesh.proxy_config import ConfigRequest, Endpoint, ProxyConfig, Wanted
 from raftreg.mesh.steps import Send
+from raftreg.runtime.clock import ManualClock
 from tests.dataplane.agent_stand import AgentStand, agent_stand, document
 from tests.mesh.decide_rig import GET, instances
 from tests.support.waiting import until

@@ -13,7 +13,6 @@ import aiohttp
 import pytest
 from msgspec.structs import replace
 
-from raftreg.clock import SystemClock
 from raftreg.dataplane import connections
 from raftreg.dataplane.sidecar.app import Sidecar
 from raftreg.dataplane.sidecar.settings import SidecarSettings
@@ -21,6 +20,7 @@ from raftreg.mesh.proxy_config import ConfigRequest
 from raftreg.mesh.stats.report import REPORT_PATH
 from raftreg.mesh.types import Cause
 from raftreg.problems.installation import Installation
+from raftreg.runtime.clock import SystemClock
 from raftreg_agent.mesh.problems import ProxyProblems
 from raftreg_agent.mesh.roster import KnownProxy
 from tests.envoy.environment import Instance, OwnSidecar, environment

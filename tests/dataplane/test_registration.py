@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 from raftreg.client.api import RegistryClient
-from raftreg.clock import ManualClock
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.sidecar import registration as registrations
 from raftreg.dataplane.sidecar.registration import Registration
 from raftreg.dataplane.sidecar.service_registration import MARK
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.mesh.proxy_config import read_config
+from raftreg.runtime.clock import ManualClock
 from raftreg_agent.registration import requests
 from tests.agent.servers_rig import Mood, Server, running, servers, settings_for
 from tests.support.waiting import eventually, until

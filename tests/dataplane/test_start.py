@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from random import Random
 
-from raftreg.clock import SystemClock
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.sidecar import app, process
 from raftreg.dataplane.sidecar.settings import SidecarSettings
+from raftreg.runtime.clock import SystemClock
 from tests.envoy.environment import environment
 from tests.support.ports import free_port
 from tests.support.waiting import until

@@ -17,7 +17,6 @@ import pytest
 import uvloop
 from structlog.testing import capture_logs
 
-from raftreg.clock import SystemClock
 from raftreg.core.config.intentions import Intention
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.certificates import ServiceCertificates
@@ -31,6 +30,7 @@ from raftreg.dataplane.tcp.stream import Stream
 from raftreg.mesh.outside import Outside, OutsideTls
 from raftreg.mesh.proxy_config import Endpoint, InboundBody, SettingsBody
 from raftreg.mesh.resilience.fault import Outage
+from raftreg.runtime.clock import SystemClock
 from tests.dataplane.agent_stand import document
 from tests.dataplane.authority_stand import authority_stand
 from tests.http.tls_rig import Authority

@@ -11,13 +11,13 @@ import dns.message
 import dns.rcode
 import pytest
 
-from raftreg import slices
-from raftreg.clock import SystemClock
 from raftreg.config import DnsSettings
 from raftreg.dns import collect, records
 from raftreg.dns.answer import Answerer, LongAnswer, Transport
 from raftreg.dns.backends import Backends
 from raftreg.dns.responder import ClientQuery, Responder
+from raftreg.runtime import slices
+from raftreg.runtime.clock import SystemClock
 from tests.dns.catalogs import Builder, completed
 
 

@@ -15,7 +15,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg import slices
 from raftreg.config import DnsSettings
 from raftreg.dns.answer import Answerer, Transport
 from raftreg.dns.fastpath import packets
@@ -25,6 +24,7 @@ from raftreg.dns.fastpath.packets import (
 )
 from raftreg.dns.fastpath.wire import Assembler
 from raftreg.model import Status, Weights
+from raftreg.runtime import slices
 from tests.dns.catalogs import Builder, completed, sample
 from tests.dns.test_answer import WALL_S, crowd, texts, values
 

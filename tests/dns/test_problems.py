@@ -8,7 +8,6 @@ import dns.message
 import dns.name
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.config import DnsSettings
 from raftreg.core.access.visible import forbidden, visible
 from raftreg.core.catalog.table import Catalog
@@ -18,6 +17,7 @@ from raftreg.dns.datagram import UdpListener
 from raftreg.dns.missed_names import SAMPLE_MAX, MissedNames, NameSample
 from raftreg.dns.server import DnsServer
 from raftreg.model import NODE_MAINTENANCE, Check, Node, ServiceInstance, Status
+from raftreg.runtime.clock import ManualClock
 from tests.dns.catalogs import sample
 from tests.support.waiting import eventually
 

@@ -16,13 +16,13 @@ import dns.message
 import dns.rcode
 import pytest
 
-from raftreg.clock import SystemClock
 from raftreg.config import DnsSettings
 from raftreg.core.catalog.table import Catalog
 from raftreg.dns import backlog, datagram
 from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
 from raftreg.errors import ConfigurationError
+from raftreg.runtime.clock import SystemClock
 from tests.dns.catalogs import sample
 from tests.support.tools import find
 from tests.support.waiting import eventually

@@ -7,13 +7,13 @@ from random import Random
 import dns.message
 import dns.rcode
 
-from raftreg.clock import SystemClock
 from raftreg.config import DnsSettings
 from raftreg.core.access.rights import Level, Resource, Rights, Rule
 from raftreg.dns.answer import Transport
 from raftreg.dns.backends import Backends
 from raftreg.dns.responder import Responder
 from raftreg.dns.visible_view import DnsRights, VisibleView
+from raftreg.runtime.clock import SystemClock
 from tests.dns.catalogs import sample
 
 NODES = Rule(Resource.NODE, "", True, Level.READ)

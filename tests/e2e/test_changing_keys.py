@@ -12,8 +12,8 @@ from pathlib import Path
 from click.testing import CliRunner
 
 from raftreg.config.authority import RAFT_CA, RAFT_CA_KEY, write_authority
-from raftreg.durable import write_durably
 from raftreg.raft.network.credentials import Credentials
+from raftreg.runtime.durable import write_durably
 from raftreg.tls.authority import Pair
 from raftreg.tls.own_certificates import new_authority
 from raftreg_cli.main import cli

@@ -14,7 +14,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from raftreg.clock import new_id
+from raftreg.runtime.clock import new_id
 from tests.e2e.cluster import clean_environment, raftreg
 from tests.support.waiting import until
 

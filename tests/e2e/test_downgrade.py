@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from raftreg.clock import new_id
 from raftreg.core import levels
+from raftreg.runtime.clock import new_id
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member, clean_environment, raftreg
 from tests.e2e.test_released_data import contained

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftreg.clock import new_id
+from raftreg.runtime.clock import new_id
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.support.waiting import until

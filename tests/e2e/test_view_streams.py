@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from raftreg.clock import SystemClock
 from raftreg.core.commands import Register
 from raftreg.model import Node, ServiceInstance
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.view import catch_up
 from raftreg.server.view.stream import ViewStream
 from tests.e2e.api import Api

@@ -15,10 +15,10 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from raftreg.clock import SystemClock
 from raftreg.dataplane.sidecar import app as dataplane
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.listening import AppRunner
+from raftreg.runtime.clock import SystemClock
 from raftreg_agent.app import AgentApp
 from raftreg_cli.envoy.bootstrap import Identity, arguments, bootstrap
 from raftreg_cli.envoy.sidecar import written

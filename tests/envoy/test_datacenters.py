@@ -24,10 +24,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from raftreg.clock import SystemClock
 from raftreg.config.certificates import in_memory
 from raftreg.core.mesh.connect_ca import Root
 from raftreg.dataplane.client import MeshClient
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.mesh.certificates import new_root, pem_of
 from raftreg.tls.builder import certificate_builder, common_name
 from raftreg_cli.supervise import die_with_parent

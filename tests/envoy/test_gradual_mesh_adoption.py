@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
-from raftreg.clock import SystemClock
 from raftreg.dataplane.sidecar import app as dataplane
 from raftreg.dataplane.sidecar.settings import SidecarSettings
+from raftreg.runtime.clock import SystemClock
 from tests.envoy.environment import Environment, Sidecar
 from tests.envoy.test_between_sidecars import intend
 from tests.support.waiting import eventually

@@ -5,9 +5,9 @@ import socket
 import ssl
 from contextlib import suppress
 
-from raftreg.clock import ManualClock, SystemClock
 from raftreg.dataplane.client import MeshClient
 from raftreg.dataplane.tls_contexts import TlsContexts
+from raftreg.runtime.clock import ManualClock, SystemClock
 from tests.envoy.environment import SIDECARS, environment
 from tests.envoy.test_between_sidecars import answered
 from tests.support.waiting import LIMIT_S, eventually

@@ -9,11 +9,11 @@ from contextlib import asynccontextmanager
 from random import Random
 from typing import Any
 
-from raftreg.clock import ManualClock
 from raftreg.config import HttpLimits, ServerSettings
 from raftreg.http.fastpath.listener import HttpListener
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
+from raftreg.runtime.clock import ManualClock
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 

@@ -9,11 +9,11 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings
 from raftreg.config.binding import listen_on_all
 from raftreg.errors import ConfigurationError
 from raftreg.http.fastpath.listener import HttpListener
+from raftreg.runtime.clock import SystemClock
 
 
 async def listening(hosts: tuple[str, ...], port: int) -> HttpListener:

@@ -11,9 +11,9 @@ from random import Random
 from jepsen_like.mesh import layout
 from jepsen_like.mesh.guest import serving
 from jepsen_like.mesh.instance import Instance
-from raftreg.clock import SystemClock
 from raftreg.dataplane.sidecar.app import Sidecar
 from raftreg.dataplane.sidecar.settings import SidecarSettings
+from raftreg.runtime.clock import SystemClock
 
 
 @asynccontextmanager

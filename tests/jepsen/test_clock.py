@@ -13,7 +13,7 @@ from unittest import mock
 import pytest
 
 from jepsen_like.environment.clock import Clock, ClockUnavailable, available
-from raftreg.clock import SystemClock
+from raftreg.runtime.clock import SystemClock
 from tests.support.tools import unable
 
 TELL = """

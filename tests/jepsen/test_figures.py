@@ -28,12 +28,12 @@ from jepsen_like.figures.tables import markdown
 from jepsen_like.figures.workspace import MeasurementFailed, Workspace
 from jepsen_like.figures.writers import Ack, Writers
 from jepsen_like.sections import NoSection, fill_section
-from raftreg.clock import SystemClock
 from raftreg.core.commands import KVOp, KVVerb, encode
 from raftreg.raft.replica import open_replica
 from raftreg.raft.settings import ReplicaSettings
 from raftreg.raft.snapshots.compaction import CompactionLimits
 from raftreg.raft.storage.segment import MARK_BYTES
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.machine import RegistryMachine
 
 

@@ -19,12 +19,12 @@ from jepsen_like.load import Load
 from jepsen_like.mesh import layout
 from jepsen_like.recorder import Recorder
 from jepsen_like.workloads.base import Workload
-from raftreg.clock import SystemClock
 from raftreg.config import AgentSettings, ServerSettings
 from raftreg.config.acl import AccessSettings, AclTokens
 from raftreg.dns.server import DnsServer
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.app import AgentApp

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from raftreg.clock import ManualClock
 from raftreg.core.config.intentions import Intention
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.mesh.call_machine import CallMachine
@@ -17,6 +16,7 @@ from raftreg.mesh.proxy_config import Endpoint
 from raftreg.mesh.steps import Done, Refusal, Send
 from raftreg.mesh.types import Call, Failure, Outcome, Reason
 from raftreg.model import ConfigEntry
+from raftreg.runtime.clock import ManualClock
 from tests.dataplane.http.pair import resolver, route
 from tests.dataplane.http.rig import config
 from tests.dataplane.http.test_inbound import inbound

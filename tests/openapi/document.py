@@ -9,10 +9,10 @@ from typing import Any
 from aiohttp import web
 
 from raftreg.client.api import RegistryClient
-from raftreg.clock import ManualClock
 from raftreg.config import ServerSettings
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
+from raftreg.runtime.clock import ManualClock
 from raftreg.server import openapi
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine

@@ -12,10 +12,10 @@ from typing import Any
 
 import msgspec
 
-from raftreg.clock import SystemClock
 from raftreg.raft.replica import Replica, open_replica
 from raftreg.raft.settings import ReplicaSettings
 from raftreg.raft.snapshots.compaction import CompactionLimits
+from raftreg.runtime.clock import SystemClock
 from tests.raft.network.transport_rig import FAST
 from tests.support.ports import free_port
 from tests.support.waiting import eventually

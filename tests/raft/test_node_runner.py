@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 from unittest.mock import Mock
 
-from raftreg.clock import SystemClock
 from raftreg.raft.node_runner import NodeRunner
+from raftreg.runtime.clock import SystemClock
 
 
 async def test_an_error_after_a_tick_stops_the_node() -> None:

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 import trustme
 
-from raftreg.clock import SystemClock
 from raftreg.errors import (
     ConfigurationError,
     InvalidRequest,
@@ -25,6 +24,7 @@ from raftreg.raft.errors import DiskFailure
 from raftreg.raft.node import Timing
 from raftreg.raft.replica import open_replica
 from raftreg.raft.settings import ReplicaSettings
+from raftreg.runtime.clock import SystemClock
 from tests.raft.replica_rig import SMALL, STEP_S, Words, cluster_in
 from tests.support.waiting import eventually
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.core.commands import KVOp, KVVerb, encode
 from raftreg.core.results import Outcome
 from raftreg.errors import NotProposed, TooLarge
 from raftreg.raft.api import RequestId, Server
 from raftreg.raft.entries import COMMAND_BYTES_MAX
 from raftreg.raft.memory_replica import InMemoryReplica
+from raftreg.runtime.clock import ManualClock
 from raftreg.server.machine import RegistryMachine
 
 

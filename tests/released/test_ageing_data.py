@@ -4,9 +4,9 @@ import tarfile
 from datetime import UTC, datetime
 from pathlib import Path
 
-from raftreg.clock import ManualClock
 from raftreg.config.history import HistorySettings
 from raftreg.raft.offline import locked, replay
+from raftreg.runtime.clock import ManualClock
 from raftreg.server.history.recorder import Recorder
 from raftreg.server.history.table import Where
 from raftreg.server.machine import RegistryMachine

@@ -11,13 +11,13 @@ import pytest
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import client_tls
-from raftreg.clock import SystemClock
 from raftreg.config import HttpLimits
 from raftreg.errors import RaftregError, Unreachable
 from raftreg.http.link import PATH as LINK_PATH
 from raftreg.model import Status
 from raftreg.remote import links as module
 from raftreg.remote.links import DialPacer, Links, connect_tcp, spread_s
+from raftreg.runtime.clock import SystemClock
 from raftreg.schema.servers import IDENTITY_PATH
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running

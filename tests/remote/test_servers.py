@@ -15,12 +15,12 @@ from aiohttp.test_utils import TestServer
 from raftreg.client.api import RegistryClient
 from raftreg.client.retry import Backoff
 from raftreg.client.tls import TlsOptions, client_tls
-from raftreg.clock import SystemClock
 from raftreg.core.catalog.table import Catalog
 from raftreg.model import Status
 from raftreg.remote import servers
 from raftreg.remote.links import Links
 from raftreg.remote.servers import FILE_NAME, ServerFinder
+from raftreg.runtime.clock import SystemClock
 from raftreg.schema.servers import HTTP_META, IDENTITY_PATH, ListedServer
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running

@@ -13,10 +13,10 @@ from typing import Any
 import aiohttp
 import pytest
 
-from raftreg.clock import Clock, ManualClock, SystemClock
 from raftreg.config import HttpLimits, ServerSettings
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
+from raftreg.runtime.clock import Clock, ManualClock, SystemClock
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from tests.support.waiting import eventually

@@ -11,10 +11,10 @@ from typing import Any
 
 import aiohttp
 
-from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.machine import RegistryMachine
 from raftreg_cli.processes.server_process import ServerParts, run_server_process
 from tests.support.ports import free_port

@@ -9,14 +9,14 @@ import threading
 import aiohttp
 import pytest
 
-from raftreg import background
-from raftreg.background import finish_in_thread
-from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings
 from raftreg.config.processes import ExternalCheckSettings
 from raftreg.core import commands
 from raftreg.core.commands import KVOp, KVVerb, Register
 from raftreg.model import Node
+from raftreg.runtime import background
+from raftreg.runtime.background import finish_in_thread
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.checks import external
 from tests.agent.registry import agent_of, registry

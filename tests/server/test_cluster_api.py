@@ -17,11 +17,11 @@ import aiohttp
 import msgspec
 import pytest
 
-from raftreg.clock import SystemClock
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.view.delta import decode_deltas
 from raftreg.errors import NoLeader, UnknownOutcome
 from raftreg.raft.api import PeerStatus, ReplicaStatus, Role, Server
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.cluster.autopilot import health_json
 from tests.server.conftest import Running, running
 from tests.support.waiting import eventually

@@ -7,11 +7,11 @@ import json
 
 import pytest
 
-from raftreg import slices
 from raftreg.core.apply import apply
 from raftreg.core.commands import ConfigSet, Deregister, KVOp, KVVerb, Register
 from raftreg.http import reply
 from raftreg.model import Check, ConfigEntry, Node, ServiceInstance, Status
+from raftreg.runtime import slices
 from raftreg.server.kv import json as kv_rows
 from tests.server.access_rig import MANAGEMENT, by, token, turn_on
 

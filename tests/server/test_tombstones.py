@@ -2,11 +2,11 @@
 
 from unittest.mock import AsyncMock, Mock
 
-from raftreg.clock import ManualClock, new_id
 from raftreg.core import commands
 from raftreg.core.commands import KVOp, KVVerb
 from raftreg.raft.api import Role, Server
 from raftreg.raft.memory_replica import InMemoryReplica
+from raftreg.runtime.clock import ManualClock, new_id
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.upkeep import Upkeep
 

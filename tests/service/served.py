@@ -15,7 +15,7 @@ import sys
 from pathlib import Path
 
 from raftreg.client.sync import RegistryClient
-from raftreg.clock import pause
+from raftreg.runtime.clock import pause
 from raftreg.service import register
 
 registry = RegistryClient(timeout_s=40)

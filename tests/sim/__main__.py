@@ -15,7 +15,7 @@ from itertools import islice
 from multiprocessing import get_context
 
 from jepsen_like.workloads import SIMULATED
-from raftreg.clock import SystemClock
+from raftreg.runtime.clock import SystemClock
 from tests.sim.chunks import AnyOutcome, prepare, run_any, run_chunk
 from tests.sim.schedule import Outcome
 from tests.sim.scheduler import Violation

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from raftreg.clock import SystemClock, pause
+from raftreg.runtime.clock import SystemClock, pause
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

@@ -12,7 +12,7 @@ import asyncio
 
 import pytest
 
-from raftreg.clock import ManualClock, SystemClock, pause
+from raftreg.runtime.clock import ManualClock, SystemClock, pause
 
 #: Each iteration of the loop takes this long, so that timers also fire while it is never idle.
 _ITERATION_S = 0.00005

@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator, Iterator
 import aiohttp
 import pytest
 
-from raftreg.clock import SystemClock
 from raftreg.mesh.stats import breaker_table
+from raftreg.runtime.clock import SystemClock
 from tests.cli.conftest import dev
 from tests.server.conftest import Running, running
 from tests.ui.browser import Browser, chromium

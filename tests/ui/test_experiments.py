@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.config import ChaosHostSettings
+from raftreg.runtime.clock import ManualClock
 from tests.server.chaos.test_chaos import Stage
 from tests.server.chaos.test_target_selection import called
 from tests.server.conftest import running

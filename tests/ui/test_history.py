@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftreg.clock import SystemClock
+from raftreg.runtime.clock import SystemClock
 from tests.server.access_rig import token, turn_on
 from tests.server.conftest import Running, running
 from tests.ui.browser import ENTER, Browser

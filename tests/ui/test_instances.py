@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import aiohttp
 
-from raftreg.clock import ManualClock
 from raftreg.mesh.stats.history import STEP_S
+from raftreg.runtime.clock import ManualClock
 from tests.cli.conftest import Dev
 from tests.mesh.report_stand import BAD, OK
 from tests.server.conftest import Running, running

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from raftreg.clock import ManualClock
+from raftreg.runtime.clock import ManualClock
 from tests.mesh.rollout.leg_rows import new, old
 from tests.server.conftest import running
 from tests.server.rollout.test_rollouts import START, Service

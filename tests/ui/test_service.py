@@ -8,10 +8,10 @@ from urllib.parse import quote
 import pytest
 from msgspec.structs import replace
 
-from raftreg.clock import SystemClock
 from raftreg.errors import NotProposed
 from raftreg.mesh.resilience.breaker import State
 from raftreg.mesh.stats.instance_calls import InstanceRow
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.mesh.call_records import CallRecords
 from tests.mesh.report_stand import BAD, OK, Proxy, breaker
 from tests.server.access_rig import MANAGEMENT, turn_on

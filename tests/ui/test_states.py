@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftreg.clock import SystemClock
+from raftreg.runtime.clock import SystemClock
 from tests.server.access_rig import turn_on
 from tests.server.conftest import Running, running
 from tests.ui.browser import Browser

@@ -16,13 +16,13 @@ from typing import Final
 import msgspec
 import structlog
 
-from raftreg.background import finish_in_thread
 from raftreg.config.acl import AccessSettings, TokenName
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import hash_secret
 from raftreg.core.access.rights import Level, Resource, Rights, Rule
-from raftreg.durable import exists, write_durably
 from raftreg.errors import ConfigurationError, InvalidRequest, Rejected
+from raftreg.runtime.background import finish_in_thread
+from raftreg.runtime.durable import exists, write_durably
 
 FILE_NAME: Final = "tokens.json"
 POLL_S: Final = 5.0

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypedDict
 
-from raftreg.late_imports import late_import
+from raftreg.runtime.late_imports import late_import
 
 _CPU_FILE = Path("/proc/cpuinfo")
 _CPU_FILE_BYTES_MAX = 1 << 20

@@ -9,7 +9,6 @@ from typing import Any
 
 from aiohttp import web
 
-from raftreg import slices
 from raftreg.core.access.rights import Resource
 from raftreg.core.catalog.table import Catalog
 from raftreg.errors import Rejected
@@ -18,6 +17,7 @@ from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.operation import Flag, Param, route
 from raftreg.http.request_options import query_of
 from raftreg.model import SERVER_SERVICE
+from raftreg.runtime import slices
 from raftreg.schema.coordinate_json import coord_json
 from raftreg.version import CONSUL_API_VERSION, build
 from raftreg_agent.access.permissions import READ_AGENT

@@ -12,7 +12,7 @@ from raftreg.core.config.entry_table import ConfigTable
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC
 from raftreg.http.error_responses import method_not_allowed
 from raftreg.http.operation import routes_of, undocumented
-from raftreg.late_imports import late_import
+from raftreg.runtime.late_imports import late_import
 from raftreg_agent.api.administration import Administration
 from raftreg_agent.api.chaos import ChaosRoutes
 from raftreg_agent.api.common import Handler

@@ -8,7 +8,6 @@ from typing import Any
 
 from aiohttp import web
 
-from raftreg.clock import Clock
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.datacenters.directory import directory_of
 from raftreg.errors import DeadlineExceeded, NoLeader
@@ -24,6 +23,7 @@ from raftreg.http.reads.source_age import LOST_S
 from raftreg.http.reads.watch import WatchHub
 from raftreg.http.request_options import query_of
 from raftreg.remote.view.catalog_view import CatalogView
+from raftreg.runtime.clock import Clock
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

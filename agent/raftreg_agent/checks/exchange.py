@@ -16,7 +16,7 @@ from collections.abc import Callable
 import msgspec
 from yarl import URL
 
-from raftreg import resolver
+from raftreg.runtime import resolver
 from raftreg_agent.checks.runners import hang_up
 
 HEAD_BYTES_MAX = 1 << 18

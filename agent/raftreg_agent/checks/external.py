@@ -24,8 +24,6 @@ from typing import Any, Protocol
 import msgspec
 import structlog
 
-from raftreg.background import keep_running, run_logged
-from raftreg.clock import Clock
 from raftreg.config import ExternalCheckSettings
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ALL, Topic
@@ -35,6 +33,8 @@ from raftreg.core.view.delta import CatalogDelta
 from raftreg.digests import blake2b
 from raftreg.errors import RaftregError, StoreFull
 from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.runtime.background import keep_running, run_logged
+from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg.schema.catalog.external_checks import (
     HOST_CHECK,

@@ -17,12 +17,12 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
-from raftreg import resolver
 from raftreg.errors import ConfigurationError, InvalidRequest
-from raftreg.extras import install_command
-from raftreg.late_imports import NotLoaded, late_import
 from raftreg.listening import stop_accepting
 from raftreg.model import Status
+from raftreg.runtime import resolver
+from raftreg.runtime.extras import install_command
+from raftreg.runtime.late_imports import NotLoaded, late_import
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import clipped, critical, hang_up, reason, timeout_s

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 
-from raftreg import resolver
 from raftreg.errors import ConfigurationError
 from raftreg.model import Status
+from raftreg.runtime import resolver
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import critical, hang_up, reason, timeout_s

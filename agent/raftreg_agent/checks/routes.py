@@ -17,6 +17,7 @@ from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of
 from raftreg.model import Status
 from raftreg.problems import installation
+from raftreg.runtime.slices import finish, listed
 from raftreg.schema.catalog import json as catalog_json
 from raftreg.schema.catalog.checks import CheckBody, CheckUpdateBody, check_definition
 from raftreg.schema.catalog.json import CheckJson
@@ -24,7 +25,6 @@ from raftreg.schema.catalog.registration_warnings import check_warnings
 from raftreg.schema.fields import Duration, Fields
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import CHECK
-from raftreg.slices import finish, listed
 from raftreg_agent.access.permissions import (
     cause_of,
     require_check_change,

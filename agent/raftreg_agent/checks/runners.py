@@ -10,8 +10,8 @@ import ssl
 from typing import Protocol
 
 from raftreg.model import Status
+from raftreg.runtime.tracebacks import without_frames
 from raftreg.schema.catalog.checks import CheckDefinition
-from raftreg.tracebacks import without_frames
 from raftreg_agent.checks.machine import CheckResult
 
 TIMEOUT_DEFAULT_S = 10.0

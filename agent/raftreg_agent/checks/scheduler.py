@@ -10,12 +10,12 @@ from random import Random
 
 import structlog
 
-from raftreg.background import logged_errors
-from raftreg.clock import Clock
 from raftreg.config.descriptors import descriptor_limit
 from raftreg.model import Status
+from raftreg.runtime.background import logged_errors
+from raftreg.runtime.clock import Clock
+from raftreg.runtime.tracebacks import forget_cancellation
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind, with_host
-from raftreg.tracebacks import forget_cancellation
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import Runner, critical, reason
 from raftreg_agent.checks.schedule import Schedule

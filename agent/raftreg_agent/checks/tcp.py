@@ -7,10 +7,10 @@ import errno
 from collections.abc import Coroutine
 from typing import Any
 
-from raftreg import resolver
 from raftreg.config import split_host_port
 from raftreg.errors import ConfigurationError
 from raftreg.model import Status
+from raftreg.runtime import resolver
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import critical, hang_up, reason, timeout_s

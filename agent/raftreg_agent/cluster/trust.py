@@ -14,8 +14,8 @@ from raftreg.config import AgentSettings
 from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, current_ca, store_ca
 from raftreg.config.text_files import read_plain_pem
 from raftreg.errors import ConfigurationError, RaftregError
-from raftreg.late_imports import NotLoaded, late_import
 from raftreg.problems import Problems
+from raftreg.runtime.late_imports import NotLoaded, late_import
 from raftreg.schema.access.authority import HISTORY_PATH
 from raftreg.tls.fingerprints import der_certificates, fingerprints
 from raftreg.tls.reloading import certificate_files

@@ -16,8 +16,6 @@ from typing import Any, Final
 
 import structlog
 
-from raftreg import slices
-from raftreg.background import keep_running
 from raftreg.client.retry import Backoff
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
@@ -26,6 +24,8 @@ from raftreg.core.datacenters.rows import CallTerms, Kind, RemoteRows
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import NotProposed, RaftregError
 from raftreg.model import ConfigEntry
+from raftreg.runtime import slices
+from raftreg.runtime.background import keep_running
 from raftreg.schema.remote_rows import (
     NAME_CHARS_MAX,
     QUERY_NAMES_MAX,

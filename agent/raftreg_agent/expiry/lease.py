@@ -23,11 +23,11 @@ import structlog
 from raftreg.client import REQUEST_ID_HEADER
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import BadAnswer, transient
-from raftreg.clock import Clock, new_id
 from raftreg.core.expiry.clones import Clones
 from raftreg.core.expiry.lease import RESTART_DIGEST
 from raftreg.errors import RaftregError
 from raftreg.mesh.chaos.orders import RENEW_S_MAX
+from raftreg.runtime.clock import Clock, new_id
 from raftreg_agent.chaos import HostChaos
 from raftreg_agent.expiry.outage import Outage
 from raftreg_agent.registration.ledger import HostRegistrations, SyncLedger

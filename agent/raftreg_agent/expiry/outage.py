@@ -6,7 +6,7 @@ from typing import Any
 
 import structlog
 
-from raftreg.clock import Clock
+from raftreg.runtime.clock import Clock
 
 
 class Outage:

@@ -15,7 +15,7 @@ from raftreg.http.overload.signs import OverloadSigns
 from raftreg.listening.turns import StepQueue
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
-from raftreg.slices import SLICE_S
+from raftreg.runtime.slices import SLICE_S
 
 #: Longer than at a server: the client has no other agent to ask.
 WAIT_S: Final = 5.0

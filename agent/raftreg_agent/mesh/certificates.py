@@ -23,7 +23,6 @@ from raftreg.client.failures import BadAnswer
 from raftreg.client.http import TOKEN_HEADER
 from raftreg.client.options import Params
 from raftreg.client.retry import Backoff
-from raftreg.clock import Clock
 from raftreg.config.certificate_ends import last_end_s
 from raftreg.core.access.records import ANONYMOUS_SECRET
 from raftreg.core.changes import Topic
@@ -33,6 +32,7 @@ from raftreg.http.reads.watch import WatchHub
 from raftreg.mesh.clock_offset import BACKDATED_S
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
+from raftreg.runtime.clock import Clock
 from raftreg.schema.certificate_json import LeafJson, RootsJson
 from raftreg.wording import listed
 from raftreg_agent.mesh.leaf_keys import new_key, validity_s

@@ -59,7 +59,7 @@ from raftreg.mesh.reach.upstreams import (
 from raftreg.mesh.route import compile_routes
 from raftreg.mesh.settings_reader import service_settings, with_upstream_config
 from raftreg.model import Node, ServiceInstance
-from raftreg.slices import Steps
+from raftreg.runtime.slices import Steps
 from raftreg_agent.datacenters.remote_names import RemoteRows
 from raftreg_agent.mesh.inbound import inbound_of
 from raftreg_agent.mesh.outside import outside_of

@@ -17,7 +17,6 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from raftreg import slices
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.catalog.frozen import frozen
 from raftreg.core.catalog.table import Catalog
@@ -30,8 +29,9 @@ from raftreg.http.reads.watch import WatchHub
 from raftreg.mesh.proxy_config import ERROR_CHARS_MAX, ConfigRequest, ProxyConfig
 from raftreg.mesh.reach.endpoints import CoverageJson, coverage
 from raftreg.model import Node, ServiceInstance
+from raftreg.runtime import slices
+from raftreg.runtime.slices import finish
 from raftreg.schema.catalog.proxies import CONNECT_PROXY
-from raftreg.slices import finish
 from raftreg_agent.datacenters.remote_names import RemoteRows
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.compile import Compiled, Compiler, ProxyContext

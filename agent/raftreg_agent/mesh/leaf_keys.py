@@ -7,7 +7,7 @@ The first key loads cryptography, which takes 9 MiB. A host without sidecars nev
 from __future__ import annotations
 
 from raftreg.core.mesh.spiffe import ServiceIdentity
-from raftreg.late_imports import late_import
+from raftreg.runtime.late_imports import late_import
 
 
 def new_key(identity: ServiceIdentity) -> tuple[str, str]:

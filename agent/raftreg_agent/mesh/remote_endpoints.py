@@ -17,8 +17,8 @@ from raftreg.mesh.proxy_config import Endpoint, Health
 from raftreg.mesh.reach.endpoints import Endpoints, Instances, remote_ip, remote_rows
 from raftreg.mesh.types import REMOTE_KEY
 from raftreg.model import Node, ServiceInstance
+from raftreg.runtime.slices import Steps
 from raftreg.schema.fields import WEIGHT_MAX
-from raftreg.slices import Steps
 
 #: Healthy endpoints of a target; there may be as many failing ones.
 ENDPOINTS_MAX: Final = 256

@@ -18,7 +18,6 @@ import structlog
 
 from raftreg.caches import KIB, Cache
 from raftreg.client.api import RegistryClient
-from raftreg.clock import Clock, new_id
 from raftreg.errors import RaftregError
 from raftreg.mesh.resilience.retry_planner import Plan
 from raftreg.mesh.stats.breaker_rows import AGENT_ROWS_MAX, BreakerRow
@@ -32,6 +31,7 @@ from raftreg.mesh.stats.report import (
 )
 from raftreg.mesh.stats.report_pace import LEGS_S_MAX, PAUSE_MAX_S, REPORT_EVERY_S, ROUTINE_PER_S
 from raftreg.mesh.stats.traffic import KEYS_MAX
+from raftreg.runtime.clock import Clock, new_id
 from raftreg_agent.mesh.problems import ProxyProblems
 
 PATH: Final = "/v1/internal/mesh/report"

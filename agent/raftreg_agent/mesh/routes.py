@@ -11,7 +11,6 @@ import msgspec
 from aiohttp import web
 from prometheus_client import CONTENT_TYPE_LATEST
 
-from raftreg import slices
 from raftreg.core.access.rights import EVERYTHING, Level, Resource, Rights
 from raftreg.core.changes import fold
 from raftreg.errors import InvalidRequest, TooLarge
@@ -33,6 +32,7 @@ from raftreg.mesh.stats.report import (
     checked,
     decode_unchecked,
 )
+from raftreg.runtime import slices
 from raftreg.schema.fields import Duration, name_of
 from raftreg_agent.access.permissions import READ_AGENT
 from raftreg_agent.api.common import json_response

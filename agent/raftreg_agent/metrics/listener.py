@@ -21,8 +21,8 @@ from raftreg.config.binding import listen_on_all
 from raftreg.core.catalog.table import Catalog
 from raftreg.http.guard import Guard
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE
-from raftreg.slices import finish
-from raftreg.tracebacks import Ignored
+from raftreg.runtime.slices import finish
+from raftreg.runtime.tracebacks import Ignored
 from raftreg_agent.metrics.instances import instances_page
 from raftreg_agent.registration.own_rows import METRICS_PORT_META
 

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any
 
-from raftreg.background import run_logged
 from raftreg.errors import NotProposed
+from raftreg.runtime.background import run_logged
 
 
 class BackgroundTasks:

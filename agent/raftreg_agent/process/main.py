@@ -10,14 +10,14 @@ from typing import cast
 
 import structlog
 
-from raftreg.background import keep_running
 from raftreg.caches import BY_CATALOG, BY_CLIENTS
-from raftreg.clock import Clock, SystemClock
 from raftreg.config import AgentSettings
 from raftreg.core.view.packed_catalog import PackedCatalog
-from raftreg.durable import for_this_process
 from raftreg.errors import ConfigurationError
-from raftreg.slices import job_time_factor
+from raftreg.runtime.background import keep_running
+from raftreg.runtime.clock import Clock, SystemClock
+from raftreg.runtime.durable import for_this_process
+from raftreg.runtime.slices import job_time_factor
 from raftreg_agent.app import AgentApp
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.process.ending import RESTART_SIGNAL, Ending, ending_of

@@ -19,7 +19,7 @@ from typing import Final
 
 import structlog
 
-from raftreg import stderr
+from raftreg.runtime import stderr
 
 #: Time for the last log line: nobody may be reading standard error.
 _LOG_S: Final = 1.0

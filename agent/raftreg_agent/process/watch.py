@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from raftreg.background import logged_errors
 from raftreg.config import AgentSettings
 from raftreg.config.processes import ProcessSettings
 from raftreg.config.tls import TlsSettings
 from raftreg.problems import LOOK_EVERY_S, Problem
 from raftreg.problems.installation import installation_problems, own_change
+from raftreg.runtime.background import logged_errors
 from raftreg.tls.reloading import certificate_files
 from raftreg_agent.process.limits import ProcessLimits, count_open_files
 from raftreg_agent.process.own_address import OwnAddress

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from raftreg.clock import Clock
+from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.checks import CheckDefinition
 
 PROBE_GRACE_S: Final = 60.0

@@ -22,13 +22,13 @@ from raftreg.client import records
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import transient
 from raftreg.client.http import Response
-from raftreg.clock import Clock
 from raftreg.core.changes import fold
 from raftreg.core.expiry.clones import Clones
 from raftreg.core.expiry.lease import restart_lease_s
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.model import SERF_HEALTH, Check, Node, Status
 from raftreg.problems import Problem
+from raftreg.runtime.clock import Clock
 
 _DEADLINE_S: Final = 5.0
 COPY_REMEDY: Final = (

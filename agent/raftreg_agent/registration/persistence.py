@@ -9,9 +9,9 @@ from pathlib import Path
 
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.model import Check, Status
 from raftreg.problems import Problem
+from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg.schema.catalog.node_sync import check_key, service_key
 from raftreg.schema.catalog.service_definition import ServiceDefinition

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftreg.durable import exists, sync_data, write_durably
+from raftreg.runtime.durable import exists, sync_data, write_durably
 
 RECORD_BYTES_MAX = 4 << 20
 #: A file with fewer obsolete bytes is not rewritten.

@@ -19,10 +19,10 @@ import structlog
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import lacks_permission, transient
 from raftreg.client.retry import Backoff
-from raftreg.clock import Clock
 from raftreg.core.limits.sizes import without_tags
 from raftreg.errors import Forbidden, RaftregError
 from raftreg.model import SERF_HEALTH, Check, Node, ServiceInstance
+from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.node_sync import FAILURE, NodeSyncReply, NodeSyncRequest, RefusedRow
 from raftreg_agent.expiry.outage import Outage
 from raftreg_agent.registration.ledger import SYNC_BYTES_MAX, Batch, HostRegistrations, SyncLedger

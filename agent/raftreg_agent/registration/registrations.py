@@ -13,11 +13,11 @@ from pathlib import Path
 import structlog
 
 from raftreg.client.liveness.program_check import owner_of_proxy
-from raftreg.clock import Clock
 from raftreg.config import AgentSettings
 from raftreg.dns.labels import NameWarnings
 from raftreg.errors import ConfigurationError, InvalidRequest, Rejected, TooLarge
 from raftreg.model import ServiceInstance, Status
+from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg.schema.catalog.proxies import SIDECAR_PORT_MAX, SIDECAR_PORT_MIN, sidecar_id
 from raftreg.schema.catalog.service_definition import ServiceDefinition, with_port

@@ -7,10 +7,10 @@ from difflib import get_close_matches
 from itertools import islice
 from typing import Any
 
-from raftreg.clock import Clock
 from raftreg.core.results import quoted
 from raftreg.errors import NotFound, NotProposed, Rejected
 from raftreg.model import SIDECAR_CHECK_PREFIX, Status
+from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg.schema.catalog.node_sync import RowCause, check_key, service_key
 from raftreg.schema.catalog.service_definition import ServiceDefinition

@@ -23,6 +23,7 @@ from raftreg.http.reply import Reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import ServiceInstance
+from raftreg.runtime.slices import finish, listed
 from raftreg.schema import json
 from raftreg.schema.catalog import json as catalog_json
 from raftreg.schema.catalog.json import AgentServiceHashJson, AgentServiceJson
@@ -35,7 +36,6 @@ from raftreg.schema.catalog.service_definition import (
 from raftreg.schema.fields import Duration, Fields
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import SERVICE
-from raftreg.slices import finish, listed
 from raftreg_agent.access.permissions import (
     WRITE_NODE,
     cause_of,

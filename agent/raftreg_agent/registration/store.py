@@ -33,9 +33,10 @@ from typing import TypeVar
 import msgspec
 import structlog
 
-from raftreg.clock import new_id
 from raftreg.config.node_name import WHOLE_NAME
-from raftreg.durable import (
+from raftreg.errors import ConfigurationError
+from raftreg.runtime.clock import new_id
+from raftreg.runtime.durable import (
     FILE_MODE,
     exists,
     make_directory_durably,
@@ -43,7 +44,6 @@ from raftreg.durable import (
     sync_file,
     write_durably,
 )
-from raftreg.errors import ConfigurationError
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.registration.last_results import LastResult

@@ -11,9 +11,9 @@ from typing import Final
 
 import click
 
-from raftreg import stderr
 from raftreg.errors import Conflict, NotFound, RaftregError
 from raftreg.model import SERF_HEALTH, Status
+from raftreg.runtime import stderr
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.supervise import child
 

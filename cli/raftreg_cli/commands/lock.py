@@ -16,8 +16,8 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.failures import LockLost
 from raftreg.client.lock import LOCK_FLAGS, BaseLock, LockOptions
 from raftreg.client.semaphore import HOLDERS_MAX, remove_unused
-from raftreg.clock import new_id
 from raftreg.errors import RaftregError
+from raftreg.runtime.clock import new_id
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.supervise import child, lock_guard

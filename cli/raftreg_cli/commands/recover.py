@@ -12,11 +12,11 @@ import click
 
 from raftreg import config
 from raftreg.client.access.client_file import DIRECTORY, DIRECTORY_VARIABLE
-from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.raft import offline
 from raftreg.raft.errors import DirectoryInUse
+from raftreg.runtime.clock import SystemClock
 from raftreg.tls.own_certificates import OwnCertificates
 from raftreg.wording import counted
 from raftreg_cli.call import with_output

@@ -12,8 +12,8 @@ import click
 
 from raftreg.config.files import decoded, decoded_file, definition_files
 from raftreg.config.loader import require_own_directory
-from raftreg.durable import make_directory_durably, write_durably
 from raftreg.errors import ConfigurationError
+from raftreg.runtime.durable import make_directory_durably, write_durably
 from raftreg_cli.consul_image.line import (
     FLAGS,
     HOME_VARIABLE,

@@ -14,11 +14,11 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 import structlog
 
-from raftreg.background import in_own_task
 from raftreg.client.access.tokens import TokenSource
 from raftreg.client.agent import AgentAPI
-from raftreg.clock import Clock
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError, Rejected, TooLarge
+from raftreg.runtime.background import in_own_task
+from raftreg.runtime.clock import Clock
 from raftreg_cli.containers.container import Container, is_stop_signal
 from raftreg_cli.containers.engine import ENGINE_ERRORS, LIVE_STATES, Engine, Info, explain
 from raftreg_cli.containers.instances import Rules, instances_of, network_mistakes

@@ -11,9 +11,9 @@ from typing import Any, Final
 
 import msgspec
 
-from raftreg.clock import Clock
 from raftreg.dataplane.client import MeshClient
 from raftreg.errors import RaftregError
+from raftreg.runtime.clock import Clock
 from raftreg_cli.demo.plan import AGREEMENT, ENTRIES, WEB, Host, Plan, edge_entry
 from raftreg_cli.demo.probe import Probe
 

@@ -11,7 +11,7 @@ from random import SystemRandom
 
 import click
 
-from raftreg.clock import SystemClock
+from raftreg.runtime.clock import SystemClock
 from raftreg_cli.call import with_output
 from raftreg_cli.demo import hints
 from raftreg_cli.demo import plan as plans

@@ -19,10 +19,10 @@ import msgspec
 from raftreg.client.api import RegistryClient
 from raftreg.client.options import Consistency, Read
 from raftreg.client.records import HealthEntry
-from raftreg.clock import Clock
 from raftreg.errors import RaftregError
 from raftreg.mesh.edge import EDGE
 from raftreg.model import Check
+from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.proxies import SIDECAR_SUFFIX
 from raftreg_cli.demo.cluster import DemoFailure
 from raftreg_cli.demo.plan import Host, Plan

@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final
 
-from raftreg import resolver
 from raftreg.client import records
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import Response
 from raftreg.client.options import segment
 from raftreg.config import join_host_port
 from raftreg.errors import RaftregError
+from raftreg.runtime import resolver
 from raftreg.schema.datacenters import DATACENTERS_PATH, DatacenterJson, DatacentersJson
 from raftreg_cli.call import Call
 from raftreg_cli.doctor.facts import RemoteService, Unknown

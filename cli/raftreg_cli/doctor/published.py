@@ -9,12 +9,12 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from raftreg import resolver
 from raftreg.client.api import RegistryClient
 from raftreg.config import join_host_port
 from raftreg.config.addresses import is_address
 from raftreg.errors import RaftregError
 from raftreg.model import SERVER_SERVICE
+from raftreg.runtime import resolver
 from raftreg_cli.doctor.remote import ANSWER_S
 
 _CONNECT_S: Final = 1.0

@@ -6,7 +6,7 @@ import importlib
 import shutil
 
 from raftreg.errors import ConfigurationError
-from raftreg.extras import install_command
+from raftreg.runtime.extras import install_command
 
 HINT = (
     "no Envoy found: install it (https://www.envoyproxy.io/docs/envoy/latest/start/install), "

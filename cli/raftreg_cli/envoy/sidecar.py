@@ -19,7 +19,6 @@ from raftreg.client.access.defaults import Target
 from raftreg.client.access.tokens import TokenFile
 from raftreg.client.retry import base_url, socket_path
 from raftreg.client.tls import TlsOptions
-from raftreg.clock import SystemClock
 from raftreg.config import is_loopback, join_host_port
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.agent_token import check_token
@@ -33,6 +32,7 @@ from raftreg.dataplane.sockets import bound, bound_from, reserve, system_error
 from raftreg.dataplane.tcp.proxy import REST_S
 from raftreg.errors import ConfigurationError, Forbidden, RaftregError
 from raftreg.mesh.stats.report import Troubles
+from raftreg.runtime.clock import SystemClock
 from raftreg_agent.mesh.xds.resources.messages import INBOUND
 from raftreg_cli.envoy.agent_tls import agent_tls
 from raftreg_cli.envoy.bootstrap import FLUSH_S, Address, Identity, arguments, bootstrap

@@ -22,8 +22,8 @@ import structlog
 
 from raftreg.client.access.tokens import TokenSource
 from raftreg.client.http import TOKEN_HEADER
-from raftreg.durable import replacing
 from raftreg.errors import ConfigurationError
+from raftreg.runtime.durable import replacing
 from raftreg_agent.mesh.xds.resources.messages import FILTERS, typed
 
 #: Interval at which the token is compared with Envoy's.

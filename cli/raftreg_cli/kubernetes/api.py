@@ -18,7 +18,7 @@ from aiohttp.http import HttpProcessingError
 
 from raftreg.config import token_in
 from raftreg.errors import RaftregError
-from raftreg.tracebacks import without_frames
+from raftreg.runtime.tracebacks import without_frames
 from raftreg_cli.kubernetes.objects import Key, Metadata, Object
 
 SERVICES: Final = "/api/v1{}/services"

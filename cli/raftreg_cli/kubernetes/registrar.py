@@ -14,9 +14,9 @@ from typing import Any, Final
 
 import structlog
 
-from raftreg.background import in_own_task
 from raftreg.client.retry import Backoff
 from raftreg.errors import RaftregError
+from raftreg.runtime.background import in_own_task
 from raftreg_cli.kubernetes.api import NODES, SERVICES, SLICES, Kubernetes, path_of
 from raftreg_cli.kubernetes.exporter import Exporter
 from raftreg_cli.kubernetes.importer import Importer

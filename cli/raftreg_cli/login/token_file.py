@@ -16,8 +16,8 @@ import click
 from raftreg.client.acl import Row
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import IssuerDown
-from raftreg.durable import replacing
 from raftreg.errors import ConfigurationError, Forbidden, RaftregError
+from raftreg.runtime.durable import replacing
 from raftreg.wording import duration_text
 from raftreg_cli.login.jwt_source import JwtSource
 from raftreg_cli.output import printable

@@ -14,10 +14,10 @@ from raftreg.client.http import Response
 from raftreg.client.options import Consistency, Read, key_path
 from raftreg.client.records import kv_entries
 from raftreg.client.watch import Change
-from raftreg.clock import new_id
 from raftreg.core.migration.shared_keys import KeyCopies, SharedKeys
 from raftreg.errors import Conflict, Forbidden
 from raftreg.model import KVEntry
+from raftreg.runtime.clock import new_id
 from raftreg_cli.migration.permissions import denied
 
 PATH: Final = "/v1/internal/shared-keys"

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Set
 from contextlib import suppress
 from typing import Final
 
-from raftreg import resolver
+from raftreg.runtime import resolver
 from raftreg_cli.migration.held import Endpoint
 
 _CONNECT_S_MAX: Final = 1.0

@@ -10,7 +10,6 @@ from copy import copy
 from random import Random
 from typing import Final
 
-from raftreg.clock import Clock
 from raftreg.config import ServerSettings
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ALL, Topic
@@ -25,6 +24,7 @@ from raftreg.http.reads.watch import WatchHub
 from raftreg.mesh.outside import is_listed_instance
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.raft.api import ReplicaAPI
+from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.checks import CheckKind
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine

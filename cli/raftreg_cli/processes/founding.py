@@ -6,7 +6,6 @@ import os
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from raftreg.clock import SystemClock, new_id
 from raftreg.config import ServerSettings, join_host_port
 from raftreg.core.snapshots import decoding, encoding
 from raftreg.core.snapshots.recovery import make_drill, make_successor
@@ -14,6 +13,7 @@ from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.raft import offline
 from raftreg.raft.api import Server
+from raftreg.runtime.clock import SystemClock, new_id
 from raftreg.server.snapshots import archive
 from raftreg_cli.output import printable
 

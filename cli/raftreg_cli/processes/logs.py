@@ -12,8 +12,8 @@ import click
 import structlog
 from structlog.typing import EventDict, Processor
 
-from raftreg import stderr
 from raftreg.http.access.redaction import HIDDEN, is_secret, without_secrets
+from raftreg.runtime import stderr
 
 _LEVELS = {
     "debug": logging.DEBUG,

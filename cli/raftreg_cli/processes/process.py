@@ -42,7 +42,7 @@ def run(main: Coroutine[Any, Any, _T], *, stays: bool = False, stop_s: float | N
         gc.set_threshold(*_GC_THRESHOLDS)
     runner = asyncio.Runner(loop_factory=_loop_factory())
     if stays:
-        from raftreg.slices import sweep_caches  # noqa: PLC0415  # heavy; not for commands
+        from raftreg.runtime.slices import sweep_caches  # noqa: PLC0415  # heavy; not for commands
 
         imports.finish()
         runner.get_loop().create_task(sweep_caches())  # the runner cancels it

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import structlog
 
-from raftreg.clock import SystemClock
 from raftreg.config import RAFT_PORT_DEFAULT, ServerSettings
 from raftreg.config.authority import ROTATION, read_authority, store_authority, write_authority
 from raftreg.core.snapshots.lineage import lineage_of
@@ -16,6 +15,7 @@ from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, Conflict
 from raftreg.raft.network.peers import Address
 from raftreg.raft.network.probe import find_servers
+from raftreg.runtime.clock import SystemClock
 from raftreg.tls.own_certificates import OwnCertificates
 from raftreg_cli.processes.founding import (
     directory_taken,

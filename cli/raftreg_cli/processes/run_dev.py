@@ -10,11 +10,11 @@ import click
 import structlog
 
 from raftreg.client.access.client_file import read_client_file, user_directory
-from raftreg.clock import SystemClock, new_id
 from raftreg.config import HTTP_PORT_DEFAULT, DevSettings, ServerSettings, join_host_port
 from raftreg.config.processes import local_host
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
+from raftreg.runtime.clock import SystemClock, new_id
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.process.reloading import SettingsReloader
 from raftreg_cli.processes.server_process import ServerParts, run_server_process

@@ -6,12 +6,12 @@ from random import SystemRandom
 
 import structlog
 
-from raftreg.clock import SystemClock
 from raftreg.config.descriptors import raise_descriptor_limit
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.agent_token import check_token
 from raftreg.dataplane.edge.app import Edge
 from raftreg.dataplane.edge.settings import EdgeSettings
+from raftreg.runtime.clock import SystemClock
 from raftreg.schema.fields import name_of
 from raftreg_agent.process.notify import READY, sd_notify
 from raftreg_cli.processes import logs, process

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final
 import click
 import structlog
 
-from raftreg.clock import SystemClock
 from raftreg.config.descriptors import raise_descriptor_limit
 from raftreg.dataplane.sidecar.settings import SidecarSettings
+from raftreg.runtime.clock import SystemClock
 from raftreg_agent.process.notify import READY, RELOADING, STOPPING, sd_notify
 from raftreg_cli.processes import logs, process
 from raftreg_cli.processes.hosts_option import echo_hosts, hosts_option

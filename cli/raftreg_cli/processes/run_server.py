@@ -8,15 +8,15 @@ from random import SystemRandom
 
 import structlog
 
-from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings, is_loopback
 from raftreg.config.certificate_ends import certificate_problems
 from raftreg.config.processes import ProcessSettings
 from raftreg.core.snapshots.lineage import lineage_of
-from raftreg.durable import for_this_process
 from raftreg.problems import Problem
 from raftreg.raft.network.problems import refused_peers
 from raftreg.raft.replica import open_replica
+from raftreg.runtime.clock import SystemClock
+from raftreg.runtime.durable import for_this_process
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.metrics import RaftCertificateCollector
 from raftreg.tls.own_certificates import OwnCertificates

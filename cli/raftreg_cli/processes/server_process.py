@@ -17,9 +17,7 @@ import structlog
 from prometheus_client.registry import Collector
 
 import raftreg_agent.mesh.xds.routes  # noqa: F401  # a late import would block Raft
-from raftreg.background import keep_running, watch_crashes
 from raftreg.client.api import RegistryClient
-from raftreg.clock import Clock, new_id
 from raftreg.config import ServerSettings, join_host_port
 from raftreg.config.processes import ProcessSettings
 from raftreg.core.catalog.table import Catalog
@@ -31,6 +29,8 @@ from raftreg.http.metrics.metrics_page import MetricsPage
 from raftreg.problems import Problem
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.remote.forwarding.other_datacenters import DatacenterClient
+from raftreg.runtime.background import keep_running, watch_crashes
+from raftreg.runtime.clock import Clock, new_id
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.access.decisions import DnsIdentity

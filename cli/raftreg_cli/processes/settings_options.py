@@ -25,8 +25,9 @@ from typing import (
 import click
 import msgspec
 
-from raftreg import config, stderr
+from raftreg import config
 from raftreg.config import Flag
+from raftreg.runtime import stderr
 from raftreg_cli.durations import Duration
 from raftreg_cli.output import printable
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from raftreg.clock import SystemClock, new_id
 from raftreg.config import ServerSettings
 from raftreg.core.snapshots.recovery import make_successor
 from raftreg.core.state import State
@@ -12,6 +11,7 @@ from raftreg.raft import offline
 from raftreg.raft.cluster.clones import COPIED_FILE
 from raftreg.raft.cluster.superseded import SUPERSEDED_FILE, read_successor
 from raftreg.raft.storage.disk import Disk
+from raftreg.runtime.clock import SystemClock, new_id
 from raftreg.server.machine import RegistryMachine
 from raftreg_cli.processes.founding import as_member
 

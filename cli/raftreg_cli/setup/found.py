@@ -8,7 +8,6 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from raftreg.clock import SystemClock, new_id
 from raftreg.config import ServerSettings, join_host_port
 from raftreg.config.addresses import RAFT_PORT_DEFAULT
 from raftreg.config.interfaces import own_address
@@ -24,6 +23,7 @@ from raftreg.core.results import Refused
 from raftreg.core.state import State
 from raftreg.errors import Conflict, Rejected
 from raftreg.model import SERVER_SERVICE
+from raftreg.runtime.clock import SystemClock, new_id
 from raftreg.schema.access.joining import InviteBody, Welcome, Word
 from raftreg.server.access.invitations import check_can_admit, new_invitation, new_word
 from raftreg.tls.own_certificates import OwnCertificates, new_authority

@@ -16,10 +16,10 @@ import click
 from raftreg.client.access.client_file import TOKENS
 from raftreg.client.api import RegistryClient
 from raftreg.client.options import segment
-from raftreg.clock import new_id
 from raftreg.config import token_in
-from raftreg.durable import replacing
 from raftreg.errors import ConfigurationError, NotFound
+from raftreg.runtime.clock import new_id
+from raftreg.runtime.durable import replacing
 from raftreg.schema.access.joining import (
     HOSTS_PATH,
     SERVICE_PATTERN,

@@ -7,9 +7,9 @@ from typing import Any, Final
 import click
 
 from raftreg.client.options import segment
-from raftreg.clock import SystemClock
 from raftreg.core.access import invitations
 from raftreg.core.access.records import hash_secret
+from raftreg.runtime.clock import SystemClock
 from raftreg.schema.access.joining import (
     INVITATIONS_PATH,
     PREFIX,

@@ -12,10 +12,10 @@ import msgspec
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import ClientTls, TlsFailed, TlsOptions
-from raftreg.clock import SystemClock
 from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, HTTPS_CA, read_pem
 from raftreg.config.certificates import client_context, in_memory
 from raftreg.errors import Forbidden, RaftregError, Unreachable
+from raftreg.runtime.clock import SystemClock
 from raftreg.schema.access.joining import CA_PATH, JOIN_PATH, JoinBody, Welcome, Word
 from raftreg.tls.fingerprints import is_known, replaces, with_sha256
 from raftreg_cli.output import printable

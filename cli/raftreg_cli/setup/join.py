@@ -12,11 +12,9 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 import structlog
 
 from raftreg.client.access.remedies import UNKNOWN_TOKEN
-from raftreg.clock import new_id
 from raftreg.config import AgentSettings
 from raftreg.config.authority import HTTPS_CA, current_ca
 from raftreg.decoding import file_text
-from raftreg.durable import exists, make_directory_durably
 from raftreg.errors import (
     ConfigurationError,
     Conflict,
@@ -26,6 +24,8 @@ from raftreg.errors import (
     RaftregError,
     Unreachable,
 )
+from raftreg.runtime.clock import new_id
+from raftreg.runtime.durable import exists, make_directory_durably
 from raftreg.schema.access.joining import WORD_CHARS_MAX, Welcome, Word, parse_word
 from raftreg_cli.processes import process
 from raftreg_cli.setup import copies

@@ -23,8 +23,8 @@ from raftreg.client.access.client_file import (
 )
 from raftreg.config.authority import AUTHORITY_FILES, HTTPS_CA
 from raftreg.decoding import file_text
-from raftreg.durable import exists, make_directory_durably, replacing
 from raftreg.errors import ConfigurationError, Conflict
+from raftreg.runtime.durable import exists, make_directory_durably, replacing
 
 #: Start of each text file that these commands write. They replace no file without it.
 MARK: Final = "# Written by raftreg."

@@ -13,13 +13,13 @@ from typing import Final, NamedTuple
 from raftreg.client.api import RegistryClient
 from raftreg.client.options import Consistency, Read, segment
 from raftreg.client.retry import ADDRESSES_MAX
-from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings, join_host_port, split_host_port
 from raftreg.config.processes import ProcessSettings
-from raftreg.durable import exists, for_this_process, make_directory_durably, sync_directory
 from raftreg.errors import ConfigurationError, Conflict, Forbidden, RaftregError
 from raftreg.model import SERVER_SERVICE
 from raftreg.remote.servers import saved_urls
+from raftreg.runtime.clock import SystemClock
+from raftreg.runtime.durable import exists, for_this_process, make_directory_durably, sync_directory
 from raftreg.schema.access.joining import HOSTS_PATH, INVITATIONS_PATH, InvitationJson
 from raftreg.schema.servers import HTTPS_META
 from raftreg.wording import counted

@@ -9,13 +9,13 @@ from raftreg.client.access import client_file
 from raftreg.client.access.remedies import UNKNOWN_TOKEN
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import TlsOptions
-from raftreg.clock import new_id
 from raftreg.config import token_in
 from raftreg.config.authority import HTTPS_CA
 from raftreg.core.access.invitations import invitation_id
 from raftreg.core.access.records import hash_secret
-from raftreg.durable import exists
 from raftreg.errors import Conflict, RaftregError
+from raftreg.runtime.clock import new_id
+from raftreg.runtime.durable import exists
 from raftreg.schema.access.joining import JOIN_PATH, Welcome, Word
 from raftreg_cli.setup import texts
 from raftreg_cli.setup.invited import Inviter

@@ -12,8 +12,8 @@ import msgspec
 
 from raftreg.client.options import Read
 from raftreg.client.records import RestoreReport
-from raftreg.clock import SystemClock
 from raftreg.errors import Forbidden, NotFound
+from raftreg.runtime.clock import SystemClock
 from raftreg.schema.snapshots import CLUSTER_PATH, ClusterJson
 from raftreg.wording import counted
 from raftreg_cli.call import Call, reads, with_client, with_output

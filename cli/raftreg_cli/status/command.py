@@ -16,11 +16,11 @@ from raftreg.client.access.remedies import with_sudo
 from raftreg.client.history.records import HistoryStatus
 from raftreg.client.http import Response
 from raftreg.client.options import flag
-from raftreg.comparisons import ages_s
 from raftreg.config.addresses import is_loopback
 from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.errors import NoLeader, RaftregError
 from raftreg.model import CLUSTER_META, KUBERNETES_TIMES, OUTSIDE_NODE_PREFIX, SERF_HEALTH
+from raftreg.problems.comparisons import ages_s
 from raftreg.problems.json import ProblemListJson
 from raftreg.server.catalog.problems import FailingCheck, short_output
 from raftreg.server.cluster.members import Member, members_of

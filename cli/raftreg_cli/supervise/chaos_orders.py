@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.core.config.entries.chaos import FaultKind
 from raftreg.errors import Forbidden, NotFound, RaftregError
-from raftreg.late_imports import NotLoaded, late_import
 from raftreg.mesh.chaos.orders import REFUSED_S, RETRY_S, WAIT_S, Order, OrderTable
+from raftreg.runtime.clock import Clock
+from raftreg.runtime.late_imports import NotLoaded, late_import
 from raftreg_cli.supervise.child import Child
 from raftreg_cli.supervise.restarts import is_restarted
 

@@ -14,10 +14,10 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.failures import transient
 from raftreg.client.liveness import program_check
 from raftreg.client.options import segment
-from raftreg.clock import new_id
 from raftreg.errors import NotFound, RaftregError, Rejected
 from raftreg.model import Status
 from raftreg.problems import installation
+from raftreg.runtime.clock import new_id
 
 #: Longest wait for the agent before the program is started or signalled.
 WAIT_S: Final = 2.0

@@ -19,7 +19,7 @@ from typing import Final
 
 import psutil
 
-from raftreg.clock import SystemClock
+from raftreg.runtime.clock import SystemClock
 
 _POLL_S: Final = 0.05
 #: Longest wait after SIGKILL, which does not end a process of another user or on a hung disk.

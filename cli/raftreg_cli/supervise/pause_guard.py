@@ -22,7 +22,7 @@ from typing import Final, NoReturn
 
 import psutil
 
-from raftreg.clock import SystemClock
+from raftreg.runtime.clock import SystemClock
 
 #: Longest pause without a new line.
 PAUSE_S_MAX: Final = 10.0

@@ -9,10 +9,10 @@ from typing import Any, Final, Protocol
 
 import structlog
 
-from raftreg import resolver
 from raftreg.client.http import Response
 from raftreg.client.options import Params, segment
 from raftreg.errors import RaftregError
+from raftreg.runtime import resolver
 from raftreg.schema.catalog.proxies import sidecar_id
 from raftreg_agent.process.listening_ports import has_udp_port, listening_ports
 from raftreg_agent.process.notify import READY, sd_notify

@@ -10,7 +10,7 @@ from random import SystemRandom
 import click
 
 from raftreg.errors import ConfigurationError
-from raftreg.extras import install_command
+from raftreg.runtime.extras import install_command
 from raftreg_cli.call import Call, in_datacenter, with_patient_client
 from raftreg_cli.processes import logs, process
 from raftreg_cli.template import spec as specs

@@ -16,7 +16,7 @@ import stat
 import tempfile
 from pathlib import Path
 
-from raftreg.durable import sync_directory, sync_file
+from raftreg.runtime.durable import sync_directory, sync_file
 from raftreg_cli.replacement import replaceable
 
 

@@ -18,8 +18,8 @@ import structlog
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.retry import Backoff
-from raftreg.clock import Clock
 from raftreg.errors import ConfigurationError, RaftregError
+from raftreg.runtime.clock import Clock
 from raftreg_cli.supervise.invoke import invoke
 from raftreg_cli.template import files
 from raftreg_cli.template.engine import Complete, Failed, Template, Waiting

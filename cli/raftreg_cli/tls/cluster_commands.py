@@ -11,8 +11,8 @@ import click
 from raftreg.client.access.client_file import read_client_file
 from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, HTTPS_CA, RAFT_CA
 from raftreg.config.text_files import read_plain_pem
-from raftreg.durable import replacing
 from raftreg.errors import ConfigurationError
+from raftreg.runtime.durable import replacing
 from raftreg.schema.access.authority import HISTORY_PATH, Authority
 from raftreg.tls.fingerprints import fingerprints
 from raftreg.tls.rotation import rotation_of

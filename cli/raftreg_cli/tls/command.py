@@ -12,9 +12,9 @@ from typing import Final
 
 import click
 
-from raftreg.clock import SystemClock
 from raftreg.config.text_files import read_plain_pem
 from raftreg.errors import ConfigurationError
+from raftreg.runtime.clock import SystemClock
 from raftreg.tls.authority import Pair, Role, Validity, make_authority, make_certificate
 from raftreg_cli.call import with_output
 from raftreg_cli.lazy import LazyGroup

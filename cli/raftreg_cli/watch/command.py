@@ -9,7 +9,7 @@ from typing import Any
 import click
 import msgspec
 
-from raftreg import stderr
+from raftreg.runtime import stderr
 from raftreg_cli.call import Call, in_datacenter, with_patient_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.hidden_rows import warn_of_old_copy

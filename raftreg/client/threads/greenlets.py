@@ -17,7 +17,7 @@ from importlib import import_module
 from typing import Any
 
 from raftreg.client.threads.forks import call_in_uwsgi_workers, forks, is_uwsgi_master
-from raftreg.clock import pause
+from raftreg.runtime.clock import pause
 
 #: The running loop, its current task, and the hooks of async generators.
 _State = tuple[Any, Any, tuple[Any, Any]]

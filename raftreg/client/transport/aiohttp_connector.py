@@ -1,4 +1,4 @@
-"""A connector for aiohttp that looks names up by `raftreg.resolver`."""
+"""A connector for aiohttp that looks names up by `raftreg.runtime.resolver`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from raftreg.resolver import look_up
+from raftreg.runtime.resolver import look_up
 
 
 class _Resolver(AbstractResolver):

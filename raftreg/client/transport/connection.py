@@ -11,7 +11,7 @@ from typing import Final, Protocol, cast
 import h11
 from multidict import CIMultiDict, CIMultiDictProxy
 
-from raftreg.tracebacks import Ignored
+from raftreg.runtime.tracebacks import Ignored
 
 HEAD_BYTES_MAX: Final = 64 * 1024
 #: Reading pauses when this much has arrived unread. It also limits a decompressed piece.

@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, cast
 from urllib.parse import urlsplit
 
-from raftreg import resolver
 from raftreg.client.retry import socket_path
 from raftreg.client.tls import ClientTls
 from raftreg.client.transport.connection import Connection
+from raftreg.runtime import resolver
 
 #: Returns a connected socket, for a server in this process.
 Dial = Callable[[], Awaitable[socket.socket]]

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Generic, Self, TypeVar
 
-from raftreg.tracebacks import without_frames
+from raftreg.runtime.tracebacks import without_frames
 
 T = TypeVar("T")
 

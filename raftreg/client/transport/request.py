@@ -19,7 +19,7 @@ from raftreg.client.tls import ClientTls, tls_failure
 from raftreg.client.transport.connection import MalformedHead
 from raftreg.client.transport.progress import Progress
 from raftreg.errors import ConnectionLost, InvalidRequest, RaftregError, Unreachable
-from raftreg.tracebacks import without_frames
+from raftreg.runtime.tracebacks import without_frames
 
 SAFE_METHODS = frozenset({"GET", "HEAD"})
 Body = bytes | AsyncIterable[bytes] | None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftreg.client.threads.forks import forks
-from raftreg.clock import new_id
+from raftreg.runtime.clock import new_id
 
 
 class RequestIds:

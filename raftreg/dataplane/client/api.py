@@ -24,7 +24,6 @@ from aiohttp import ClientWebSocketResponse
 from yarl import URL
 
 from raftreg.client.access.defaults import find_target
-from raftreg.clock import Clock, SystemClock
 from raftreg.dataplane.client import context
 from raftreg.dataplane.client.body import Body, Upload
 from raftreg.dataplane.client.call import ClientCall, reporter
@@ -42,7 +41,8 @@ from raftreg.dataplane.telemetry.telemetry import Telemetry
 from raftreg.dataplane.telemetry.trace_context import parse
 from raftreg.mesh.proxy_config import ProxyConfig
 from raftreg.mesh.upstream import Moment
-from raftreg.slices import sweep_caches
+from raftreg.runtime.clock import Clock, SystemClock
+from raftreg.runtime.slices import sweep_caches
 
 BODY_BYTES_MAX: Final = 64 * 1024 * 1024
 

@@ -11,7 +11,6 @@ from typing import Final, Self
 import aiohttp
 from multidict import CIMultiDict, CIMultiDictProxy
 
-from raftreg.clock import Clock
 from raftreg.core.config.entries.mesh_settings import Bandwidth
 from raftreg.dataplane.client.context import inherited
 from raftreg.dataplane.client.failures import MeshRefused, Unanswered
@@ -21,6 +20,7 @@ from raftreg.dataplane.observe import Exchange, Observer
 from raftreg.errors import ConnectionLost, DeadlineExceeded, RaftregError
 from raftreg.mesh.resilience.last_good import Answer as CachedResponse
 from raftreg.mesh.steps import Done, Refusal, Send, Substitute, Wait
+from raftreg.runtime.clock import Clock
 
 #: Headers on the encoding of a body; a cached body is stored decoded.
 _ENCODING_HEADERS: Final = frozenset({"content-encoding", "content-length", "transfer-encoding"})

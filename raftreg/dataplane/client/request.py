@@ -33,7 +33,7 @@ from raftreg.mesh.outside import Outside, stays_inside
 from raftreg.mesh.resilience.retry_on import NOT_BEGUN
 from raftreg.mesh.steps import Send
 from raftreg.mesh.types import Call, Cause, Failure, Instance, Outcome
-from raftreg.tracebacks import without_frames
+from raftreg.runtime.tracebacks import without_frames
 
 #: DNS domains of the registry, which are allowed after a service name.
 DOMAINS: Final = (".service.consul", ".connect.consul", ".virtual.consul")

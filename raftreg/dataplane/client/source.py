@@ -7,7 +7,6 @@ from random import Random
 from typing import Final
 
 from raftreg.client.access.defaults import Target
-from raftreg.clock import Clock, new_id
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.client.failures import NoConfiguration
@@ -17,6 +16,7 @@ from raftreg.dataplane.reporter import Reporter
 from raftreg.dataplane.telemetry.telemetry import Telemetry
 from raftreg.errors import DeadlineExceeded, NotFound
 from raftreg.mesh.proxy_config import ConfigRequest, ProxyConfig
+from raftreg.runtime.clock import Clock, new_id
 
 #: The client always speaks HTTP, whatever protocol the service's settings name.
 _PROTOCOL: Final = "http"

@@ -20,13 +20,13 @@ from typing import Any, Self, TypeVar, Unpack, overload
 from yarl import URL
 
 from raftreg.client.threads.blocking import BackgroundLoop
-from raftreg.clock import SystemClock
 from raftreg.dataplane.client import api, context, response
 from raftreg.dataplane.client.api import Options
 from raftreg.dataplane.client.local import local_config
 from raftreg.dataplane.client.threaded import ThreadedClient, async_body
 from raftreg.dataplane.observe import Observer
 from raftreg.mesh.proxy_config import ProxyConfig
+from raftreg.runtime.clock import SystemClock
 
 __all__ = ["MeshClient", "Response"]
 T = TypeVar("T")

@@ -15,7 +15,6 @@ from random import Random
 from typing import Final
 
 from raftreg.client.liveness.program_check import STOPPING
-from raftreg.clock import Clock
 from raftreg.config.addresses import is_loopback, is_wildcard
 from raftreg.core.config.common_rules import WILDCARD
 from raftreg.dataplane.connections import SocketHandler, protocol_handler
@@ -33,6 +32,7 @@ from raftreg.mesh.edge import CLASH_REMEDY, EDGE, EdgeListener
 from raftreg.mesh.proxy_config import ProxyConfig
 from raftreg.mesh.stats.report import Troubles
 from raftreg.model import Status
+from raftreg.runtime.clock import Clock
 
 #: Time in which the last accepted connections send their requests. Until then they look idle.
 ARRIVAL_S: Final = 0.25

@@ -16,7 +16,7 @@ import msgspec
 from raftreg.dataplane.listener import Listener
 from raftreg.dataplane.log import get_logger
 from raftreg.http.connection_kind import ConnectionKind, connection_kind
-from raftreg.tracebacks import Ignored, without_frames
+from raftreg.runtime.tracebacks import Ignored, without_frames
 
 #: Time limit for open requests when the port closes.
 SHUTDOWN_S: Final = 1.0

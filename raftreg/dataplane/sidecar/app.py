@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from random import Random
 from typing import Any, Final
 
-from raftreg.clock import Clock
 from raftreg.dataplane.connections import SocketHandler, protocol_handler
 from raftreg.dataplane.listener import Listener
 from raftreg.dataplane.log import get_logger
@@ -23,6 +22,7 @@ from raftreg.dataplane.sidecar.settings import (
 )
 from raftreg.mesh.chaos.orders import ORDERS_PATH
 from raftreg.mesh.stats.report import Troubles
+from raftreg.runtime.clock import Clock
 
 #: Time for which calls are still accepted after other sidecars were told to stop calling.
 NOTICE_S: Final = 1.0

@@ -10,8 +10,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, TypeVar
 
-from raftreg.background import in_own_task
 from raftreg.dataplane.log import get_logger
+from raftreg.runtime.background import in_own_task
 
 RESTART_S: Final = 1.0
 

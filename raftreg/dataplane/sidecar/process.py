@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from random import Random
 from typing import Any, Final
 
-from raftreg.clock import Clock, new_id
 from raftreg.config import join_host_port
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.certificates import ServiceCertificates
@@ -41,6 +40,7 @@ from raftreg.mesh.stats.report import Troubles
 from raftreg.mesh.steps import Refusal
 from raftreg.mesh.target import TargetState
 from raftreg.mesh.types import Reason
+from raftreg.runtime.clock import Clock, new_id
 
 #: Time for which the start waits for the first configuration and certificate.
 START_S: Final = 5.0

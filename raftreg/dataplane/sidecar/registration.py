@@ -24,7 +24,6 @@ from typing import Any, Final
 from raftreg.client.failures import transient
 from raftreg.client.liveness.program_check import STOPPING
 from raftreg.client.options import Params, segment
-from raftreg.clock import new_id
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.agent_token import log_refused_token
 from raftreg.dataplane.log import get_logger
@@ -43,6 +42,7 @@ from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.dataplane.sockets import bound
 from raftreg.errors import ACL_NOT_FOUND, ConfigurationError, NotFound, RaftregError, Unreachable
 from raftreg.mesh.stats.report import TROUBLE_CHARS_MAX
+from raftreg.runtime.clock import new_id
 from raftreg.schema.catalog.proxies import ASIDE, CONNECT_PROXY, sidecar_id
 
 #: Interval at which the check is renewed and the registration is verified.

@@ -11,11 +11,11 @@ import contextlib
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from raftreg import resolver
 from raftreg.config import join_host_port
 from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.sockets import system_error
 from raftreg.mesh.types import Failure
+from raftreg.runtime import resolver
 
 INTERVAL_S: Final = 0.5
 CONNECT_S: Final = 1.0

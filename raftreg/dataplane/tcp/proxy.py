@@ -13,7 +13,6 @@ from typing import Final
 
 import msgspec
 
-from raftreg.clock import Clock
 from raftreg.config import join_host_port
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.connections import SocketHandler, cause_of, connect, protocol_handler
@@ -32,6 +31,7 @@ from raftreg.mesh.proxy_config import caller_datacenters
 from raftreg.mesh.resilience.fault import Outage
 from raftreg.mesh.steps import Done, Refusal, Send, Substitute, Wait
 from raftreg.mesh.types import Call, Failure, Outcome, Reason
+from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.proxies import HTTP2
 
 #: After this time without bytes, a response counts as complete: TCP shows no end of a response.

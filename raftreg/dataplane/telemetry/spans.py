@@ -15,8 +15,8 @@ from raftreg.config.url_secrets import shown_url
 from raftreg.dataplane.observe import Exchange
 from raftreg.dataplane.telemetry.trace_context import TraceParent, parse
 from raftreg.errors import ConfigurationError
-from raftreg.extras import install_command
 from raftreg.http.access.redaction import without_credentials
+from raftreg.runtime.extras import install_command
 from raftreg.version import build
 
 if TYPE_CHECKING:

@@ -38,7 +38,7 @@ from raftreg.dns.fastpath.wire import (
     authority,
     wire_name,
 )
-from raftreg.slices import Steps, at_once, start
+from raftreg.runtime.slices import Steps, at_once, start
 
 FORMS_BYTES_MAX = BY_CATALOG.limit(64 * KIB, 4 * MIB)
 TEMPLATES_BYTES_MAX = BY_CATALOG.limit(256 * KIB, 48 * MIB)

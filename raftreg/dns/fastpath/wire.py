@@ -16,7 +16,7 @@ import dns.rrset
 import msgspec
 
 from raftreg.dns.drafts import Draft
-from raftreg.slices import Steps
+from raftreg.runtime.slices import Steps
 
 HEADER_BYTES = 12
 _QUESTION_POINTER = b"\xc0\x0c"

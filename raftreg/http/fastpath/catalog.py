@@ -30,7 +30,7 @@ from raftreg.http.reads.discovery import (
 from raftreg.http.reads.lookups import HttpLookups, asked_by
 from raftreg.http.reads.rendered import Body
 from raftreg.http.reply import JSON
-from raftreg.slices import then
+from raftreg.runtime.slices import then
 
 #: Options that the fast path supports. Requests with any other option are left to aiohttp.
 OPTIONS: Final = frozenset(

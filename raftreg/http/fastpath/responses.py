@@ -17,7 +17,7 @@ from raftreg.http.error_responses import INTERNAL_ERROR_TEXT, text_for_client
 from raftreg.http.overload.signs import RETRY_AFTER_S, Overloaded
 from raftreg.http.reads.discovery import INDEX_LINE
 from raftreg.http.reply import TEXT, head_bytes
-from raftreg.tracebacks import without_frames
+from raftreg.runtime.tracebacks import without_frames
 
 #: Smaller bodies are copied behind the head: that costs less than a second buffer to write.
 LARGE_BYTES_MIN: Final = 32 * 1024

@@ -27,8 +27,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 from prometheus_client.samples import Sample
 
-from raftreg import caches, stderr
-from raftreg.clock import Clock
+from raftreg import caches
 from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest, RaftregError
 from raftreg.http.access.authorizer import WaitingCaller
@@ -40,6 +39,8 @@ from raftreg.http.operation import PLAIN, Flag, Param, route
 from raftreg.http.reads.watch import WatchHub
 from raftreg.http.reply import Reply, json_reply
 from raftreg.http.request_options import query_of
+from raftreg.runtime import stderr
+from raftreg.runtime.clock import Clock
 from raftreg.schema.json import dumps
 
 _TEXT = CONTENT_TYPE_LATEST.encode()

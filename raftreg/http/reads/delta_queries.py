@@ -19,7 +19,7 @@ from raftreg.http.reads.catalog_queries import (
 from raftreg.http.reads.delta_streams import DeltaStreams
 from raftreg.http.reads.deltas import DeltaQuery
 from raftreg.http.reads.discovery import CatalogSource, Follower, read_head_fields
-from raftreg.slices import finish, listed
+from raftreg.runtime.slices import finish, listed
 
 #: Queries by the path of the endpoint up to the name.
 _FOLLOWED: Final[Mapping[str, Callable[[str, ReadOptions], CatalogQuery]]] = {

@@ -34,7 +34,7 @@ from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.deltas import DeltaFeed, DeltaQuery, Position
 from raftreg.http.reads.watch import ALL, WatchHub
 from raftreg.http.reply import CHUNK_BYTES
-from raftreg.slices import pause, start
+from raftreg.runtime.slices import pause, start
 
 EVENT_STREAM: Final = "text/event-stream"
 BEAT: Final = b": beat\n\n"

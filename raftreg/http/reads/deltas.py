@@ -26,8 +26,8 @@ import msgspec
 
 from raftreg.core.changes import Topic
 from raftreg.errors import TooLarge
+from raftreg.runtime.slices import Steps
 from raftreg.schema.json import dumps, pieces
-from raftreg.slices import Steps
 
 KEPT_DELTAS_MAX: Final = 256
 KEPT_BYTES_MAX: Final = 1 << 20

@@ -47,6 +47,7 @@ from raftreg.http.reads.rendered import Body, RenderedCache
 from raftreg.http.reads.watch import NEEDS_CURRENT, WatchHub, block
 from raftreg.http.reply import Reply, header, wants_gzip
 from raftreg.http.request_options import options_of, query_of
+from raftreg.runtime.slices import awaited, then
 from raftreg.schema.catalog.json import (
     CatalogNodeJson,
     CatalogServiceJson,
@@ -57,7 +58,6 @@ from raftreg.schema.catalog.json import (
     SidecarEntryJson,
 )
 from raftreg.schema.json import dumps, pieces
-from raftreg.slices import awaited, then
 
 INDEX_LINE: Final = b"X-Consul-Index: %d\r\n"
 

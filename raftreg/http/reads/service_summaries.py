@@ -15,9 +15,9 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.reads import ServiceEntry
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.model import ServiceInstance, Status
+from raftreg.runtime.slices import Steps, listed
 from raftreg.schema.catalog.json import HealthEntryJson
 from raftreg.schema.filter_fields import fields_of
-from raftreg.slices import Steps, listed
 
 #: Limit for the values of one metadata key in a summary.
 META_VALUES_MAX: Final = 32

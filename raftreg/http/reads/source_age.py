@@ -8,7 +8,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Final, Self
 
-from raftreg.tracebacks import without_frames
+from raftreg.runtime.tracebacks import without_frames
 
 #: A source is current up to this age. It equals `raftreg.raft.reads.catch_up.LAG_S_MAX`.
 CURRENT_S: Final = 3.0

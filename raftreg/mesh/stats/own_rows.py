@@ -29,7 +29,7 @@ SpeaksFor = Callable[[str], bool]
 def own_rows(
     report: MeshReport, speaks_for: SpeaksFor, catalog: Catalog, entries: ConfigTable
 ) -> Generator[None, None, MeshReport]:
-    """Return a report with the rows that count, in steps (`raftreg.slices`).
+    """Return a report with the rows that count, in steps (`raftreg.runtime.slices`).
 
     Calls of unknown or remote callers and blocked TCP connections are reported by the called
     service, and judge nothing.

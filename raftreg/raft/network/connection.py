@@ -20,7 +20,7 @@ from raftreg.raft.network.credentials import Credentials
 from raftreg.raft.network.handshake import Channel, Handshake, Side
 from raftreg.raft.network.security import tls_failure
 from raftreg.raft.network.wire import LENGTH, FrameDecoder, Kind, OversizeFrame, WireError
-from raftreg.tracebacks import without_frames
+from raftreg.runtime.tracebacks import without_frames
 
 #: First bytes of requests from HTTP clients that use this port by mistake.
 _HTTP_METHODS: Final = (b"GET ", b"PUT ", b"POST ", b"HEAD ", b"DELETE ", b"OPTIONS ")

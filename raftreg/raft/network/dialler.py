@@ -8,7 +8,6 @@ import random
 import ssl
 from collections.abc import Callable
 
-from raftreg import resolver
 from raftreg.errors import RaftregError
 from raftreg.problems.thresholds import Failures
 from raftreg.raft.network.connection import Connection, Disconnected
@@ -16,6 +15,7 @@ from raftreg.raft.network.handshake import AuthenticationFailed, HandshakeTimeou
 from raftreg.raft.network.peer_errors import Refused
 from raftreg.raft.network.peers import Address, TransportLimits
 from raftreg.raft.network.security import tls_failure
+from raftreg.runtime import resolver
 
 
 class SelfConnected(RaftregError):

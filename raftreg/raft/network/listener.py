@@ -10,12 +10,12 @@ import ssl
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
-from raftreg import resolver
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.raft.network.connection import Connection, Disconnected
 from raftreg.raft.network.handshake import HandshakeTimeout
 from raftreg.raft.network.peers import Address, TransportLimits
 from raftreg.raft.network.security import tls_failure
+from raftreg.runtime import resolver
 
 _BACKLOG: Final = 256
 _ACCEPT_RETRY_S: Final = 0.2

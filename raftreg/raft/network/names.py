@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
-from raftreg import resolver
 from raftreg.config.addresses import is_address
 from raftreg.errors import RaftregError
 from raftreg.raft.network.connection import Disconnected
 from raftreg.raft.network.peers import Address
+from raftreg.runtime import resolver
 
 _ADDRESSES_MAX: Final = 64
 

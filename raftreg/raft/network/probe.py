@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from raftreg import resolver
 from raftreg.errors import RaftregError
 from raftreg.raft.network.connection import Connection, Disconnected
 from raftreg.raft.network.handshake import Side
@@ -15,6 +14,7 @@ from raftreg.raft.network.hello import members_of, voters_of
 from raftreg.raft.network.peers import Address, TransportLimits
 from raftreg.raft.network.security import Security
 from raftreg.raft.network.wire import Kind, decode_map
+from raftreg.runtime import resolver
 
 _LIMITS: Final = TransportLimits()
 

@@ -14,9 +14,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self, TypeAlias, TypeVar
 
-from raftreg.durable import FILE_MODE, make_directory_durably, sync_data, sync_file
 from raftreg.raft.errors import DirectoryInUse, DiskFailure
 from raftreg.raft.storage.disk import LOCK_NAME, UNLIMITED, Done, Handle, check_name, temporary_name
+from raftreg.runtime.durable import FILE_MODE, make_directory_durably, sync_data, sync_file
 
 CallSoon: TypeAlias = Callable[[Callable[[], None]], object]
 _T = TypeVar("_T")

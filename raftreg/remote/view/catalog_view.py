@@ -20,7 +20,6 @@ from raftreg.client.failures import BadAnswer, lacks_permission
 from raftreg.client.options import ParamValue
 from raftreg.client.retry import Backoff
 from raftreg.client.stream import Stream
-from raftreg.clock import Clock
 from raftreg.core.access import feed as acl_feed
 from raftreg.core.access.table import AclTable
 from raftreg.core.catalog.table import Catalog
@@ -34,6 +33,7 @@ from raftreg.errors import ConnectionLost, RaftregError
 from raftreg.http.reads.source_age import AGING_S, CURRENT_S
 from raftreg.http.reads.watch import WatchHub
 from raftreg.remote.view.packed_frames import restore_frame
+from raftreg.runtime.clock import Clock
 from raftreg.schema.servers import IDENTITY_PATH, Identity, ListedServer
 from raftreg.schema.view_frames import DECIDES, KNOWS_GATEWAYS, REPORTS_USES, acl_rows
 

@@ -22,16 +22,16 @@ from typing import Final
 import msgspec
 import structlog
 
-from raftreg.background import finish_in_thread
-from raftreg.clock import Clock
 from raftreg.core.access import feed as acl_feed
 from raftreg.core.access.table import AclTable
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.view.packed_catalog import PackedCatalog
-from raftreg.durable import replacing
 from raftreg.problems import Problem
 from raftreg.remote.view.catalog_view import CatalogView, Frame
 from raftreg.remote.view.packed_frames import packed_frames
+from raftreg.runtime.background import finish_in_thread
+from raftreg.runtime.clock import Clock
+from raftreg.runtime.durable import replacing
 from raftreg.schema.view_frames import catalog_frames, content_frames, reset_frame
 
 FILE_NAME: Final = "view.saved"

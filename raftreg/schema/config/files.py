@@ -14,8 +14,8 @@ import msgspec
 
 from raftreg.config.files import YAML, decoded
 from raftreg.config.text_files import read_bytes
-from raftreg.durable import exists
 from raftreg.errors import ConfigurationError
+from raftreg.runtime.durable import exists
 from raftreg.schema.definition_files import definitions_in
 
 FILE_BYTES_MAX: Final = 1 << 20

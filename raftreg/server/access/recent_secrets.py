@@ -10,9 +10,9 @@ import asyncio
 from functools import cache
 from typing import Final
 
-from raftreg.clock import Clock
 from raftreg.core.access.records import hash_secret
 from raftreg.errors import RaftregError
+from raftreg.runtime.clock import Clock
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
 
 KEPT_S: Final = 300.0

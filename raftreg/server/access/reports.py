@@ -20,12 +20,12 @@ from typing import Final
 import msgspec
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.core.changes import Topic
 from raftreg.errors import Conflict, RaftregError
 from raftreg.http.access.denials import GROUPS_MAX, KEPT_S, TEXT_CHARS_MAX, Denial, Denials
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.raft.api import ReplicaAPI
+from raftreg.runtime.clock import Clock
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.reads import ACCESS_SETTINGS

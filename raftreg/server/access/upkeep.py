@@ -13,7 +13,6 @@ from itertools import islice
 import msgspec
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.config import AccessSettings
 from raftreg.core.access.commands import AclBootstrap, AclConfigure, AclTokenDelete
 from raftreg.core.access.host_tokens import host_of
@@ -33,6 +32,7 @@ from raftreg.core.apply import DECLARATIONS
 from raftreg.core.commands import Command, QuerySet
 from raftreg.core.identity import identity_of
 from raftreg.errors import ConfigurationError
+from raftreg.runtime.clock import Clock
 from raftreg.schema.access.joining import ABSENT_TOGETHER_MAX
 from raftreg.server.access.bodies import is_uuid
 from raftreg.server.machine import RegistryMachine

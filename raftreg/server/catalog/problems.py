@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from raftreg.client.liveness.program_check import STOPPING
-from raftreg.comparisons import ages_s
 from raftreg.config.addresses import is_loopback
 from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.model import (
@@ -26,6 +25,7 @@ from raftreg.model import (
     Status,
 )
 from raftreg.problems import OPERATOR, SETTLE_S, Found, Problem
+from raftreg.problems.comparisons import ages_s
 from raftreg.server.cluster.members import Member
 from raftreg.wording import duration_text
 

@@ -7,10 +7,10 @@ from typing import Final
 
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.core.dates import next_date
 from raftreg.errors import RaftregError
 from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.runtime.clock import Clock
 from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import propose_in_term

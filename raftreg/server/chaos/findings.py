@@ -9,9 +9,9 @@ from raftreg.http.operation import Param, route
 from raftreg.http.reply import Reply
 from raftreg.http.request_options import query_of
 from raftreg.mesh.chaos.findings import FindingsJson, findings
+from raftreg.runtime.slices import finish
 from raftreg.server.handlers import Endpoints, ReadRequest, frozen_state, visible_state
 from raftreg.server.mesh.root_expiry import ending_root
-from raftreg.slices import finish
 
 
 class Findings(Endpoints):

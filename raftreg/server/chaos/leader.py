@@ -18,7 +18,6 @@ from typing import Final
 import msgspec
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.core.commands import Command, ConfigDelete, ConfigSet
 from raftreg.core.config.entries import SERVICE_DEFAULTS
 from raftreg.core.config.entries.chaos import EXPERIMENT, Experiment, Fault, FaultKind, State
@@ -46,6 +45,7 @@ from raftreg.mesh.chaos.orders import ORDER_S_MAX, Order
 from raftreg.mesh.chaos.schedule import choose, experiment_id, in_hours, is_due, last_minute
 from raftreg.model import ConfigEntry
 from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.runtime.clock import Clock
 from raftreg.server.chaos.observations import HOST_S_MAX, Observations, Place
 from raftreg.server.chaos.plan import REFUSALS, START, Planner, Start, Started
 from raftreg.server.cluster.leader_channel import LeaderChannel

@@ -8,7 +8,6 @@ from typing import Final
 
 import msgspec
 
-from raftreg.clock import Clock
 from raftreg.core.changes import fold
 from raftreg.core.config.entries import SERVICE_DEFAULTS
 from raftreg.core.config.entries.chaos import Experiment
@@ -27,6 +26,7 @@ from raftreg.mesh.stats.instance_calls import InstanceRow
 from raftreg.mesh.stats.report import MeshReport
 from raftreg.mesh.stats.traffic import Report
 from raftreg.model import Status
+from raftreg.runtime.clock import Clock
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.mesh.call_records import CallRecords
 

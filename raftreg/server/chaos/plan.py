@@ -8,7 +8,6 @@ from typing import Final
 
 import msgspec
 
-from raftreg.clock import Clock
 from raftreg.core.config.entries.chaos import Experiment
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.reads import ServiceEntry
@@ -30,6 +29,7 @@ from raftreg.mesh.chaos.gates import (
     service_of,
 )
 from raftreg.model import Status
+from raftreg.runtime.clock import Clock
 from raftreg.server.chaos.observations import Observations, Place
 from raftreg.server.cluster.leader_channel import LeaderRequest
 from raftreg.server.machine import RegistryMachine

@@ -19,15 +19,15 @@ from typing import Final
 import msgspec
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.errors import RaftregError
-from raftreg.quota import StoreUsage
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.raft.metrics import Distribution
 from raftreg.raft.snapshots.compaction import STATE_SHARE
+from raftreg.runtime.clock import Clock
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
 from raftreg.server.history.recorder import Coverage
 from raftreg.server.limits.quota import Quota
+from raftreg.server.limits.usage import StoreUsage
 from raftreg.server.snapshots.backups import BackupReport
 
 PERIOD_S: Final = 5.0

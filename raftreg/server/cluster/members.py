@@ -9,7 +9,7 @@ import msgspec
 
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
-from raftreg.quota import StoreUsage
+from raftreg.server.limits.usage import StoreUsage
 from raftreg.wording import duration_text
 
 #: Time without contact after which a server counts as silent; heartbeats come every 0.1 s.

@@ -12,7 +12,7 @@ from typing import Final
 
 from raftreg.core import levels
 from raftreg.problems import SETTLE_S, Problem, disk_problems
-from raftreg.quota import WARNING_SHARE
+from raftreg.problems.thresholds import WARNING_SHARE
 from raftreg.server.cluster.members import Member, fullest_store, state
 
 #: A sync or a round trip is slow from this time on.

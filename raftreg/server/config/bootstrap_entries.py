@@ -6,7 +6,6 @@ from pathlib import Path
 
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.core import reads
 from raftreg.core.commands import ConfigBatch, ConfigSet
 from raftreg.core.config.entry_history import Stamp
@@ -15,6 +14,7 @@ from raftreg.core.results import Refused
 from raftreg.errors import ConfigurationError, InvalidRequest, RaftregError
 from raftreg.model import ConfigEntry
 from raftreg.raft.api import ReplicaAPI
+from raftreg.runtime.clock import Clock
 from raftreg.schema.config.body import config_entry
 from raftreg.schema.config.files import FiledEntry, read_entries
 from raftreg.schema.config.ignored_limits import in_entry, refuse_ignored

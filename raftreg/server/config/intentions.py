@@ -33,6 +33,7 @@ from raftreg.http.reply import TEXT, TRUE, Reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
+from raftreg.runtime.slices import finish, listed
 from raftreg.schema.config.body import typed
 from raftreg.schema.config.ignored_limits import TENANCY_PARAMETERS, in_fields, refuse_ignored
 from raftreg.schema.fields import Fields, meta_of, name_of
@@ -48,7 +49,6 @@ from raftreg.server.access.permissions import (
 from raftreg.server.config.json import IntentionJson, intention_json
 from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.writes import repeatable_id, write_head
-from raftreg.slices import finish, listed
 
 NAMES_MAX = 256  #: in one `match`
 PREFIX = "/v1/connect/intentions"

@@ -20,6 +20,7 @@ from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of, query_of
 from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.model import ConfigEntry
+from raftreg.runtime.slices import finish, listed
 from raftreg.schema import json
 from raftreg.schema.config.body import config_entry, entry_filter, known_kind
 from raftreg.schema.config.ignored_limits import in_entry, refuse_ignored
@@ -36,7 +37,6 @@ from raftreg.server.access.permissions import (
 from raftreg.server.config.json import config_entry_json
 from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.writes import write_head
-from raftreg.slices import finish, listed
 
 _log = structlog.get_logger("raftreg.server.api.config_entry")
 _CAS = Param(

@@ -26,9 +26,9 @@ from raftreg.http.params import ReadOptions
 from raftreg.http.reads.catalog_queries import CatalogQuery
 from raftreg.http.request_origin import address_of, agent_of
 from raftreg.model import NodeCoordinate
+from raftreg.runtime.slices import listed
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import Writes
-from raftreg.slices import listed
 
 PERIOD_S = 1.0
 BATCH_ROWS_MAX = 128

@@ -9,7 +9,6 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from raftreg import slices
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.datacenters.directory import DOWN_S
 from raftreg.decoding import MsgpackDecoder
@@ -22,6 +21,7 @@ from raftreg.http.operation import internal_route
 from raftreg.http.reply import Reply
 from raftreg.http.request_body import read_body
 from raftreg.http.request_origin import address_of, agent_of
+from raftreg.runtime import slices
 from raftreg.schema.remote_rows import ROWS_PATH, PackedRows, RowsQuery, RowsReply
 from raftreg.server.datacenters.catalog_copy import CatalogCopy
 from raftreg.server.datacenters.packed_names import (

@@ -18,7 +18,6 @@ import structlog
 from raftreg.client import RegistryClient
 from raftreg.client.failures import BadAnswer
 from raftreg.client.options import ParamValue
-from raftreg.clock import Clock
 from raftreg.config import ServerSettings
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.datacenters.catalog import RemoteCatalog
@@ -29,8 +28,9 @@ from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import RaftregError, TooLarge
 from raftreg.http.reads.watch import WatchHub
 from raftreg.remote.view.catalog_view import CatalogView, Frame
+from raftreg.runtime.clock import Clock
+from raftreg.runtime.slices import SLICE_S, finish
 from raftreg.server.datacenters.protocol import FEED_PATH, reason_of
-from raftreg.slices import SLICE_S, finish
 
 #: Published when the copy gets younger.
 CONFIRMED: Final[Topic] = ("confirmed", "")

@@ -13,7 +13,6 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
-from raftreg import slices
 from raftreg.caches import Cache
 from raftreg.core.catalog.frozen import frozen
 from raftreg.core.changes import Topic
@@ -23,6 +22,7 @@ from raftreg.core.mesh.reads import topics_health_connected
 from raftreg.core.reads import topics_health_service, topics_node
 from raftreg.core.view.delta import Row
 from raftreg.model import Check, Node, ServiceInstance
+from raftreg.runtime import slices
 from raftreg.schema.remote_rows import Key, PackedRows
 from raftreg.server.datacenters.catalog_copy import CatalogCopy
 

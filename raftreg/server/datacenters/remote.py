@@ -15,7 +15,6 @@ from typing import Final
 
 import structlog
 
-from raftreg.background import keep_running, logged_errors
 from raftreg.client import RegistryClient
 from raftreg.client.options import ParamValue
 from raftreg.client.retry import base_url
@@ -29,6 +28,7 @@ from raftreg.http.error_responses import NoPathToDatacenter
 from raftreg.http.reads.source_age import Wait
 from raftreg.remote.forwarding.current_server import Moved
 from raftreg.remote.view.saved_view import SavedView
+from raftreg.runtime.background import keep_running, logged_errors
 from raftreg.server.datacenters import protocol
 from raftreg.server.datacenters.anchors import constrained
 from raftreg.server.datacenters.catalog_copy import CONFIRMED, PAUSE_S_MAX, CatalogCopy

@@ -14,12 +14,12 @@ from typing import Final
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from raftreg.background import keep_running, logged_errors
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ACL, ALL, Topic, fold
 from raftreg.core.datacenters.directory import TOPIC
 from raftreg.errors import NoLeader, NotProposed
 from raftreg.http.error_responses import NoPathToDatacenter
+from raftreg.runtime.background import keep_running, logged_errors
 from raftreg.server.datacenters.catalog_copy import CatalogCopy
 from raftreg.server.datacenters.own_profile import OwnProfile
 from raftreg.server.datacenters.remote import Remote

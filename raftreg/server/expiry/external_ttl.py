@@ -15,7 +15,6 @@ from typing import Final
 import msgspec
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import CatalogVerb, CheckOp, ServiceOp, Txn
 from raftreg.core.expiry.absences import critical_s
@@ -25,6 +24,7 @@ from raftreg.core.view.delta import CatalogDelta
 from raftreg.errors import InvalidRequest, NoLeader, NotFound, RaftregError, UnknownOutcome
 from raftreg.model import Check, ServiceInstance, Status
 from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg.schema.catalog.external_checks import external_definition, is_external
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest, Refusable

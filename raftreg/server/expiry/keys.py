@@ -13,12 +13,12 @@ from __future__ import annotations
 
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import KVExpire
 from raftreg.core.kv.table import EXPIRED_TOGETHER_MAX
 from raftreg.errors import RaftregError
 from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.runtime.clock import Clock
 from raftreg.server.expiry.timer import ExpiryTimer
 from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine

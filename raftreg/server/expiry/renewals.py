@@ -19,8 +19,8 @@ from raftreg.core.expiry.clones import Clones
 from raftreg.errors import NoLeader, NotProposed, RaftregError
 from raftreg.http.overload.signs import OverloadSigns
 from raftreg.mesh.chaos.orders import HostReport, Order
+from raftreg.runtime.tracebacks import without_frames
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
-from raftreg.tracebacks import without_frames
 
 BATCH_MAX = 2_000  #: renewals in one request to the leader
 WAITING_MAX = 50_000

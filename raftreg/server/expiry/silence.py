@@ -8,10 +8,10 @@ from typing import Final
 import msgspec
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.core.expiry.hold import Census, Hold
 from raftreg.core.expiry.lease import LeaseTable
 from raftreg.http.overload.signs import SIGN_S, OverloadSigns
+from raftreg.runtime.clock import Clock
 from raftreg.server.cluster.leader_channel import LeaderRequest
 
 #: A census reads all leases, so it is not taken more often.

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from raftreg.clock import Clock
 from raftreg.errors import NoLeader
+from raftreg.runtime.clock import Clock
 
 STALL_S = 0.25  #: a timer that fires later than this shows that the process was stalled
 STALL_GRACE_MAX_S = 2.0

@@ -9,12 +9,12 @@ from urllib.parse import unquote
 from aiohttp import web
 
 from raftreg.caches import KIB, memo
-from raftreg.clock import Clock
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import AclToken
 from raftreg.core.history.origin import Actor, Origin, RowActors
 from raftreg.http.access.permissions import authorization_of
 from raftreg.http.request_origin import FORWARDED_HEADER, first_address
+from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.node_sync import CAUSE_HEADER, NodeSyncRequest, RowCause
 from raftreg.schema.config.author import AUTHOR_HEADER
 

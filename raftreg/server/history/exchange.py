@@ -18,12 +18,12 @@ from raftreg.core.history.records import END, PARTS, Part, Stored
 from raftreg.core.history.spans import Span
 from raftreg.errors import RaftregError
 from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.runtime.slices import Busy
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
 from raftreg.server.history.file import HistoryFile
 from raftreg.server.history.folder import Folder
 from raftreg.server.history.recorder import Recorder
 from raftreg.server.history.table import between
-from raftreg.slices import Busy
 
 PERIOD_S: Final = 5.0
 BYTES_PER_S: Final = 1_000_000

@@ -15,6 +15,7 @@ from raftreg.core.history.rules import ALL_KEYS, Erasure, HistoryRules
 from raftreg.core.history.spans import Span, Spans
 from raftreg.core.kv.key_ranges import prefix_range
 from raftreg.decoding import MsgpackDecoder
+from raftreg.runtime.slices import Busy
 from raftreg.server.history.table import (
     PAGE_BYTES,
     Damaged,
@@ -25,7 +26,6 @@ from raftreg.server.history.table import (
     of_nodes,
     of_service,
 )
-from raftreg.slices import Busy
 
 RECORDS_MS: Final = 30 * 86_400_000
 VALUES_MS: Final = 72 * 3_600_000

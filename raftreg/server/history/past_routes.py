@@ -29,6 +29,7 @@ from raftreg.http.reads.catalog_queries import health_service_query
 from raftreg.http.reply import TEXT, Reply, header
 from raftreg.http.request_options import query_of
 from raftreg.model import KVEntry
+from raftreg.runtime.slices import finish, listed
 from raftreg.server.handlers import ReadRequest
 from raftreg.server.history import past
 from raftreg.server.history.endpoints import GONE, MOMENT, HistoryEndpoints
@@ -39,7 +40,6 @@ from raftreg.server.history.routes import PAGE_RECORDS_MAX, parse_cursor
 from raftreg.server.history.table import between
 from raftreg.server.kv.json import kv_json
 from raftreg.server.kv.routes import NOSNIFF, PREFIX, split_target
-from raftreg.slices import finish, listed
 
 _SERVICE: Final = "/v1/health/service/"
 _AT: Final = Param(

@@ -19,7 +19,6 @@ from typing import Any, Final, TypeVar
 import msgspec
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.config.history import HistorySettings
 from raftreg.core import levels
 from raftreg.core.changes import Replaced
@@ -28,11 +27,12 @@ from raftreg.core.history.origin import origin_of
 from raftreg.core.history.records import Part
 from raftreg.core.history.spans import Span
 from raftreg.errors import Gone, RaftregError
+from raftreg.runtime.clock import Clock
+from raftreg.runtime.slices import Busy
 from raftreg.server.history.file import WITHHELD
 from raftreg.server.history.folder import Captured, Folder
 from raftreg.server.history.table import Damaged, Suspect, is_corrupt
 from raftreg.server.machine import RegistryMachine
-from raftreg.slices import Busy
 
 _T = TypeVar("_T")
 

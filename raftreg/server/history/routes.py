@@ -24,6 +24,7 @@ from raftreg.http.reply import TRUE, Reply, value_reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.model import KV_KEY_BYTES_MAX, NAME_BYTES_MAX
+from raftreg.runtime.slices import Busy
 from raftreg.schema.catalog.proxies import SIDECAR_SUFFIX
 from raftreg.schema.fields import Fields
 from raftreg.server.handlers import Context, ReadRequest
@@ -39,7 +40,6 @@ from raftreg.server.history.recorder import COMMIT_EVERY_S, QUERY_S, Recorder
 from raftreg.server.history.timeline import Filter, Scan
 from raftreg.server.kv.routes import split_target
 from raftreg.server.writes import write_head
-from raftreg.slices import Busy
 
 PAGE_RECORDS_MAX: Final = 1000
 BLOCKING_MAX: Final = 128

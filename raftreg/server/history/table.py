@@ -23,7 +23,7 @@ from raftreg.core.history.records import Place, Record, Stored
 from raftreg.core.kv.key_ranges import KeyRange
 from raftreg.decoding import MsgpackDecoder
 from raftreg.digests import blake2b
-from raftreg.durable import sync_data
+from raftreg.runtime.durable import sync_data
 
 PAGE_BYTES: Final = 16_384
 #: The index by name begins with the number of a block of records. So new records change only the

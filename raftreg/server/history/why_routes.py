@@ -23,6 +23,7 @@ from raftreg.http.access.permissions import BY_HANDLER, Authorization
 from raftreg.http.operation import route
 from raftreg.http.reply import Reply
 from raftreg.model import ServiceInstance, Status
+from raftreg.runtime.slices import Busy, finish, listed
 from raftreg.server.handlers import ReadRequest
 from raftreg.server.history.endpoints import HistoryEndpoints
 from raftreg.server.history.folder import Folder
@@ -39,7 +40,6 @@ from raftreg.server.history.moments import Present
 from raftreg.server.history.table import Where, mark_of, replacements_mark
 from raftreg.server.history.timeline import is_shown
 from raftreg.server.kv.routes import split_target
-from raftreg.slices import Busy, finish, listed
 
 REMOVED_MAX: Final = 100
 _PREFIX: Final = "/v1/history/why/"

@@ -25,6 +25,7 @@ from raftreg.http.reply import TEXT, Reply, header, json_reply, wants_gzip
 from raftreg.http.request_body import read_body
 from raftreg.http.request_options import as_meant
 from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
+from raftreg.runtime.slices import awaited, then
 from raftreg.schema.fields import Duration
 from raftreg.schema.json import dumps, pieces
 from raftreg.server.handlers import Context, Endpoints, ReadRequest
@@ -37,7 +38,6 @@ from raftreg.server.kv.operations import (
     put_operation,
     write_response,
 )
-from raftreg.slices import awaited, then
 
 PREFIX = "/v1/kv/"
 ROUTE = "/v1/kv/{key}"  #: name of the route in metrics

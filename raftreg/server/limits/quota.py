@@ -10,15 +10,16 @@ from __future__ import annotations
 import sys
 from typing import Final
 
+from raftreg.config.processes import QUOTA_BYTES_DEFAULT
 from raftreg.core.apply import DECLARATIONS
 from raftreg.core.commands import Command
 from raftreg.core.config import entry_history
 from raftreg.core.limits.growth import Purpose
 from raftreg.errors import StoreFull
-from raftreg.quota import QUOTA_BYTES_DEFAULT, StoreUsage
 from raftreg.raft.entries import SMALL_COMMAND_BYTES_MAX
 from raftreg.raft.proposals import WAITING_BYTES_MAX
 from raftreg.server.limits import memory
+from raftreg.server.limits.usage import StoreUsage
 from raftreg.server.machine import RegistryMachine
 
 #: Outputs of existing checks may grow a full store by this share.

@@ -25,8 +25,7 @@ from raftreg.core.login import writes as login
 from raftreg.core.prepared_queries.operations import QUERIES_MAX
 from raftreg.mesh.rollout.entries import stored_rollouts
 from raftreg.problems import Found, Problem
-from raftreg.problems.thresholds import is_near
-from raftreg.quota import WARNING_SHARE
+from raftreg.problems.thresholds import WARNING_SHARE, is_near
 from raftreg.raft.cluster.membership import SERVERS_MAX
 from raftreg.server.problems.rule import Moment
 from raftreg.server.rollout.json import ROLLOUTS_MAX

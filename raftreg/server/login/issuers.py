@@ -10,12 +10,12 @@ from typing import Final
 
 import aiohttp
 
-from raftreg.background import logged_errors
 from raftreg.client.transport.aiohttp_connector import tcp_connector
-from raftreg.clock import Clock
 from raftreg.core.login.records import AuthMethod
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
+from raftreg.runtime.background import logged_errors
+from raftreg.runtime.clock import Clock
 from raftreg.server.login.configs import JwtConfig, config_of
 from raftreg.server.login.issuer_client import IssuerClient
 from raftreg.server.login.key_sets import KeySet

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from raftreg.config.text_files import plain_pem
 from raftreg.core.results import quoted
 from raftreg.errors import Forbidden, TooLarge
-from raftreg.late_imports import late_import
+from raftreg.runtime.late_imports import late_import
 from raftreg.server.login.binding import Identity
 from raftreg.server.login.configs import ITEMS_MAX, JwtConfig
 

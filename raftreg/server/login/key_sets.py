@@ -11,11 +11,11 @@ from typing import Annotated, Any, Final
 import msgspec
 import structlog
 
-from raftreg.background import logged_errors
 from raftreg.client.failures import IssuerDown
-from raftreg.clock import Clock
 from raftreg.core.results import quoted
 from raftreg.errors import InvalidRequest
+from raftreg.runtime.background import logged_errors
+from raftreg.runtime.clock import Clock
 from raftreg.server.login import jwts
 from raftreg.server.login.binding import Identity
 from raftreg.server.login.configs import JwtConfig

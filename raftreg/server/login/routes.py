@@ -11,7 +11,6 @@ import structlog
 from aiohttp import web
 from msgspec.structs import replace
 
-from raftreg import slices
 from raftreg.core.access.commands import AclTokenDelete
 from raftreg.core.access.records import AclToken, Origin, hash_secret
 from raftreg.core.login.records import AuthMethod, BindingRule, Login
@@ -32,6 +31,7 @@ from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
 from raftreg.raft.api import RequestId
 from raftreg.raft.dedup import owned
+from raftreg.runtime import slices
 from raftreg.schema import json
 from raftreg.schema.fields import Fields
 from raftreg.server.access.base import READ, AclEndpoints, acl_route

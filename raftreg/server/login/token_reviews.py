@@ -9,9 +9,9 @@ from typing import Final
 
 import msgspec
 
-from raftreg.background import logged_errors
 from raftreg.client.failures import IssuerDown
 from raftreg.errors import InvalidRequest
+from raftreg.runtime.background import logged_errors
 from raftreg.server.login.binding import Identity
 from raftreg.server.login.configs import KubernetesConfig
 from raftreg.server.login.issuer_client import IssuerClient, Missing, Outage

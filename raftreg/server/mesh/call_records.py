@@ -15,7 +15,6 @@ from typing import Final, Literal, TypeVar
 import msgspec
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.errors import NoLeader, NotProposed, RaftregError
 from raftreg.mesh.settings import ServiceSettings
 from raftreg.mesh.settings_reader import stored_settings
@@ -25,6 +24,7 @@ from raftreg.mesh.stats.history import Series
 from raftreg.mesh.stats.report import decode_report
 from raftreg.problems import Found
 from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.runtime.clock import Clock
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest, Refusable
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.mesh.call_problems import failing_calls

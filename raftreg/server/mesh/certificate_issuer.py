@@ -8,12 +8,12 @@ from typing import Final
 
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.core.history.origin import Actor
 from raftreg.core.levels import OWN_IDENTITY
 from raftreg.core.mesh.connect_ca import Authority, AuthoritySet, PassiveValue, Root
 from raftreg.errors import Conflict, NotProposed, RaftregError
 from raftreg.raft.api import ReplicaAPI, RequestId
+from raftreg.runtime.clock import Clock
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.mesh.certificates import Leaf, is_generated, new_root, sign_leaf
 from raftreg.server.mesh.root_expiry import dated

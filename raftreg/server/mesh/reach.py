@@ -18,6 +18,7 @@ from raftreg.mesh.reach.peers import unknown_peers
 from raftreg.mesh.reach.problems import before_revision, reach_problems, write_warnings
 from raftreg.mesh.stats.callers import Called
 from raftreg.problems import Found
+from raftreg.runtime.slices import finish, listed
 from raftreg.server.catalog.departures import Departures
 from raftreg.server.cluster.leader_channel import LeaderRequest
 from raftreg.server.datacenters.remotes import Remotes
@@ -25,7 +26,6 @@ from raftreg.server.handlers import Context, frozen_state
 from raftreg.server.mesh.call_records import CallRecords
 from raftreg.server.problems.routes import may_read
 from raftreg.server.problems.rule import Moment
-from raftreg.slices import finish, listed
 
 _CALLERS: Final = LeaderRequest(b"callers\n", type(None), list[Called])
 _CALLERS_S: Final = 1.0

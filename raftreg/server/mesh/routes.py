@@ -7,7 +7,6 @@ from typing import TypeVar
 import msgspec
 from aiohttp import web
 
-from raftreg import slices
 from raftreg.core.access.rights import EVERYTHING, Level, Resource, Rights
 from raftreg.http.access.permissions import (
     BY_HANDLER,
@@ -34,6 +33,7 @@ from raftreg.mesh.stats.traffic_json import (
     TrafficJson,
     TrafficRowJson,
 )
+from raftreg.runtime import slices
 from raftreg.schema import json
 from raftreg.schema.fields import name_of
 from raftreg.server.handlers import Context, Endpoints

@@ -11,14 +11,14 @@ from typing import Final
 
 import msgspec
 
-from raftreg import slices
-from raftreg.clock import Clock
 from raftreg.durations import timestamp
 from raftreg.errors import NoLeader
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.service_summaries import Selection, Summaries, topics
 from raftreg.mesh.stats.history import STEP_S, HealthHistory, HistoryJson, points, step_of
 from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.runtime import slices
+from raftreg.runtime.clock import Clock
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest, Refusable
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.mesh.call_records import CallRecords

@@ -16,7 +16,6 @@ from raftreg.client.http import TOKEN_HEADER, Response
 from raftreg.client.options import ParamValue
 from raftreg.client.records import TxnOutcome, txn_outcome
 from raftreg.client.tls import TlsOptions
-from raftreg.clock import Clock
 from raftreg.config import ConsulSettings, HttpLimits
 from raftreg.durations import format_duration
 from raftreg.errors import Forbidden, NotProposed, RaftregError, Rejected, UnknownOutcome
@@ -25,6 +24,7 @@ from raftreg.http.error_responses import TooManyWatches
 from raftreg.http.reply import TEXT, Reply, header, json_reply
 from raftreg.http.request_options import query_of
 from raftreg.model import SERF_HEALTH, Session
+from raftreg.runtime.clock import Clock
 
 Json = dict[str, Any]
 #: End of the name of a copied node, and its check instead of `serfHealth`

@@ -18,11 +18,11 @@ from raftreg.errors import RaftregError
 from raftreg.problems import LOOK_EVERY_S, Problem, Problems
 from raftreg.problems.json import Receipt, Report, report_of
 from raftreg.raft.api import Role
+from raftreg.runtime.slices import Steps, finish
 from raftreg.server.cluster.leader_channel import LeaderRequest
 from raftreg.server.handlers import Context, frozen_state
 from raftreg.server.problems.ledger import Entry, Ledger, Listing, first_of
 from raftreg.server.problems.rule import Moment, Rule
-from raftreg.slices import Steps, finish
 
 #: Rate of repeated reports if all hosts have a problem.
 REPORTS_PER_S: Final = 50

@@ -15,7 +15,6 @@ from typing import Final
 import msgspec
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.core import reads
 from raftreg.core.changes import fold
 from raftreg.core.commands import Command, KVOp, KVVerb
@@ -38,6 +37,7 @@ from raftreg.mesh.rollout.watch import Settling
 from raftreg.mesh.stats.traffic_json import TrafficJson
 from raftreg.problems import Found
 from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.runtime.clock import Clock
 from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.mesh.call_records import CallRecords

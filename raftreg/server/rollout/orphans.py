@@ -10,8 +10,6 @@ from typing import Final
 
 import structlog
 
-from raftreg import slices
-from raftreg.clock import Clock
 from raftreg.core import reads
 from raftreg.core.commands import Command, KVOp, KVVerb
 from raftreg.core.config.entries.rollout import ROLLOUT
@@ -21,6 +19,8 @@ from raftreg.errors import RaftregError
 from raftreg.mesh.rollout.ending import deletion, is_orphan, kept_s
 from raftreg.mesh.rollout.entries import StoredRollout, stored_rollout
 from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.runtime import slices
+from raftreg.runtime.clock import Clock
 from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import propose_in_term

@@ -24,13 +24,13 @@ from typing import IO, Any, Generic, TypeVar, cast
 
 import msgspec
 
-from raftreg.clock import pause as pause_thread
 from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, AUTHORITY_FILES
 from raftreg.core.snapshots.decoding import SnapshotError, header, summary
 from raftreg.core.snapshots.layout import FORMAT
 from raftreg.core.snapshots.source import Source
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.raft.api import ReplicaStatus
+from raftreg.runtime.clock import pause as pause_thread
 
 COPY_BYTES = 256 * 1024
 #: Has room for all files of `authority_dir` in base64.

@@ -21,10 +21,10 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftreg.core.snapshots import decoding
-from raftreg.durable import make_directory_durably, replacing, sync_data
 from raftreg.errors import StoreFull
-from raftreg.quota import WARNING_SHARE
+from raftreg.problems.thresholds import WARNING_SHARE
 from raftreg.raft.snapshots.compaction import STATE_SHARE, CompactionLimits
+from raftreg.runtime.durable import make_directory_durably, replacing, sync_data
 from raftreg.server.snapshots.archive import Meta, paced, read_backup, write_archive
 
 _TIME: Final = "%Y%m%dT%H%M%SZ"

@@ -16,13 +16,13 @@ from typing import Final
 import msgspec
 import structlog
 
-from raftreg.clock import Clock
 from raftreg.config import ServerSettings
 from raftreg.config.authority import read_authority
 from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.state import State
 from raftreg.errors import NoLeader, RaftregError, StoreFull
 from raftreg.raft.api import ReplicaAPI
+from raftreg.runtime.clock import Clock
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.snapshots.archive import Meta, in_thread
 from raftreg.server.snapshots.backup_files import BackupFiles

@@ -15,6 +15,7 @@ from typing import Any, NotRequired, TypedDict
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.reads import ServiceEntry
 from raftreg.model import Check, Node, ServiceInstance, Status, worst_status
+from raftreg.runtime.slices import Steps
 from raftreg.schema.catalog.json import (
     CheckJson,
     Meta,
@@ -23,7 +24,6 @@ from raftreg.schema.catalog.json import (
     node_service_json,
 )
 from raftreg.schema.json import Members
-from raftreg.slices import Steps
 
 PROXY_KIND = "connect-proxy"
 #: Kinds that a topology includes.

@@ -31,6 +31,7 @@ from raftreg.http.reads.catalog_queries import CatalogQuery, health_json
 from raftreg.http.reads.discovery import answer
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_options import options_of, query_of
+from raftreg.runtime.slices import Steps, finish, listed
 from raftreg.schema.catalog.json import node_json
 from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY, NODE
@@ -46,7 +47,6 @@ from raftreg.server.ui.overview import (
     NodeDumpJson,
     SummaryJson,
 )
-from raftreg.slices import Steps, finish, listed
 
 _KINDS = ("", "ingress-gateway")
 

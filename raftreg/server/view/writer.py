@@ -17,12 +17,12 @@ from aiohttp import HttpVersion11, web
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from raftreg.background import logged_errors
 from raftreg.http.access.authorizer import Authorizer
 from raftreg.http.middleware import BEGUN
 from raftreg.http.reads.watch import WatchHub
 from raftreg.http.reply import wants_gzip
 from raftreg.raft.api import ReplicaStatus
+from raftreg.runtime.background import logged_errors
 from raftreg.schema.view_frames import frame
 from raftreg.server.view.batch import Batch, Batches
 from raftreg.server.view.budget import SENT_BYTES_PER_S, TURN_S, WRITES_PER_S, Budget

@@ -13,7 +13,6 @@ from typing import Any
 import aiohttp
 import pytest
 
-from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings, AgentSettings
 from raftreg.config.acl import AclTokens
 from raftreg.core.access.commands import AclConfigure, AclTokenDelete
@@ -23,6 +22,7 @@ from raftreg.core.snapshots.encoding import snapshot
 from raftreg.http.access.permissions import UNDECLARED
 from raftreg.http.operation import needs_of
 from raftreg.model import Node, ServiceInstance, Status
+from raftreg.runtime.clock import SystemClock
 from raftreg_agent.access import host_rights
 from raftreg_agent.app import AgentApp
 from tests.agent.registry import Registry, agent_of, registry

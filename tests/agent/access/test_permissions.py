@@ -8,11 +8,11 @@ from typing import Any, NamedTuple
 import aiohttp
 import pytest
 
-from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings, AgentSettings
 from raftreg.config.acl import AclTokens
 from raftreg.http.access.permissions import PUBLIC
 from raftreg.http.operation import needs_of
+from raftreg.runtime.clock import SystemClock
 from raftreg_agent.app import AgentApp
 from raftreg_agent.fastpath.router import RegisterRoute
 from tests.agent.registry import agent_of, registry

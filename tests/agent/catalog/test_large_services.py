@@ -7,13 +7,13 @@ import dns.asyncquery
 import dns.message
 import pytest
 
-from raftreg import slices
 from raftreg.core.commands import Register
 from raftreg.core.view import packed_catalog
 from raftreg.core.view.packed_table import PackedTable
 from raftreg.dns import collect
 from raftreg.http.reads import service_summaries
 from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.runtime import slices
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running
 from tests.support.waiting import eventually

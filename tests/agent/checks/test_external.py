@@ -13,7 +13,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from structlog.testing import capture_logs
 
-from raftreg.clock import ManualClock
 from raftreg.config import ExternalCheckSettings
 from raftreg.core.apply import apply
 from raftreg.core.catalog.table import Catalog
@@ -34,6 +33,7 @@ from raftreg.core.view.delta import CatalogDelta
 from raftreg.errors import NotProposed, StoreFull
 from raftreg.mesh.outside import is_listed_instance
 from raftreg.model import Check, ConfigEntry, Node, ServiceInstance, Status
+from raftreg.runtime.clock import ManualClock
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg.schema.catalog.external_checks import HOST_CHECK, external_definition, host_definition
 from raftreg_agent.checks.external import ExternalChecks, owner_of

@@ -6,8 +6,8 @@ from random import Random
 import msgspec
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.model import Status
+from raftreg.runtime.clock import ManualClock
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.scheduler import FIRST_WITHIN_S, PROGRAMS_MAX, CheckScheduler

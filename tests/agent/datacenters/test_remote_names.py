@@ -5,8 +5,8 @@ import asyncio
 import msgspec
 import pytest
 
-from raftreg import slices
 from raftreg.http.reply import AGENT_HEADER
+from raftreg.runtime import slices
 from raftreg.schema.remote_rows import ROWS_PATH, Known, RowsQuery, RowsReply
 from raftreg.server.datacenters import packed_names
 from raftreg_agent.datacenters import remote_names

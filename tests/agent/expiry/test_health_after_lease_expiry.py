@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from raftreg.client.retry import Backoff
-from raftreg.clock import ManualClock
 from raftreg.core import reads
 from raftreg.errors import Unreachable
 from raftreg.model import Status
+from raftreg.runtime.clock import ManualClock
 from raftreg.schema.catalog.service_definition import service_definition
 from raftreg_agent.registration import registrar
 from tests.agent.registry import agent_of, registry

@@ -5,7 +5,7 @@ from __future__ import annotations
 import structlog
 from structlog.testing import capture_logs
 
-from raftreg.clock import ManualClock
+from raftreg.runtime.clock import ManualClock
 from raftreg_agent.expiry.outage import Outage
 
 

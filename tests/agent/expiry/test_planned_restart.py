@@ -12,10 +12,10 @@ import pytest
 from structlog.testing import capture_logs
 
 from raftreg import config
-from raftreg.clock import ManualClock, new_id
 from raftreg.config import AgentSettings
 from raftreg.core.expiry.lease import restart_lease_s
 from raftreg.model import SERF_HEALTH, Status
+from raftreg.runtime.clock import ManualClock, new_id
 from raftreg_agent.expiry import lease
 from raftreg_agent.process.ending import Ending, ending_of
 from raftreg_agent.registration.store import RESTART_NAME

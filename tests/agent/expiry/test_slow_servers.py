@@ -10,11 +10,11 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from raftreg.client.http import Response
-from raftreg.clock import ManualClock
 from raftreg.errors import DeadlineExceeded
 from raftreg.model import Node
 from raftreg.remote.links import DialPacer, spread_s
 from raftreg.remote.servers import LOOK_EVERY_S, ServerFinder
+from raftreg.runtime.clock import ManualClock
 from raftreg.schema.servers import Identity, ListedServer
 from raftreg_agent.expiry.lease import LeaseKeeper
 

@@ -7,7 +7,6 @@ from unittest.mock import Mock
 import pytest
 from aiohttp import web
 
-from raftreg.clock import ManualClock
 from raftreg.config import HttpLimits
 from raftreg.http.fastpath.connection import KEPT_S
 from raftreg.http.fastpath.listener import HttpListener
@@ -16,6 +15,7 @@ from raftreg.http.link import Link
 from raftreg.http.metrics.meter import HttpMeter
 from raftreg.http.overload.signs import Overloaded
 from raftreg.problems.thresholds import LASTING_S
+from raftreg.runtime.clock import ManualClock
 from raftreg.server.writes import Writes
 from raftreg_agent.fastpath import admission
 from tests.agent.registry import agent_of, registry

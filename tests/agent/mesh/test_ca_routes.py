@@ -19,9 +19,9 @@ from cryptography.hazmat.primitives import serialization
 from structlog.testing import capture_logs
 
 from raftreg.client import ANY_STATUS, RegistryClient
-from raftreg.clock import ManualClock, SystemClock
 from raftreg.core.mesh.spiffe import ServiceIdentity
 from raftreg.errors import NoLeader, RaftregError
+from raftreg.runtime.clock import ManualClock, SystemClock
 from raftreg_agent.app import AgentApp
 from raftreg_agent.mesh import certificates
 from raftreg_agent.mesh.ca_routes import MatchedIntention, judge

@@ -19,8 +19,8 @@ from raftreg.mesh.intention import Intentions
 from raftreg.mesh.proxy_config import ConfigRequest, ProxyConfig
 from raftreg.mesh.types import Call
 from raftreg.model import ConfigEntry
+from raftreg.runtime.slices import at_once
 from raftreg.schema.view_frames import config_frames, content_frames
-from raftreg.slices import at_once
 from raftreg_agent.mesh.compile import Compiler, ProxyContext
 from tests.agent.mesh.test_compile import HERE, instance, sidecar_of
 from tests.released.versions import V0_4

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from raftreg.client import RegistryClient
-from raftreg.clock import ManualClock, SystemClock
+from raftreg.runtime.clock import ManualClock, SystemClock
 from raftreg_agent.mesh import certificates
 from tests.agent.mesh.test_ca_routes import LEAF, ROOTS, get
 from tests.agent.registry import agent_of, registry

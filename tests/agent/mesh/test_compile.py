@@ -23,7 +23,7 @@ from raftreg.mesh.proxy_config import (
     read_config,
 )
 from raftreg.model import ConfigEntry, Node, ServiceInstance
-from raftreg.slices import at_once
+from raftreg.runtime.slices import at_once
 from raftreg_agent.mesh.compile import Compiled, Compiler, ProxyContext
 from raftreg_agent.mesh.ignored_settings import ignored_settings
 from raftreg_agent.mesh.xds.session import with_ports

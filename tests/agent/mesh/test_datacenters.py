@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftreg.clock import SystemClock
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.datacenters.directory import Directory, Peer
@@ -23,7 +22,8 @@ from raftreg.mesh.rollout.routing import _failovers
 from raftreg.mesh.steps import Send, Wait
 from raftreg.mesh.types import Call, Failure, Outcome
 from raftreg.model import ConfigEntry, Node, ServiceInstance, Weights
-from raftreg.slices import at_once
+from raftreg.runtime.clock import SystemClock
+from raftreg.runtime.slices import at_once
 from raftreg_agent.datacenters.remote_names import RemoteRows
 from raftreg_agent.mesh.compile import Compiler, ProxyContext
 from raftreg_agent.mesh.remote_endpoints import ENDPOINTS_MAX

@@ -4,10 +4,10 @@ import asyncio
 
 import aiohttp
 
-from raftreg import slices
 from raftreg.core.commands import Register
 from raftreg.mesh.reach import endpoints
 from raftreg.model import Node, ServiceInstance
+from raftreg.runtime import slices
 from tests.agent.registry import registry
 from tests.server.access_rig import MANAGEMENT, by, token, turn_on
 

@@ -15,11 +15,11 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from raftreg.clock import SystemClock
 from raftreg.dataplane.sidecar.app import Sidecar
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.listening import AppRunner
 from raftreg.mesh.stats.report import ReportBuffer
+from raftreg.runtime.clock import SystemClock
 from tests.agent.registry import Registry, registry
 from tests.server.access_rig import MANAGEMENT, put_policy, token, turn_on
 from tests.support.ports import free_port

@@ -9,12 +9,12 @@ from typing import Any
 import msgspec
 
 from raftreg.client.http import Response
-from raftreg.clock import ManualClock
 from raftreg.mesh.events import VersionCalled
 from raftreg.mesh.resilience.breaker import State
 from raftreg.mesh.rollout.legs import Leg, LegRow
 from raftreg.mesh.stats.call_statistics import CallStatistics
 from raftreg.mesh.stats.report import MeshReport, decode_report
+from raftreg.runtime.clock import ManualClock
 from raftreg_agent.mesh.reports import FORWARD_S, LEGS_S_MAX, ReportForwarder
 from tests.dataplane.mesh_stand import OK as CALLED
 from tests.dataplane.mesh_stand import Stand

@@ -14,7 +14,6 @@ from aiohttp import web
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftreg.client.api import RegistryClient
-from raftreg.clock import SystemClock
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.reporter import Reporter
 from raftreg.http.reply import AGENT_HEADER
@@ -24,6 +23,7 @@ from raftreg.mesh.proxy_config import ConfigRequest
 from raftreg.mesh.resilience.breaker import State
 from raftreg.mesh.rollout.legs import Leg
 from raftreg.mesh.stats.report import SERVICES_MAX, decode_report
+from raftreg.runtime.clock import SystemClock
 from raftreg_agent.mesh import proxy_metrics
 from raftreg_agent.mesh.proxy_metrics import ProxyMetrics, admin_addresses
 from raftreg_agent.mesh.reports import ReportForwarder

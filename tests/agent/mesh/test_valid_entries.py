@@ -8,14 +8,14 @@ from typing import Any
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from raftreg.clock import ManualClock
 from raftreg.core.commands import ConfigSet
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.proxy_config import ConfigRequest, Wanted
 from raftreg.model import Node, ServiceInstance
+from raftreg.runtime.clock import ManualClock
+from raftreg.runtime.slices import at_once
 from raftreg.schema.config.body import config_entry
-from raftreg.slices import at_once
 from raftreg_agent.mesh.compile import Compiler, ProxyContext
 from tests.agent.mesh.entry_values import entries
 from tests.core.registry_rig import Registry

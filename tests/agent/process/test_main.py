@@ -19,9 +19,9 @@ import pytest
 
 from raftreg.config import AgentSettings
 from raftreg.core.commands import Deregister
-from raftreg.durable import for_this_process
 from raftreg.errors import ConfigurationError
 from raftreg.model import Status
+from raftreg.runtime.durable import for_this_process
 from raftreg_agent.process.main import run_agent
 from tests.agent.servers_rig import Server, servers
 

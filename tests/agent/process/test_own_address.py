@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftreg.clock import ManualClock
+from raftreg.runtime.clock import ManualClock
 from raftreg_agent.process import own_address
 
 

@@ -8,7 +8,6 @@ from unittest.mock import Mock
 import pytest
 import trustme
 
-from raftreg.clock import ManualClock
 from raftreg.config import AgentSettings, HttpLimits, load
 from raftreg.config.descriptors import descriptor_limit
 from raftreg.core.access.host_tokens import lookup_secret
@@ -16,6 +15,7 @@ from raftreg.core.access.records import AclSettings, AclToken, Mode, hash_secret
 from raftreg.core.access.table import AclTable
 from raftreg.errors import ConfigurationError
 from raftreg.http.fastpath.limits import ConnectionLimits
+from raftreg.runtime.clock import ManualClock
 from raftreg.tls.reloading import CertificateFiles
 from raftreg_agent.access.decisions import new_lookup_token
 from raftreg_agent.access.problems import HeldTokens

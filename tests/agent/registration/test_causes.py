@@ -11,9 +11,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftreg.clock import SystemClock
 from raftreg.errors import NotProposed, RaftregError, TooLarge, UnknownOutcome
 from raftreg.model import Node, Status
+from raftreg.runtime.clock import SystemClock
 from raftreg.schema.catalog.node_sync import NodeSyncRequest, RowCause
 from raftreg.schema.catalog.service_definition import service_definition
 from raftreg_agent.checks.machine import CheckResult

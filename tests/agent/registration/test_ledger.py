@@ -8,13 +8,13 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE
-from raftreg.clock import ManualClock
 from raftreg.core import commands
 from raftreg.core.apply import DECLARATIONS, apply
 from raftreg.core.catalog.digest import node_digest
 from raftreg.core.commands import NodeSync
 from raftreg.core.state import State
 from raftreg.model import SERF_HEALTH, Node, ServiceInstance, Status, worst_status
+from raftreg.runtime.clock import ManualClock
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg.schema.catalog.service_definition import ServiceDefinition, service_definition
 from raftreg_agent.checks.machine import CheckResult

@@ -16,13 +16,13 @@ from msgspec.structs import replace
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import HttpTransport, Response
 from raftreg.client.transport.request import Request
-from raftreg.clock import ManualClock
 from raftreg.config import AccessSettings
 from raftreg.config.acl import AclTokens
 from raftreg.core import reads
 from raftreg.errors import Forbidden
 from raftreg.model import Status
 from raftreg.remote.view.catalog_view import CatalogView
+from raftreg.runtime.clock import ManualClock
 from raftreg.schema.catalog.checks import check_definition
 from raftreg.schema.catalog.service_definition import service_definition
 from raftreg_agent.app import AgentApp

@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.config import AgentSettings
 from raftreg.core.catalog.table import Catalog
 from raftreg.model import Node, Status
+from raftreg.runtime.clock import ManualClock
 from raftreg.schema.catalog.checks import check_definition
 from raftreg_agent.checks.alias import AliasChecks
 from raftreg_agent.checks.machine import TTL_EXPIRED, CheckMachine, CheckResult

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings
 from raftreg.core.access.records import ANONYMOUS_ID
 from raftreg.errors import NoLeader
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.access.bootstrap_reset import NAME
 from raftreg_cli.access.rows import find
 from raftreg_cli.main import cli

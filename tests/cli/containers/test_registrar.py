@@ -16,8 +16,8 @@ from structlog.testing import capture_logs
 
 from raftreg.client.agent import AgentAPI
 from raftreg.client.api import RegistryClient
-from raftreg.clock import ManualClock
 from raftreg.errors import Unreachable
+from raftreg.runtime.clock import ManualClock
 from raftreg_cli.containers import engine as engine_module
 from raftreg_cli.containers.engine import Engine
 from raftreg_cli.containers.instances import Rules

@@ -11,8 +11,8 @@ import pytest
 from rich.console import Console, Group
 
 from raftreg.client.records import HealthEntry
-from raftreg.clock import SystemClock
 from raftreg.model import Node, ServiceInstance
+from raftreg.runtime.clock import SystemClock
 from raftreg_cli.demo import plan as plans
 from raftreg_cli.demo.calls import Called, Caller
 from raftreg_cli.demo.cluster import Cluster, Process

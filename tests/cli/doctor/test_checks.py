@@ -13,8 +13,8 @@ from raftreg.config import AgentSettings, HttpLimits, ServerSettings
 from raftreg.core import levels
 from raftreg.problems import Problem
 from raftreg.problems.json import ProblemListJson, problem_json
-from raftreg.quota import StoreUsage
 from raftreg.server.cluster.members import Member
+from raftreg.server.limits.usage import StoreUsage
 from raftreg.version import build
 from raftreg_cli.doctor.checks import ALL
 from raftreg_cli.doctor.diagnosis import Result, Severity, diagnose

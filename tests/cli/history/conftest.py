@@ -7,7 +7,7 @@ import time
 import pytest
 
 from raftreg.client import RegistryClient
-from raftreg.clock import SystemClock
+from raftreg.runtime.clock import SystemClock
 from tests.cli.access.test_commands import Shell
 from tests.server.conftest import running
 

@@ -7,8 +7,8 @@ import re
 
 import pytest
 
-from raftreg.clock import SystemClock
 from raftreg.problems import Problem
+from raftreg.runtime.clock import SystemClock
 from tests.server.access_rig import token, turn_on
 from tests.server.conftest import running
 

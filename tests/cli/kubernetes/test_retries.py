@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from raftreg.clock import ManualClock
+from raftreg.runtime.clock import ManualClock
 from raftreg_cli.kubernetes import registrar
 from raftreg_cli.kubernetes.api import KubernetesError
 from raftreg_cli.kubernetes.writer import NameTaken

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from raftreg.client import RegistryClient
 from raftreg.client.cluster import kv_op
-from raftreg.clock import SystemClock
+from raftreg.runtime.clock import SystemClock
 from raftreg_cli.kubernetes.writer import Writer
 from tests.server.conftest import running
 

@@ -12,8 +12,8 @@ import pytest
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import Response
-from raftreg.clock import SystemClock
 from raftreg.errors import RaftregError
+from raftreg.runtime.clock import SystemClock
 from raftreg_cli.kv.etcd import Etcd
 from raftreg_cli.kv.etcd_import import Copier, Imported
 from tests.cli.kv.test_etcd_import import change, text

@@ -15,7 +15,7 @@ from click.testing import CliRunner
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import FILTERED_HEADER
 from raftreg.client.retry import Backoff
-from raftreg.clock import SystemClock
+from raftreg.runtime.clock import SystemClock
 from raftreg.schema.servers import HTTP_META
 from raftreg_cli.main import cli
 from raftreg_cli.migration.hosts import HELD_META, VERSION_META

@@ -14,13 +14,13 @@ from unittest import mock
 
 import msgspec
 
-from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings
 from raftreg.core.commands import KVOp, KVVerb, encode
 from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.model import Lineage
 from raftreg.raft.replica import Replica, open_replica
 from raftreg.raft.storage import real_disk
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.snapshots.archive import Meta, write_archive
 from raftreg_cli.processes.replica_settings import replica_settings

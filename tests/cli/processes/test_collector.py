@@ -8,9 +8,9 @@ from unittest import mock
 
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.errors import Rejected
 from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.runtime.clock import ManualClock
 from raftreg_cli.processes import collector
 from raftreg_cli.processes.collector import ShortCollections
 

@@ -13,7 +13,6 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings, AgentSettings, ServerSettings, load
 from raftreg.config.acl import AclTokens
 from raftreg.config.authority import AUTHORITY_FILES, read_authority, write_authority
@@ -21,6 +20,7 @@ from raftreg.config.certificates import server_context
 from raftreg.config.tls import TlsSettings
 from raftreg.core.access.host_tokens import lookup_secret
 from raftreg.errors import ConfigurationError, Conflict, Forbidden, RaftregError, Unreachable
+from raftreg.runtime.clock import SystemClock
 from raftreg.schema.access.joining import parse_word
 from raftreg.server.access.recent_counts import REFUSALS_MAX
 from raftreg.tls.own_certificates import OwnCertificates, new_authority

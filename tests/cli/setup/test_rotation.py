@@ -15,12 +15,12 @@ from structlog.testing import capture_logs
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import TlsFailed, TlsOptions
-from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings
 from raftreg.config.authority import current_ca, read_authority, read_pem
 from raftreg.errors import Conflict, Forbidden, InvalidRequest, Unreachable
 from raftreg.problems import Problems
 from raftreg.raft.network.probe import Found
+from raftreg.runtime.clock import SystemClock
 from raftreg.schema.access.authority import AUTHORITY_PATH, HISTORY_PATH
 from raftreg.server import app
 from raftreg.server.access.authority import AuthorityRoutes

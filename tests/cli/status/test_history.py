@@ -1,4 +1,4 @@
-from raftreg.clock import ManualClock
+from raftreg.runtime.clock import ManualClock
 from raftreg.server.cluster.members import members_of
 from raftreg_cli.status.observation import Observation
 from raftreg_cli.status.report import lines

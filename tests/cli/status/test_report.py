@@ -8,10 +8,10 @@ import msgspec
 import pytest
 
 from raftreg.problems.json import ListedProblemJson, ProblemListJson
-from raftreg.quota import StoreUsage
 from raftreg.server.catalog.problems import FailingCheck
 from raftreg.server.cluster.members import Member
 from raftreg.server.cluster.problems import RECOVERY_REMEDY
+from raftreg.server.limits.usage import StoreUsage
 from raftreg_cli.status.host import HostProblem
 from raftreg_cli.status.observation import Observation
 from raftreg_cli.status.problems import exit_code, problems

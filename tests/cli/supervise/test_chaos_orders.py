@@ -16,11 +16,11 @@ import psutil
 import pytest
 from aiohttp import web
 
-from raftreg.clock import SystemClock
 from raftreg.core.config.entries.chaos import Fault, FaultKind
 from raftreg.errors import NotFound
 from raftreg.listening import AppRunner
 from raftreg.mesh.chaos.orders import REFUSED_S, Order
+from raftreg.runtime.clock import SystemClock
 from raftreg_cli.supervise.chaos_orders import OrderFollower, holds_raftreg
 from raftreg_cli.supervise.child import Child
 from tests.cli.conftest import Dev, command_line

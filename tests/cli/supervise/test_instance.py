@@ -9,11 +9,11 @@ import pytest
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.liveness.program_check import FAILED, PROGRAM, RUNNING
-from raftreg.clock import ManualClock
 from raftreg.config import AccessSettings
 from raftreg.config.acl import AclTokens
 from raftreg.model import Status
 from raftreg.problems.installation import Installation
+from raftreg.runtime.clock import ManualClock
 from raftreg_agent.checks.routes import CheckRoutes
 from raftreg_agent.registration import persistence
 from raftreg_cli.supervise.instance import Instance

@@ -10,9 +10,9 @@ import pytest
 
 from raftreg.client import RegistryClient, sync
 from raftreg.client.access.tokens import token_source
-from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings
 from raftreg.errors import ConfigurationError, Forbidden
+from raftreg.runtime.clock import SystemClock
 from tests.server.conftest import running
 from tests.support.waiting import eventually
 

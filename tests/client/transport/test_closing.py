@@ -12,11 +12,11 @@ import pytest
 import trustme
 import uvloop
 
-from raftreg import resolver
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import client_tls
 from raftreg.client.transport.connection import Connection
 from raftreg.client.transport.connector import Connector
+from raftreg.runtime import resolver
 from tests.support.streams import stream_server
 
 RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"

@@ -8,9 +8,9 @@ from typing import Any
 
 from aiohttp import web
 
-from raftreg.clock import Clock
 from raftreg.dataplane.client import MeshClient
 from raftreg.dataplane.client.local import local_config
+from raftreg.runtime.clock import Clock
 from tests.client.rigs import NOBODY, Handler, Server, running, says
 
 __all__ = ["NOBODY", "Handler", "Server", "running", "says"]

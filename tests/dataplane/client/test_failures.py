@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from raftreg.clock import ManualClock
 from raftreg.dataplane.client import MeshClient, MeshRefused, Reason, Response, Unanswered
 from raftreg.errors import ConnectionLost, DeadlineExceeded
+from raftreg.runtime.clock import ManualClock
 from tests.client.rigs import babbles, drops, fails, hangs
 from tests.dataplane.client.rigs import (
     EAGER,

@@ -21,11 +21,11 @@ from aiohttp.http_parser import (
     HttpResponseParserPy,
 )
 
-from raftreg.clock import ManualClock
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.http.proxy import HttpProxy
 from raftreg.dataplane.http.upstream_connection import UpstreamConnection
 from raftreg.mesh.proxy_config import Endpoint
+from raftreg.runtime.clock import ManualClock
 from tests.dataplane.http.rig import config
 
 OK: Final = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"

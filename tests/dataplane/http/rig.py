@@ -8,7 +8,6 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from random import Random
 from typing import Any
 
-from raftreg.clock import SystemClock
 from raftreg.core.config.chain import compile_chain
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.dataplane.certificates import ServiceCertificates
@@ -29,6 +28,7 @@ from raftreg.mesh.proxy_config import (
     UpstreamBody,
 )
 from raftreg.model import ConfigEntry
+from raftreg.runtime.clock import SystemClock
 from tests.support.streams import stream_server
 from tests.support.waiting import eventually
 

@@ -11,11 +11,11 @@ import pytest
 import uvloop
 from structlog.testing import capture_logs
 
-from raftreg.clock import ManualClock
 from raftreg.config.binding import listening_sockets
 from raftreg.http.overload import signs as overload_signs
 from raftreg.http.overload.signs import OverloadSigns
 from raftreg.listening.acceptor import Acceptor
+from raftreg.runtime.clock import ManualClock
 from tests.support.waiting import eventually
 
 

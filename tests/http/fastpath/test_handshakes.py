@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
-from raftreg.clock import ManualClock
 from raftreg.http.fastpath import handshakes
 from raftreg.http.fastpath.handshakes import HandshakeQueue
 from raftreg.http.overload.signs import OverloadSigns
 from raftreg.listening import turns
+from raftreg.runtime.clock import ManualClock
 from tests.http.fastpath.test_https import _request, authority, talk
 from tests.http.tls_rig import listening
 from tests.support.waiting import eventually

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from raftreg.clock import ManualClock
 from raftreg.errors import ConfigurationError
 from raftreg.http.fastpath import https
+from raftreg.runtime.clock import ManualClock
 from raftreg.tls import reloading as certificates
 from raftreg.tls.reloading import CertificateFiles
 from tests.http.tls_rig import Authority, listening

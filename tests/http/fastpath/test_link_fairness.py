@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
-from raftreg.clock import ManualClock
 from raftreg.http.fastpath.links import LinkTurns
 from raftreg.http.link import OPEN, Link
 from raftreg.http.overload.signs import OverloadSigns
+from raftreg.runtime.clock import ManualClock
 from tests.http.test_link import Wire, frame
 
 

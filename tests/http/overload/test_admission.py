@@ -7,9 +7,9 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
-from raftreg.clock import ManualClock
 from raftreg.http.overload import admission
 from raftreg.listening.turns import StepQueue
+from raftreg.runtime.clock import ManualClock
 from raftreg.server import writes
 from tests.http.fastpath_server import serving
 from tests.server.fastpath.test_renewals import RENEW, renewal, request

@@ -6,11 +6,11 @@ import gzip
 
 import pytest
 
-from raftreg import slices
 from raftreg.errors import TooLarge
 from raftreg.http.reads import rendered
 from raftreg.http.reads.rendered import RenderedCache
-from raftreg.slices import Busy, awaited
+from raftreg.runtime import slices
+from raftreg.runtime.slices import Busy, awaited
 
 
 def ask(cache, query, version, *pieces, gzip=False):

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 
-from raftreg.clock import ManualClock
 from raftreg.http.reads.source_age import CURRENT_S, LossDetector
 from raftreg.raft.reads.catch_up import LAG_S_MAX
+from raftreg.runtime.clock import ManualClock
 
 
 def losses(*looks):

@@ -10,12 +10,12 @@ import msgspec
 import pytest
 
 from raftreg.client.api import RegistryClient
-from raftreg.clock import ManualClock
 from raftreg.core.expiry.hold import SMALL_FLEET
 from raftreg.core.view.delta import CatalogDelta, ConfigDelta
 from raftreg.errors import ConnectionLost
 from raftreg.model import ConfigEntry, Node
 from raftreg.remote.view.catalog_view import AT_ONCE_S, BACKOFF, BEHIND_MAX_S, CatalogView, Frame
+from raftreg.runtime.clock import ManualClock
 from raftreg.schema.view_frames import config_frames, deltas_frame
 from tests.support.views import encode_deltas
 

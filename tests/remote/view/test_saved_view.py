@@ -8,7 +8,6 @@ from random import Random
 import pytest
 
 from raftreg.client.api import RegistryClient
-from raftreg.clock import ManualClock
 from raftreg.core.access.feed import AclDelta
 from raftreg.core.access.records import AclSettings, Mode
 from raftreg.core.catalog.table import Catalog
@@ -17,6 +16,7 @@ from raftreg.model import Check, Node, ServiceInstance
 from raftreg.remote.view import saved_view
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.remote.view.saved_view import FILE_NAME, SavedView
+from raftreg.runtime.clock import ManualClock
 from raftreg.schema.view_frames import acl_frames, deltas_frame, reset_frame
 
 

@@ -9,10 +9,10 @@ import msgspec
 import pytest
 
 from raftreg.client.api import RegistryClient
-from raftreg.clock import ManualClock
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.model import Node
 from raftreg.remote.view.catalog_view import SLICE_BYTES, CatalogView
+from raftreg.runtime.clock import ManualClock
 from raftreg.schema.view_frames import deltas_frame, reset_frame
 
 

@@ -9,12 +9,12 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from yarl import URL
 
-from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings
 from raftreg.core.access.commands import AclPolicyDelete, AclTokenDelete
 from raftreg.core.access.records import Mode
 from raftreg.core.access.rights import Level, Resource
 from raftreg.http.access.denials import Missing
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.access.upkeep import AccessUpkeep
 from tests.server.access_rig import (
     MANAGEMENT,

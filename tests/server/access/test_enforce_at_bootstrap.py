@@ -5,10 +5,10 @@ import dns.asyncquery
 import dns.message
 import pytest
 
-from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings, AgentSettings, HttpLimits
 from raftreg.config.acl import AclTokens
 from raftreg.core.access.records import Mode, hash_secret
+from raftreg.runtime.clock import SystemClock
 from raftreg.server import upkeep as server_upkeep
 from raftreg.server.access.upkeep import AccessUpkeep
 from raftreg_agent.access import decisions

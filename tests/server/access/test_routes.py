@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.config import AccessSettings
 from raftreg.core.access.builtin import TEMPLATES
 from raftreg.core.access.records import ANONYMOUS_ID, MANAGEMENT_ID
 from raftreg.core.access.rules import parse_rules
+from raftreg.runtime.clock import ManualClock
 from raftreg.server.access.bootstrap_reset import LAST, NAME
 from raftreg.server.access.recent_secrets import KEPT_S
 from tests.server.conftest import Running, running

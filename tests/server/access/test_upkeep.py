@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from raftreg.clock import ManualClock, SystemClock
 from raftreg.config import AccessSettings
 from raftreg.config.acl import AclTokens
 from raftreg.core import levels
@@ -20,6 +19,7 @@ from raftreg.core.commands import QuerySet
 from raftreg.core.identity import identity_entry
 from raftreg.errors import ConfigurationError
 from raftreg.model import PreparedQuery, QueryService
+from raftreg.runtime.clock import ManualClock, SystemClock
 from raftreg.server.access.upkeep import AccessUpkeep
 from raftreg.server.machine import RegistryMachine
 from tests.server.conftest import running

@@ -12,9 +12,9 @@ from typing import Any
 import aiohttp
 import pytest
 
-from raftreg.clock import SystemClock
 from raftreg.errors import NotProposed
 from raftreg.http.reads import delta_streams, deltas
+from raftreg.runtime.clock import SystemClock
 from tests.server.access_rig import MANAGEMENT, by, put_policy, token, turn_on
 from tests.server.conftest import Running, running
 from tests.support.waiting import eventually

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftreg import slices
+from raftreg.runtime import slices
 from raftreg.schema.catalog import json as catalog_json
 from tests.server.conftest import Running
 from tests.support.waiting import eventually

@@ -11,7 +11,6 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from raftreg.clock import SystemClock
 from raftreg.core import levels
 from raftreg.core.catalog.digest import node_digest
 from raftreg.core.catalog.table import Catalog
@@ -23,6 +22,7 @@ from raftreg.core.snapshots.tables import Table
 from raftreg.core.view.delta import COPY_CHARS_MAX, decode_deltas
 from raftreg.model import Check, Node, Status
 from raftreg.remote.view.catalog_view import CatalogView, Frame
+from raftreg.runtime.clock import SystemClock
 from raftreg.schema import view_frames
 from raftreg.schema.view_frames import content_frames, reset_frame
 from raftreg.server.machine import RegistryMachine

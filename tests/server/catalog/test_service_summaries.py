@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg import slices
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Changes
 from raftreg.http.reads import service_summaries
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.service_summaries import Selection, Summaries
 from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.runtime import slices
 from tests.server.access_rig import turn_on
 from tests.server.catalog.test_delta_streams import EVENTS, stream
 from tests.server.conftest import Running

@@ -7,7 +7,6 @@ import math
 
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.config import ChaosHostSettings
 from raftreg.core.commands import ConfigDelete
 from raftreg.core.config.entries.chaos import (
@@ -21,6 +20,7 @@ from raftreg.mesh.stats.report import ReportBuffer
 from raftreg.mesh.stats.traffic import CodeClass, Key, Sums
 from raftreg.mesh.types import Failure, Outcome
 from raftreg.raft.api import Role
+from raftreg.runtime.clock import ManualClock
 from raftreg.server.chaos.leader import write_experiment
 from tests.server.access_rig import token, turn_on
 from tests.server.conftest import running

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import pytest
 
-from raftreg.clock import ManualClock
+from raftreg.runtime.clock import ManualClock
 from raftreg.server.mesh.certificates import new_root
 from raftreg_cli.output import printable
 

@@ -12,7 +12,6 @@ from random import Random
 import msgspec
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.core import commands
 from raftreg.core.commands import ConfigSet, Register
 from raftreg.core.config.entries.chaos import CLUSTER, EXPERIMENT, FaultKind, State
@@ -24,6 +23,7 @@ from raftreg.mesh.stats.traffic import Sums
 from raftreg.mesh.types import Outcome
 from raftreg.model import ConfigEntry, Node, ServiceInstance
 from raftreg.raft.api import Role
+from raftreg.runtime.clock import ManualClock
 from raftreg.server.chaos.leader import ChaosLeader, stopped, write_experiment
 from raftreg.server.chaos.plan import Start
 from raftreg.server.expiry.renewals import NodeRenewal, Renewal, RenewalResponse

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.errors import NotProposed
 from raftreg.raft.metrics import TIME_BOUNDS_S, Distribution
+from raftreg.runtime.clock import ManualClock
 from raftreg.server.cluster import disks
 from raftreg.server.cluster.disks import _REPORT, PERIODS, SILENT_S, DiskReport, SyncTimes
 from tests.server.conftest import Running

@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.raft.api import PeerStatus, ReplicaStatus, Role, Server
+from raftreg.runtime.clock import ManualClock
 from raftreg.server.cluster.leadership import ANSWERED_S, Leadership, is_followed
 
 

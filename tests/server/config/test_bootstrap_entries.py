@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from raftreg.clock import SystemClock
 from raftreg.errors import ConfigurationError
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.config.bootstrap_entries import BOOTSTRAP_AUTHOR, BootstrapEntries
 from tests.server.conftest import Running, running
 from tests.support.waiting import eventually

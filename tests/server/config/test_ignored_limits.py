@@ -8,11 +8,11 @@ import pytest
 from structlog.testing import capture_logs
 
 from raftreg.client import RegistryClient
-from raftreg.clock import SystemClock
 from raftreg.core.commands import ConfigSet
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.model import ConfigEntry
+from raftreg.runtime.clock import SystemClock
 from raftreg.schema.config.ignored_limits import in_rules
 from raftreg_cli.doctor.wide_rules import wide_rules
 from raftreg_cli.migration.importing.objects import Kind, record_of

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from raftreg.clock import SystemClock
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.datacenters import lookups, remote
 from tests.cli.relay import Relay
 from tests.server.access_rig import MANAGEMENT, by, turn_on

@@ -9,8 +9,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from raftreg.clock import SystemClock
 from raftreg.errors import InvalidRequest
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.datacenters.anchors import constrained
 from raftreg.server.mesh.certificates import key_ids, new_root, pem_of
 from raftreg.tls.builder import certificate_builder, common_name

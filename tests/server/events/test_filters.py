@@ -5,8 +5,8 @@ import pytest
 from raftreg.core.events import Event
 from raftreg.errors import InvalidRequest
 from raftreg.model import ServiceInstance
+from raftreg.runtime.slices import at_once
 from raftreg.server.events.filters import check_filters, concerns
-from raftreg.slices import at_once
 
 
 def test_the_filters_of_an_event_share_a_budget():

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 import yarl
 
-from raftreg.clock import ManualClock
 from raftreg.config import ExternalCheckSettings
+from raftreg.runtime.clock import ManualClock
 from tests.server.conftest import Running, running
 
 EXTERNAL = {"external-node": "true"}

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from raftreg.clock import ManualClock
 from raftreg.config import ExternalCheckSettings
 from raftreg.core.catalog.digest import node_digest
 from raftreg.core.commands import NodeSync
@@ -17,6 +16,7 @@ from raftreg.errors import NoLeader, NotProposed
 from raftreg.http.overload.signs import OverloadSigns
 from raftreg.model import SERF_HEALTH, Node, Status
 from raftreg.raft.api import Role
+from raftreg.runtime.clock import ManualClock
 from raftreg.server.expiry import leases, renewals
 from raftreg.server.expiry.renewals import RENEW, Batch, NodeRenewal, Renewal, RenewalResponse
 from tests.server.conftest import Running, running

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftreg.clock import ManualClock
+from raftreg.runtime.clock import ManualClock
 from tests.server.conftest import Running
 
 TTL = "/v1/kv/k?ttl=30s"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftreg.clock import ManualClock
+from raftreg.runtime.clock import ManualClock
 from raftreg.server.history import recorder
 from tests.server.conftest import running
 

@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from raftreg.errors import Gone
+from raftreg.runtime.slices import Busy
 from raftreg.server.history import recorder, table
-from raftreg.slices import Busy
 from tests.server.history.rig import on_disk, put, texts
 from tests.server.history.test_files import server
 

@@ -10,19 +10,19 @@ from unittest import mock
 import msgspec
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.config.history import HistorySettings
 from raftreg.core import commands, levels
 from raftreg.core.history.origin import signed
 from raftreg.core.history.rules import HistoryConfigure, HistoryErase
 from raftreg.core.identity import identity_entry
+from raftreg.runtime.clock import ManualClock
+from raftreg.runtime.slices import Busy
 from raftreg.server.history import exchange
 from raftreg.server.history.actors import by_servers
 from raftreg.server.history.folder import Folder
 from raftreg.server.history.recorder import Recorder
 from raftreg.server.history.table import PAGE_BYTES, Table, Where
 from raftreg.server.machine import RegistryMachine
-from raftreg.slices import Busy
 from tests.server.history.rig import catalog_command, delete_tree, key_command, on_disk, put
 from tests.support.properties import examples
 

@@ -3,8 +3,8 @@ from random import Random
 
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.core.commands import Txn
+from raftreg.runtime.clock import ManualClock
 from raftreg.server.history import timeline
 from tests.server.access_rig import MANAGEMENT, by, token, turn_on
 from tests.server.conftest import running

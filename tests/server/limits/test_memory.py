@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftreg.quota import QUOTA_BYTES_DEFAULT
+from raftreg.config.processes import QUOTA_BYTES_DEFAULT
 from raftreg.server.limits import memory
 from raftreg.server.limits.quota import Quota
 from raftreg.server.machine import RegistryMachine

@@ -10,12 +10,12 @@ import pytest
 from msgspec.structs import replace
 
 from raftreg.client import RegistryClient
-from raftreg.clock import SystemClock
+from raftreg.config.processes import QUOTA_BYTES_DEFAULT
 from raftreg.core import commands
 from raftreg.core.commands import KVOp, KVVerb
 from raftreg.core.snapshots.staging import RESTORE_BYTES_MAX
 from raftreg.errors import StoreFull
-from raftreg.quota import QUOTA_BYTES_DEFAULT
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.cluster.disks import DiskReport, of_majority
 from tests.server.access_rig import by, token, turn_on
 from tests.server.conftest import running

@@ -12,10 +12,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.verification import PolicyBuilder, Store, VerificationError
 
-from raftreg.clock import ManualClock
 from raftreg.core.mesh.connect_ca import Root
 from raftreg.core.snapshots.decoding import restore
 from raftreg.core.snapshots.encoding import snapshot
+from raftreg.runtime.clock import ManualClock
 from tests.server.conftest import Running
 
 ROOTS, CONFIG, SIGN = (

@@ -8,12 +8,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.errors import NotProposed
 from raftreg.mesh.events import AttemptEnded
 from raftreg.mesh.resilience.breaker import State
 from raftreg.mesh.stats.instance_calls import InstanceCalls
 from raftreg.raft.api import Role
+from raftreg.runtime.clock import ManualClock
 from tests.mesh.report_stand import BAD, OK, Proxy, breaker
 from tests.server.access_rig import by, token, turn_on
 from tests.server.conftest import Running

@@ -4,9 +4,9 @@ import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from raftreg.clock import ManualClock
 from raftreg.core.levels import NEWEST, ROOT_DEADLINES
 from raftreg.core.snapshots.encoding import snapshot
+from raftreg.runtime.clock import ManualClock
 from tests.server.conftest import running
 from tests.server.datacenters.conftest import site
 from tests.server.mesh.test_ca_routes import CONFIG, ROOTS, _secret, _text, root_of_my_own

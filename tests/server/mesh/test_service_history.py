@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.mesh.stats import history
 from raftreg.mesh.stats.history import STEP_S, STEPS, CallHistory, HealthHistory
 from raftreg.raft.api import Role
+from raftreg.runtime.clock import ManualClock
 from tests.mesh.report_stand import BAD, OK, Proxy
 from tests.server.access_rig import by, token, turn_on
 from tests.server.catalog.test_sidecar_health import shop, sidecar

@@ -15,11 +15,11 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from raftreg.client import RegistryClient
-from raftreg.clock import SystemClock
 from raftreg.config import ConsulSettings
 from raftreg.core import levels
 from raftreg.core.commands import SharedKeysSet
 from raftreg.core.migration.shared_keys import SharedKeys
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.migration.routes import COPIES_MAX, PATH
 from tests.server.access_rig import by, token, turn_on
 from tests.server.catalog.test_delta_streams import EVENTS, stream

@@ -2,6 +2,7 @@
 
 from raftreg.problems import SETTLE_S, Problem
 from raftreg.problems.json import Reported
+from raftreg.runtime.slices import at_once
 from raftreg.server.problems.ledger import (
     AFTERMATH_S,
     HOSTS_MAX,
@@ -11,7 +12,6 @@ from raftreg.server.problems.ledger import (
     Ledger,
     first_of,
 )
-from raftreg.slices import at_once
 
 
 def entry(code="a", *, from_memory=False, **more):

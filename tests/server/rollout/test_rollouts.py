@@ -9,8 +9,6 @@ from urllib.parse import quote
 import pytest
 from msgspec.structs import replace
 
-from raftreg.background import keep_running
-from raftreg.clock import ManualClock
 from raftreg.core.commands import KVOp, KVVerb
 from raftreg.core.history.origin import Actor
 from raftreg.core.kv.reserved_keys import ROLLOUTS
@@ -18,6 +16,8 @@ from raftreg.mesh.rollout.legs import BAD
 from raftreg.mesh.rollout.watch import SETTLE_S
 from raftreg.mesh.stats.report import ReportBuffer
 from raftreg.raft.api import Role
+from raftreg.runtime.background import keep_running
+from raftreg.runtime.clock import ManualClock
 from raftreg.server.rollout.leader import SAVE_EVERY_S
 from tests.mesh.rollout.leg_rows import new, old
 from tests.support.waiting import eventually
@@ -350,7 +350,7 @@ async def test_a_fault_in_the_judge_does_not_end_the_leader(service, monkeypatch
 
     monkeypatch.setattr(rollouts, "tick", tick)
     monkeypatch.setattr("raftreg.server.rollout.leader.TICK_S", 0.0)
-    monkeypatch.setattr("raftreg.background.RESTART_AFTER_S", 0.0)
+    monkeypatch.setattr("raftreg.runtime.background.RESTART_AFTER_S", 0.0)
     async with asyncio.TaskGroup() as tasks:
         running = tasks.create_task(keep_running("rollouts", rollouts.run))
         await eventually(lambda: len(ticks) > 1)

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from raftreg.clock import ManualClock
 from raftreg.core.catalog.digest import node_digest
 from raftreg.errors import NotProposed, UnknownOutcome
+from raftreg.runtime.clock import ManualClock
 from tests.server.conftest import Running, running
 
 SERF = {"Name": "Serf Health Status", "CheckID": "serfHealth", "Status": "passing"}

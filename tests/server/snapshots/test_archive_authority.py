@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from raftreg.clock import SystemClock
 from raftreg.config.authority import (
     AUTHORITY_FILE_BYTES_MAX,
     AUTHORITY_FILES,
@@ -24,6 +23,7 @@ from raftreg.config.authority import (
 from raftreg.core.snapshots import decoding, encoding
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.snapshots.archive import Meta, read_backup, write_archive
 from raftreg_cli.main import cli
 from tests.server.conftest import Running, running

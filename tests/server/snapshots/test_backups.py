@@ -12,7 +12,6 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from raftreg.clock import ManualClock, SystemClock
 from raftreg.config import ServerSettings
 from raftreg.config.authority import store_authority, write_authority
 from raftreg.config.backup import BackupSettings
@@ -26,6 +25,7 @@ from raftreg.core.snapshots import decoding
 from raftreg.errors import NoLeader, RaftregError
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
+from raftreg.runtime.clock import ManualClock, SystemClock
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.snapshots import archive, backup_files, backups
 from raftreg.server.snapshots.archive import read_backup

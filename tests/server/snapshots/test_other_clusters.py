@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from raftreg.clock import SystemClock
 from raftreg.core import levels
 from raftreg.core.access.commands import AclBootstrap, AclTokenSet
 from raftreg.core.access.host_tokens import host_admit
@@ -17,6 +16,7 @@ from raftreg.core.snapshots import decoding, encoding
 from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.core.snapshots.recovery import make_drill
 from raftreg.model import Node, ServiceInstance
+from raftreg.runtime.clock import SystemClock
 from tests.server.access_rig import MANAGEMENT, by, token, turn_on
 from tests.server.conftest import Running, running
 from tests.support.waiting import eventually

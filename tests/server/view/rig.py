@@ -13,7 +13,6 @@ from unittest.mock import Mock
 
 import msgspec
 
-from raftreg.clock import ManualClock
 from raftreg.core import commands, levels
 from raftreg.core.commands import Command, Register
 from raftreg.core.results import Refused
@@ -22,6 +21,7 @@ from raftreg.model import Node
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
 from raftreg.remote.view.catalog_view import CatalogView, Frame
+from raftreg.runtime.clock import ManualClock
 from raftreg.schema.view_frames import acl_rows
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.view import ViewFeed

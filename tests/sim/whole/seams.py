@@ -23,7 +23,6 @@ import structlog
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from raftreg import durable, slices
 from raftreg.client.transport import pool
 from raftreg.config import HTTP_PORT_DEFAULT
 from raftreg.dns import datagram
@@ -33,6 +32,7 @@ from raftreg.raft import replica
 from raftreg.raft.network import listener, transport
 from raftreg.raft.node import RaftNode
 from raftreg.raft.storage.journal import DurableJournal
+from raftreg.runtime import durable, slices
 from raftreg.server.datacenters import agent_routes
 from raftreg_cli.processes import server_process, survivor
 from tests.sim.server import SimJournal

@@ -14,9 +14,9 @@ from raftreg.errors import RaftregError
 from raftreg.http.error_responses import TooManyWatches
 from raftreg.mesh.local_upstreams import LocalUpstream
 from raftreg.mesh.proxy_config import ERROR_CHARS_MAX, ConfigRequest, ProxyConfig
+from raftreg.runtime.slices import finish
 from raftreg.schema.catalog.proxies import LOCAL_ADDRESS
 from raftreg.schema.certificate_json import LeafJson
-from raftreg.slices import finish
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.certificates import Roots
 from raftreg_agent.mesh.config_service import ProxyConfigService

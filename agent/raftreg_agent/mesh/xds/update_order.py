@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from raftreg.slices import Steps
+from raftreg.runtime.slices import Steps
 from raftreg_agent.mesh.xds.resources.build import Kind, Resources
 from raftreg_agent.mesh.xds.resources.messages import Json, digest
 

@@ -19,7 +19,6 @@ from uuid import NAMESPACE_OID, uuid5
 import aiohttp
 import orjson
 
-from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings, ExternalCheckSettings
 from raftreg.config.acl import AclTokens
 from raftreg.core.commands import CoordinateUpdate, IntentionSet, SessionCreate
@@ -27,6 +26,7 @@ from raftreg.core.config.entries.chaos import Experiment, Fault, FaultKind
 from raftreg.core.mesh.connect_ca import ROOT_TTL_S, AuthoritySet
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.model import Coordinate, NodeCoordinate, Session
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.chaos.leader import write_experiment
 from raftreg.server.mesh.certificates import new_root
 from raftreg_agent.app import AgentApp

@@ -1,15 +1,8 @@
-"""Size and quota of the store, and the texts about them that servers and commands share."""
+"""Size and quota of the store, and the texts about them."""
 
 from __future__ import annotations
 
-from typing import Final
-
 import msgspec
-
-#: Half of `RESTORE_BYTES_MAX`, so that the backup of a full store can be restored.
-QUOTA_BYTES_DEFAULT: Final = 512 << 20
-#: From this share of the quota on, `raftreg status` and `raftreg doctor` report it.
-WARNING_SHARE: Final = 0.8
 
 
 class StoreUsage(msgspec.Struct, frozen=True, kw_only=True):

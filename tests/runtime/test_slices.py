@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from raftreg import slices
 from raftreg.errors import TooLarge
-from raftreg.slices import Busy, finish, listed, start, then
+from raftreg.runtime import slices
+from raftreg.runtime.slices import Busy, finish, listed, start, then
 from tests.support.waiting import eventually
 
 

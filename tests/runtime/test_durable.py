@@ -8,9 +8,9 @@ import os
 
 import pytest
 
-from raftreg import durable
 from raftreg.raft.storage.real_disk import RealDisk
 from raftreg.remote.view import saved_view
+from raftreg.runtime import durable
 from raftreg_agent.registration.record_log import RecordLog
 
 F_FULLFSYNC = 51

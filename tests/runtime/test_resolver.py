@@ -11,16 +11,16 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from raftreg import resolver
 from raftreg.client.api import RegistryClient
 from raftreg.client.transport.aiohttp_connector import tcp_connector
 from raftreg.model import Status
+from raftreg.runtime import resolver
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg_agent.checks.http import HttpRunner
 from raftreg_agent.checks.tcp import TcpRunner, UdpRunner
 from tests.support.waiting import eventually
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 
 
 class NameServer:

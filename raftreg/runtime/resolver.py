@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 
 import aiohappyeyeballs
 
-from raftreg.clock import SystemClock, pause
+from raftreg.runtime.clock import SystemClock, pause
 
 #: The result of a lookup that was this slow is used for `KEPT_S`. Otherwise a user with a shorter
 #: time limit would never get one.

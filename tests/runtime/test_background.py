@@ -3,7 +3,7 @@
 import asyncio
 from contextlib import suppress
 
-from raftreg import background
+from raftreg.runtime import background
 
 
 async def test_a_timeout_works_after_a_failed_task_group(monkeypatch):

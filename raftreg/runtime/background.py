@@ -18,7 +18,7 @@ import structlog
 
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
-from raftreg.tracebacks import without_frames
+from raftreg.runtime.tracebacks import without_frames
 
 RESTART_AFTER_S: Final = 1.0
 #: Longer than the period of the slowest loop.
@@ -26,7 +26,7 @@ _QUIET_S: Final = 90.0
 
 _T = TypeVar("_T")
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg.background")
 _crashes: ContextVar[Failures[str] | None] = ContextVar("crashes", default=None)
 
 

@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
-from raftreg.clock import SystemClock
+from raftreg.runtime.clock import SystemClock
 
 _WAITING_BYTES: Final = 1 << 20
 #: Callers wait up to this long in a second for their lines, so that a crash usually loses none.
