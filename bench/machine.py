@@ -22,6 +22,7 @@ def describe(directory: Path | None) -> dict[str, str]:
         directory: Parent of the data directories; None: that of temporary files.
     """
     return {
+        "raftreg": version("raftreg"),
         "cores": str(os.cpu_count()),
         "processor": _processor(),
         "memory": f"{psutil.virtual_memory().total / 2**30:.0f} GiB",

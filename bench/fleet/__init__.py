@@ -10,5 +10,5 @@ syncs, pings and view. Three things are replaced, so that a small machine carrie
 All processes have a clock that slows down while the machine lacks CPU time (`slow_clock`, `run`).
 
 The agents run in worker processes (`worker`), which take `orders` from `fleet`. `events` does
-something to a fleet, and `outcome` measures the effect. docs/operations/sizing.md has the results.
+something to a fleet, and `outcome` measures the effect. docs/internals/fleets.md has the results.
 """

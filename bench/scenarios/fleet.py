@@ -1,4 +1,4 @@
-"""Measures fleets of simulated agents: idle, loaded and failing (docs/operations/sizing.md)."""
+"""Measures fleets of simulated agents: idle, loaded and failing (docs/internals/fleets.md)."""
 
 from __future__ import annotations
 

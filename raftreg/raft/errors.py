@@ -50,8 +50,9 @@ class _CorruptFile(StorageError):
 
     def __init__(self, file: str, offset: int, reason: str) -> None:
         super().__init__(
-            f"{file}: corrupt at byte {offset}: {reason}. Nothing was changed; restore this server "
-            "from its peers (remove it from the cluster, empty its data directory, add it again)."
+            f"{file}: corrupt at byte {offset}: {reason}. Nothing was changed. If the other "
+            "servers have a leader, move this server's `raft` directory away and start it again. "
+            "Otherwise see docs/operations/recovery.md."
         )
         self.file = file
         self.offset = offset

@@ -13,7 +13,7 @@ UNITS = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 HTTP = HttpLimits()
 #: The constants of each row with a number, in order. A name without a module has the one before.
 ROWS = [
-    "quota.QUOTA_BYTES_DEFAULT",
+    "config.processes.QUOTA_BYTES_DEFAULT",
     "core.snapshots.staging.RESTORE_BYTES_MAX",
     "raft.entries.COMMAND_BYTES_MAX",
     "raft.proposals.WAITING_MAX WAITING_BYTES_MAX",
@@ -28,7 +28,7 @@ ROWS = [
     "server.view.feed.RING_ROWS_MAX RING_BYTES_MAX",
     "server.view.catch_up.COPIES_MAX",
     "server.view.stream.UNSENT_BYTES_MAX",
-    "slices.JOB_S_MAX JOBS_MAX",
+    "runtime.slices.JOB_S_MAX JOBS_MAX",
     "http.reads.rendered.BODY_BYTES_MAX remote.forwarding.forwarder.ANSWER_BYTES_MAX",
     "http.reads.deltas.ROW_BYTES_MAX",
     "http.reads.service_pages.PAGE_SIZE_MAX",

@@ -13,6 +13,7 @@ from tests.hosts.load import LOOKUPS, now_s, unit
 from tests.released.versions import LATEST, V0_2
 
 PAGE = "docs/operations/upgrades.md"
+OLD_PAGE = "docs/operations/version-0.2.md"
 #: The page says to write these addresses with TLS.
 HTTPS = {f"10.0.0.{last}:8500": f"https://10.0.0.{last}:8501" for last in (11, 12, 13)}
 
@@ -116,7 +117,7 @@ async def upgrade(cluster, host):
     await host.run(f"sudo rm -f /etc/systemd/system/{unit(host)}.service.d/old.conf")
     await install(cluster, host)
     shown = "server-1" if is_server(host.name) else "host-1"
-    steps = [step for step in section(PAGE, "From version 0.2") if step.host == shown]
+    steps = [step for step in section(OLD_PAGE, "From version 0.2") if step.host == shown]
     await cluster.follow(moved(steps, {shown: host.name} | HTTPS))
     await runs(host, build())
 
@@ -126,7 +127,7 @@ async def go_back(cluster, host):
     names = {"host-1": host.name, "raftreg-agent": unit(host)}
     if is_server(host.name):
         names["results.log"] = "agent/results.log"
-    await cluster.follow(moved(section(PAGE, "Back to version 0.2"), names | HTTPS))
+    await cluster.follow(moved(section(OLD_PAGE, "Back to version 0.2"), names | HTTPS))
     await runs(host, V0_2.version)
 
 

@@ -36,7 +36,7 @@ class Summary(msgspec.Struct, frozen=True):
     """Contents of a snapshot.
 
     Attributes:
-        data_format: The feature level plus one; see docs/operations/upgrades.md#data-formats.
+        data_format: The feature level plus one; see docs/reference/data-formats.md.
         tables: Size of each table by name.
         source: The rows that tell its cluster.
     """
