@@ -262,4 +262,4 @@ def test_inspect_names_the_format_that_the_manual_lists(released: Path):
     number = released.name.removeprefix("format-")
     shown = CliRunner().invoke(cli, ["snapshot", "inspect", str(released / "backup.snap")]).output
     assert shown.startswith(f"Format {number}, ")
-    assert f"\n| {number} | 0." in (ROOT / "docs/operations/upgrades.md").read_text()
+    assert f"\n| {number} | 0." in (ROOT / "docs/reference/data-formats.md").read_text()
