@@ -298,9 +298,23 @@ class Catalog(CatalogRows):
         """Write an instance, or delete it (None), with the same records as `_write_node`."""
         old = self.service(node, service_id)
         list_changed = self._set_service(node, service_id, row)
+        self._publish_instance(node, (old, row), list_changed, changes)
+        if changes.undo is not None:
+            changes.undo.append(partial(self._set_service, node, service_id, old))
+        changes.replaced.append((old, row))
+        changes.deltas.append(_delta("service", node, service_id, row, index))
+
+    def _publish_instance(
+        self,
+        node: str,
+        versions: Iterable[ServiceInstance | None],
+        list_changed: bool,
+        changes: Changes,
+    ) -> None:
+        """Add the topics of an instance that was just written or deleted."""
         changes.swept.discard(("check", node))
         topics = changes.topics
-        for version in (old, row):
+        for version in versions:
             if version is not None:
                 topics["service", version.name] = None
                 if version.name not in self._instances:
@@ -313,10 +327,6 @@ class Catalog(CatalogRows):
             topics["node", owner.id] = None
         if list_changed:
             topics["services", ""] = None
-        if changes.undo is not None:
-            changes.undo.append(partial(self._set_service, node, service_id, old))
-        changes.replaced.append((old, row))
-        changes.deltas.append(_delta("service", node, service_id, row, index))
 
     def _write_check(
         self, node: str, check_id: str, row: Check | None, index: int, changes: Changes
@@ -324,16 +334,20 @@ class Catalog(CatalogRows):
         """Write a check, or delete it (None), with the same records as `_write_node`."""
         old = self.check(node, check_id)
         self._set_check(node, check_id, row)
-        topics = changes.topics
-        topics["node-checks", node] = topics["check-state", ""] = None
-        for version in (old, row):
-            if version is not None:
-                topics["check-state", version.status.value] = None
-                self._publish_health(version, changes)
+        self._publish_check(node, (old, row), changes)
         if changes.undo is not None:
             changes.undo.append(partial(self._set_check, node, check_id, old))
         changes.replaced.append((old, row))
         changes.deltas.append(_delta("check", node, check_id, row, index))
+
+    def _publish_check(self, node: str, versions: Iterable[Check | None], changes: Changes) -> None:
+        """Add the topics of a check that was just written or deleted."""
+        topics = changes.topics
+        topics["node-checks", node] = topics["check-state", ""] = None
+        for version in versions:
+            if version is not None:
+                topics["check-state", version.status.value] = None
+                self._publish_health(version, changes)
 
     def _publish_health(self, check: Check, changes: Changes) -> None:
         """Add the topics of the services and mesh endpoints whose health a check decides."""

@@ -220,9 +220,19 @@ class PackedCatalog(Catalog):
         self._caches = False
         self._pinned.clear()
         try:
-            return super().apply_deltas(deltas)
+            return super().apply_deltas(_without_implied(deltas))
         finally:
             self._caches = True
+
+    def delete_node(self, name: str, index: int, changes: Changes) -> bool:
+        """See `Catalog.delete_node`. Each row is unpacked once, and no page is packed again."""
+        for check in self.checks_of_instance(name, ""):
+            self.delete_check(name, check.check_id, index, changes)
+        for row in self.packed_instances.pop(name):
+            self._publish_instance(name, (row,), self._index_instance(name, row, -1), changes)
+        if checks := self.packed_checks.pop(name):
+            self._publish_check(name, checks, changes)
+        return super().delete_node(name, index, changes)
 
     def commit(self, changes: Changes, index: int) -> None:
         """See `Catalog.commit`. The topics of nodes are in `_changed` only meanwhile."""
@@ -315,6 +325,18 @@ class PackedCatalog(Catalog):
 
     def _note_restored(self, kind: str, name: str) -> None:
         self._changed[kind, fold(name)] = self.index_floor
+
+
+def _without_implied(deltas: Iterable[CatalogDelta]) -> list[CatalogDelta]:
+    """Leave out the deletions of a node's rows that come right before that of the node."""
+    found: list[CatalogDelta] = []
+    for delta in deltas:
+        if delta.kind == "node" and delta.row is None:
+            implied = (delta.node, delta.index, None)
+            while found and (found[-1].node, found[-1].index, found[-1].row) == implied:
+                found.pop()
+        found.append(delta)
+    return found
 
 
 def _stored(row: Check) -> Check:

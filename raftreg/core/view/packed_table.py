@@ -187,9 +187,19 @@ class PackedTable(Generic[_R]):
             del self.nodes[node]
         if old is not None:
             self._count(rows.data(at), -1)
-        if len(self.dictionaries) - len(self._free) > len(self._uses) * (1 + _UNUSED_SHARE):
-            self._drop_unused()
+        self._drop_unused()
         return old
+
+    def pop(self, node: str) -> list[_R]:
+        """Delete all rows of a node, and return them."""
+        rows = []
+        for page in map(_split, self.nodes.pop(node, _NO_ROWS).pages):
+            for data in page:
+                rows.append(self._unpack(node, data)[0])
+                self._evict(node, rows[-1])
+                self._count(data, -1)
+        self._drop_unused()
+        return rows
 
     def _count(self, data: bytes, by: int) -> int:
         """Change the number of rows with the dictionary of a packed row, and return its number."""
@@ -199,7 +209,9 @@ class PackedTable(Generic[_R]):
         return number
 
     def _drop_unused(self) -> None:
-        """Drop the dictionaries without rows. Copies keep the former list."""
+        """Drop the dictionaries without rows, if there are many. Copies keep the former list."""
+        if len(self.dictionaries) - len(self._free) <= len(self._uses) * (1 + _UNUSED_SHARE):
+            return
         uses, kept = self._uses, range(max(self._uses, default=-1) + 1)
         self.dictionaries = [self.dictionaries[at] if at in uses else b"" for at in kept]
         self._free = [at for at in reversed(kept) if at not in uses]

@@ -26,7 +26,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ACL, ALL, Topic
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.expiry.hold import SMALL_FLEET
-from raftreg.core.view.delta import decode_config, decode_deltas
+from raftreg.core.view.delta import CatalogDelta, decode_config, decode_deltas
 from raftreg.core.view.packed_catalog import PackedCatalog
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import ConnectionLost, RaftregError
@@ -358,20 +358,20 @@ class CatalogView:
 
     def _apply_entry(self) -> None:
         frames, self._entry = self._entry, []
+        if rows := [frame.deltas for frame in frames if frame.kind == "deltas"]:
+            self._take_deltas([delta for each in rows for delta in decode_deltas(each)])
         for frame in frames:
-            if frame.kind == "deltas":
-                self._take_deltas(frame)
-            elif frame.kind == "config":
+            if frame.kind == "config":
                 self._take_config(frame)
-            else:
+            elif frame.kind == "acl":
                 self._take_acl(frame)
         if frames:
             catalog = (self._building or self).catalog
             catalog.index = max(catalog.index, frames[0].index)
 
-    def _take_deltas(self, frame: Frame) -> None:
+    def _take_deltas(self, deltas: list[CatalogDelta]) -> None:
         catalog = (self._building or self).catalog
-        topics = catalog.apply_deltas(decode_deltas(frame.deltas))
+        topics = catalog.apply_deltas(deltas)
         if catalog is self.catalog:
             self.hub.publish(topics)
 

@@ -57,7 +57,7 @@ def write(server: Catalog, rng: Random) -> bytes:
             server.put_check(
                 Check(node=node, check_id=row_id, service_id=owner, status=status), *at
             )
-        elif kind < 0.99:
+        elif kind < 0.96:
             pick((server.delete_service, server.delete_check))(node, row_id, *at)
         else:
             server.delete_node(node, *at)
@@ -138,6 +138,25 @@ def large() -> PackedCatalog:
     )
     found.apply_deltas(server.rows())
     return found
+
+
+def test_the_removal_of_a_node_unpacks_each_of_its_rows_once(monkeypatch):
+    server, packed, changes = Catalog(), PackedCatalog(), Changes()
+    server.load(
+        [Node(name="n1", address="")],
+        (ServiceInstance(node="n1", id=str(n), name="web") for n in range(100)),
+        (Check(node="n1", check_id=str(n), service_id=str(n)) for n in range(100)),
+    )
+    packed.apply_deltas(server.rows())
+    server.delete_node("n1", 1, changes)
+    real, unpacked = packed_table.PackedTable._unpack, []
+    monkeypatch.setattr(
+        packed_table.PackedTable, "_unpack", lambda *row: unpacked.append(row) or real(*row)
+    )
+    packed.apply_deltas(changes.deltas)
+    assert len(unpacked) == 200
+    assert answers(packed)["all"] == ([], set(), set())
+    assert packed.packed_instances.dictionaries == packed.packed_checks.dictionaries == []
 
 
 def test_only_lookups_fill_the_cache_and_only_to_its_limit(large, monkeypatch):
