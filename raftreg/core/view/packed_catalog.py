@@ -225,7 +225,7 @@ class PackedCatalog(Catalog):
             self._caches = True
 
     def delete_node(self, name: str, index: int, changes: Changes) -> bool:
-        """See `Catalog.delete_node`. Each row is unpacked once, and no page is packed again."""
+        """See `Catalog.delete_node`. It drops the pages whole, instead of row by row."""
         for check in self.checks_of_instance(name, ""):
             self.delete_check(name, check.check_id, index, changes)
         for row in self.packed_instances.pop(name):
