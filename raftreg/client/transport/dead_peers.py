@@ -17,8 +17,11 @@ from typing import Any, Final, Protocol
 
 #: A peer that answers nothing for this time is dead.
 SILENCE_S: Final = 40
+#: The same for an instance that has also left discovery.
+WITHDRAWN_SILENCE_S: Final = 2
 _FIRST_PROBE_S: Final = 10
 _PROBE_S: Final = 5
+_IDLE: Final = "TCP_KEEPALIVE" if sys.platform == "darwin" else "TCP_KEEPIDLE"
 #: `TCP_RTO_MAX_MS` of Linux 6.15. The system's 15 retransmits then take about `SILENCE_S`.
 _RETRANSMIT_MS: Final = (socket.IPPROTO_TCP, 44, 3000)
 #: Of Linux's `tcp_info`: unanswered retransmits and probes, and ms since the last data and ACK.
@@ -38,7 +41,7 @@ def probe_options() -> list[tuple[int, int, int]]:
     """Return level, name and value of the socket options that this system supports."""
     found: list[tuple[int, int, int]] = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)]
     for name, value in (
-        ("TCP_KEEPALIVE" if sys.platform == "darwin" else "TCP_KEEPIDLE", _FIRST_PROBE_S),
+        (_IDLE, _FIRST_PROBE_S),
         ("TCP_KEEPINTVL", _PROBE_S),
         ("TCP_KEEPCNT", (SILENCE_S - _FIRST_PROBE_S) // _PROBE_S),
     ):
@@ -60,11 +63,27 @@ def probing(sock: socket.socket) -> socket.socket:
 
 def is_dead(connection: Connected) -> bool:
     """Return whether a peer has answered nothing for `SILENCE_S`; False if that is unknown."""
+    return _is_silent(connection, SILENCE_S)
+
+
+def has_vanished(connection: Connected) -> bool:
+    """Return whether the host of a withdrawn instance is dead; from now on, probe it each second.
+
+    An instance that was deregistered in order to stop still answers, and may finish its calls.
+    """
+    if (sock := connection.get_extra_info("socket")) is not None:
+        with suppress(OSError, ValueError):  # closed already
+            for name in (_IDLE, "TCP_KEEPINTVL"):
+                sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), 1)
+    return _is_silent(connection, WITHDRAWN_SILENCE_S)
+
+
+def _is_silent(connection: Connected, span_s: int) -> bool:
     sock = connection.get_extra_info("socket")
     if sock is not None and sys.platform == "linux":
         with suppress(OSError, ValueError, struct.error):
             info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size)
             retransmits, probes, *silent_ms = _INFO.unpack(info)
             # The answer to a single one may be on its way.
-            return bool(max(retransmits, probes) > 1 and min(silent_ms) >= SILENCE_S * 1000)
+            return bool(max(retransmits, probes) > 1 and min(silent_ms) >= span_s * 1000)
     return False

@@ -213,6 +213,8 @@ class MeshClient:
             try:
                 self.engine.sweep()
                 self._outside.mesh.sweep(self.engine.now_s())
+                if self.engine.config is not None:
+                    self._pools.sweep(self.engine.config.endpoints)
                 await self._pools.retain(each.target for each in self.engine.outbound.targets())
             except Exception:  # noqa: BLE001 (likewise)
                 _log.exception("mesh_not_swept")

@@ -8,22 +8,25 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 import aiohttp
 from aiohttp.client_proto import ResponseHandler
+from aiohttp.connector import Connection
 
 from raftreg.client.transport.aiohttp_connector import tcp_connector
-from raftreg.client.transport.dead_peers import probing
+from raftreg.client.transport.dead_peers import has_vanished, probing
 from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates
 from raftreg.dataplane.http.limits import Limits
 from raftreg.dataplane.http.unread import unread_bytes
 from raftreg.dataplane.outside_tls import outside_context, tls_failure
 from raftreg.errors import ConnectionLost, RaftregError
 from raftreg.mesh.outside import CONNECTION_AGE_S, OutsideTls
+from raftreg.mesh.proxy_config import Endpoint
+from raftreg.mesh.resilience.retry_on import IDEMPOTENT
 from raftreg.mesh.route import Target
 from raftreg.mesh.steps import Send
 from raftreg.mesh.types import Failure
@@ -57,7 +60,7 @@ class TargetPool:
         uses: Number of calls that use the pool.
     """
 
-    __slots__ = ("_identity", "_outside_tls", "_target", "session", "uses")
+    __slots__ = ("_identity", "_outside_tls", "_target", "_waiting", "session", "uses")
 
     def __init__(
         self,
@@ -78,8 +81,10 @@ class TargetPool:
             _Aging if target.outside else _EarlyResponses, asyncio.get_running_loop()
         )
         connector._factory = protocol  # noqa: SLF001  # aiohttp has no argument for it
+        self._waiting: set[aiohttp.ClientResponse] = set()
         self.session = aiohttp.ClientSession(
             connector=connector,
+            response_class=_listed_in(self._waiting),
             cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(total=None, sock_connect=target.connect_timeout_s),
             middlewares=(_without_retry, *([_without_redirect] if target.outside else ())),
@@ -87,6 +92,21 @@ class TargetPool:
             max_field_size=HEAD_BYTES_MAX,
         )
         self.uses = 0
+
+    def sweep(self, endpoints: Mapping[str, Sequence[Endpoint]]) -> None:
+        """Fail the attempts that can be repeated if the host of their withdrawn instance is dead.
+
+        Args:
+            endpoints: Instances in discovery, by the id of their target.
+        """
+        if not self._waiting or self._target.outside or self._target.id not in endpoints:
+            return
+        places = {(each.address, each.port) for each in endpoints[self._target.id]}
+        for each in self._waiting:
+            transport = each.connection and each.connection.transport
+            is_withdrawn = (each.url.host, each.url.port) not in places
+            if transport and is_withdrawn and each.method in IDEMPOTENT and has_vanished(transport):
+                transport.abort()
 
     async def tls(self, step: Send) -> ssl.SSLContext | bool:
         """Return aiohttp's `ssl` argument for an attempt.
@@ -167,6 +187,11 @@ class ConnectionPools:
             pool = self._pools[key] = TargetPool(target, self._identity, self._tls)
         return pool
 
+    def sweep(self, endpoints: Mapping[str, Sequence[Endpoint]]) -> None:
+        """See `TargetPool.sweep`."""
+        for pool in self._pools.values():
+            pool.sweep(endpoints)
+
     async def retain(self, targets: Iterable[Target]) -> None:
         """Close the pools of all other targets, except those in use."""
         kept = set(map(_key, targets))
@@ -179,6 +204,20 @@ class ConnectionPools:
         self._closed = True
         while self._pools:
             await self._pools.popitem()[1].session.close()
+
+
+def _listed_in(waiting: set[aiohttp.ClientResponse]) -> type[aiohttp.ClientResponse]:
+    """Return a class of responses that are in a set while they wait for their head."""
+
+    class Listed(aiohttp.ClientResponse):
+        async def start(self, connection: Connection) -> aiohttp.ClientResponse:
+            waiting.add(self)
+            try:
+                return await super().start(connection)
+            finally:
+                waiting.remove(self)
+
+    return Listed
 
 
 class _EarlyResponses(ResponseHandler):

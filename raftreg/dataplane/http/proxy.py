@@ -180,7 +180,7 @@ class HttpProxy:
                 connection.abort()
 
     def sweep(self) -> None:
-        """Close expired connections to instances, and abandon the calls of dead clients.
+        """Close expired connections to instances, and end what waits for a dead host.
 
         `long_connections` checks the clients of tunnels.
         """
@@ -189,6 +189,8 @@ class HttpProxy:
             is_calling = connection.active is not None and not connection.is_tunnel
             if is_calling and is_dead(connection.transport):
                 connection.abort()
+            elif isinstance(connection.active, RequestRelay):
+                connection.active.sweep()
 
     def retire(self) -> None:
         """Close each client connection after its next response, so that clients go elsewhere."""

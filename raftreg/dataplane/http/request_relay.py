@@ -16,6 +16,7 @@ import operator
 from collections.abc import Callable
 from typing import Final
 
+from raftreg.client.transport.dead_peers import has_vanished
 from raftreg.config import join_host_port
 from raftreg.dataplane.http.downstream import DownstreamConnection
 from raftreg.dataplane.http.errors import ProtocolError, TooSlow
@@ -252,6 +253,15 @@ class RequestRelay:
             else:
                 self._close_upstream()
                 self._fail_attempt(Failure.TIMEOUT)
+
+    def sweep(self) -> None:
+        """Fail an attempt that can be repeated if the host of its withdrawn instance is dead."""
+        send, transport = self._send, self._upstream.transport if self._upstream else None
+        if send is None or transport is None or send.target.outside or not self._pool.retired:
+            return
+        if self.method in IDEMPOTENT and self._is_replayable() and has_vanished(transport):
+            self._close_upstream()
+            self.connection_failed("the other host does not answer", response_began=False)
 
     # -- attempts ------------------------------------------------------------------------------
 
