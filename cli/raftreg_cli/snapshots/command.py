@@ -12,7 +12,7 @@ import msgspec
 
 from raftreg.client.options import Read
 from raftreg.client.records import RestoreReport
-from raftreg.errors import Forbidden, NotFound
+from raftreg.errors import Forbidden, NotFound, RaftregError
 from raftreg.runtime.clock import SystemClock
 from raftreg.schema.snapshots import CLUSTER_PATH, ClusterJson
 from raftreg.wording import counted
@@ -67,7 +67,7 @@ async def save(call: Call, file: Path, read: Read) -> None:
         raise click.FileError(str(file), problem.strerror) from None
     size = _size(file)
     data = {"file": str(file), "bytes": size, "index": label.index}
-    call.show(data, f"Saved {size} bytes to {file} (index {label.index}).")
+    call.show(data, f"Saved {size} bytes to {file} (Raft index {label.index}).")
 
 
 @snapshot.command("restore")
@@ -116,6 +116,7 @@ async def restore(call: Call, /, file: Path, yes: bool, **choices: bool) -> None
     if report is not None:
         data |= msgspec.structs.asdict(report)
         lines += map(printable, _consequences(report))
+    lines += map(printable, await _rollouts(call))
     call.show(data, "\n".join(lines))
 
 
@@ -130,6 +131,20 @@ async def _whose(call: Call, saved: ClusterJson | None) -> str:
     if own.is_same(saved):
         return f"It is of this {own.text()}."
     return f"It is of ANOTHER {saved.text()}. This is {own.text()}."
+
+
+async def _rollouts(call: Call) -> list[str]:
+    """Name the rollouts that run after a restore, as their version may have failed since."""
+    try:
+        rows = await call.get("/v1/mesh/rollouts")
+    except RaftregError:  # the restore has succeeded all the same
+        return []
+    return [
+        f"The rollout of {row['Service']} goes on as in the snapshot. To end it: "
+        f"raftreg rollout undo {shlex.quote(row['Service'])}"
+        for row in rows
+        if row["State"] in {"judging", "watching", "paused"}
+    ]
 
 
 def _consequences(report: RestoreReport) -> Iterator[str]:

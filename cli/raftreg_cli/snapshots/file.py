@@ -33,17 +33,16 @@ class Label(msgspec.Struct, frozen=True):
 
     @property
     def index(self) -> int | None:
-        """Index of the registry at the time of the snapshot; None when it is missing."""
+        """Position in the Raft log, which is no index of the registry; None when it is missing."""
         return self.meta.get("Index")
 
     def text(self, now_s: float) -> str:
         """Describe index and age for people."""
         if not 0 < self.saved_s <= now_s + 1:
-            return f"index {self.index}, of unknown age"
+            return f"Raft index {self.index}, of unknown age"
         saved = datetime.fromtimestamp(self.saved_s, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
-        return (
-            f"index {self.index}, saved {saved}, {duration_text(max(now_s - self.saved_s, 0))} ago"
-        )
+        age = duration_text(max(now_s - self.saved_s, 0))
+        return f"Raft index {self.index}, saved {saved}, {age} ago"
 
 
 class Contents(msgspec.Struct, frozen=True):

@@ -78,6 +78,18 @@ def test_forecasts_say_when_there_is_too_little_traffic():
     assert "gets no calls" in forecast_lines("api", "v2", nothing)[0]
 
 
+def test_a_restore_names_the_rollouts_that_go_on(raftreg_here, tmp_path):
+    entry = {"Kind": "service-defaults", "Name": "revived", "Protocol": "http"}
+    raftreg_here("config", "write", "-", stdin=json.dumps(entry).encode())
+    raftreg_here("rollout", "start", "revived", "v2", "--subset", V2)
+    raftreg_here("snapshot", "save", str(tmp_path / "during"))
+    assert raftreg_here("rollout", "undo", "revived").code == 0
+    raftreg_here("snapshot", "save", str(tmp_path / "after"))
+    for name, goes_on in (("during", True), ("after", False)):
+        ran = raftreg_here("snapshot", "restore", str(tmp_path / name))
+        assert (ran.code, "raftreg rollout undo revived" in ran.out) == (0, goes_on)
+
+
 def test_a_rollout_by_hand(raftreg_here):
     """Each command shows the state after it; `status` waits and ends with its code."""
     entry = {"Kind": "service-defaults", "Name": "rolled", "Protocol": "http"}
