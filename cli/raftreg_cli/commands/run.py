@@ -160,7 +160,13 @@ class _Program:
                 self.child = program
                 code = await self._supervise(program)
                 self.child = None
-            if not self._restarts or program.ending or code in FINAL_CODES:
+            if program.ending or code in FINAL_CODES:
+                return code
+            if not self._restarts:
+                _log.warning("program_failed", code=code)
+                self._instance.report(program_check.EXITED.format(code))
+                if self._instance.id:  # the history tells a crash from a planned stop by this
+                    await self._instance.reported()
                 return code
             wait_s = RESTART_S_MIN if clock() - began_s > RESTART_S_MAX else wait_s
             self._instance.report(program_check.FAILED)

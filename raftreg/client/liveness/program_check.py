@@ -27,6 +27,7 @@ HOLD_S: Final = 20.0
 STARTING: Final = "the program has not opened its port"
 RUNNING: Final = "the program runs"
 FAILED: Final = "the program has failed, and will be restarted"
+EXITED: Final = "the program has failed with exit code {}"
 STOPPING: Final = "it was asked to stop"
 
 

@@ -6,6 +6,7 @@ import asyncio
 import signal
 import socket
 import sys
+from functools import partial
 
 import pytest
 
@@ -91,6 +92,14 @@ async def test_the_program_runs_without_an_agent() -> None:
     out, err = await process.communicate()
     assert (process.returncode, out) == (5, b"ran\n")
     assert b"Traceback" not in err
+
+
+async def test_a_crash_is_logged_and_in_the_history(dev: Dev, raftreg) -> None:
+    process = await _start(dev, "--name", "crasher", program="import os; os.kill(os.getpid(), 9)")
+    _, err = await process.communicate()
+    assert (process.returncode, b"program_failed" in err) == (137, True)
+    history = partial(raftreg, "history", "--service", "crasher")
+    await eventually(lambda: "failed with exit code 137" in history().out)
 
 
 async def test_a_program_that_can_not_start(dev: Dev) -> None:
