@@ -8,7 +8,7 @@ from __future__ import annotations
 import errno
 import os
 import sys
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
@@ -26,6 +26,9 @@ from raftreg_cli import imports, overview
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import printable
 from raftreg_cli.suggestions import COMMAND_OPTIONS, with_advice
+
+if TYPE_CHECKING:
+    from raftreg.client.access.client_file import ClientFile
 
 #: Names of commands with "module:attribute". Each also has a line in `overview.GROUPS`.
 COMMANDS = {
@@ -134,7 +137,7 @@ class Failure(click.ClickException):
 
         file, is_local = ctx.meta.get("raftreg.target", (None, False))
         super().__init__(remedies.with_sudo(error.message, file))
-        self._hint = _hint(error, takes_stale=bool(ctx.meta.get("raftreg.takes_stale")))
+        self._hint = _hint(error, file, takes_stale=bool(ctx.meta.get("raftreg.takes_stale")))
         if isinstance(error, Forbidden) and not self._hint:
             words = " ".join(ctx.meta["raftreg.words"])
             remedy = remedies.token_remedy(error.message, file, words, is_local=is_local)
@@ -293,7 +296,7 @@ def _debug(ctx: click.Context) -> bool:
     return bool(ctx.meta.get("raftreg.debug"))
 
 
-def _hint(error: RaftregError, *, takes_stale: bool) -> str:
+def _hint(error: RaftregError, file: ClientFile | None, *, takes_stale: bool) -> str:
     """Return advice for the command line, which the error's own text can't contain."""
     if error.code in {"tls_failed", "no_server_reached"}:
         return ""  # the text has the remedy. The classes would import the whole client
@@ -307,10 +310,7 @@ def _hint(error: RaftregError, *, takes_stale: bool) -> str:
             "Commands need the HTTP port of an agent or server, 8500 unless configured otherwise."
         )
     if isinstance(error, Unreachable):
-        return (
-            "Is an agent or server running there? Say where with --http-addr HOST:PORT or "
-            "RAFTREG_HTTP_ADDR; `raftreg dev` starts one to try."
-        )
+        return _unreachable_hint(error, file)
     if error.may_have_taken_effect:
         return "The change may have taken effect: check before you repeat it."
     if isinstance(error, ConnectionLost):
@@ -319,6 +319,21 @@ def _hint(error: RaftregError, *, takes_stale: bool) -> str:
         stale = "With --stale a server answers without a leader. " if takes_stale else ""
         return f"{stale}`raftreg status` shows which servers are missing."
     return ""
+
+
+def _unreachable_hint(error: Unreachable, file: ClientFile | None) -> str:
+    """Return advice for a process that takes no connection, which may be that of this host."""
+    address = file.http_addr.rpartition("/")[2] if file and file.is_of_host else ""
+    if file and address and address in error.message:
+        role = "server" if file.is_of_server else "agent"
+        return (
+            f"The {role} of this host does not answer. Read its log, and start it; with systemd: "
+            f"`journalctl -u raftreg-{role}`, `sudo systemctl start raftreg-{role}`."
+        )
+    return (
+        "Is an agent or server running there? Say where with --http-addr HOST:PORT or "
+        "RAFTREG_HTTP_ADDR; `raftreg dev` starts one to try."
+    )
 
 
 def _cause_in(group: ExceptionGroup[Exception]) -> Exception:

@@ -153,7 +153,8 @@ def for_this_process(directory: str) -> Iterator[None]:
     try:
         if not _locked(handle):
             raise ConfigurationError(
-                f"data directory {directory} is in use by another process: set another data_dir"
+                f"data directory {directory} is in use by another process. If that is not "
+                "this program, already running, set another data_dir"
             )
         yield
     finally:

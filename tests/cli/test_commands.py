@@ -11,8 +11,10 @@ from pathlib import Path
 from typing import Any, Protocol
 
 import pytest
+from click.testing import CliRunner
 
 from raftreg_cli.commands.operator import _disk
+from raftreg_cli.main import cli
 from tests.cli.conftest import START_S_MAX, Dev, Ran, command_line
 from tests.support.tools import unable
 
@@ -263,6 +265,18 @@ def test_an_unreachable_server_exits_with_8(raftreg: Raftreg) -> None:
     assert ran.code == 8
     assert "127.0.0.1:1" in ran.err
     assert "--http-addr" in ran.err
+
+
+@pytest.mark.parametrize(
+    ("address", "advice"),
+    [("127.0.0.1:1", "systemctl start raftreg-agent"), ("127.0.0.1:2", "--http-addr")],
+)
+def test_a_joined_host_is_told_to_start_its_own_process(tmp_path, address, advice):
+    (tmp_path / "host-token").write_text("secret")
+    (tmp_path / "client.toml").write_text('http_addr = "127.0.0.1:1"\ntoken_file = "host-token"')
+    words = ("nodes", "--http-addr", address, "--timeout", "1")
+    ran = CliRunner().invoke(cli, words, env={"RAFTREG_DIR": str(tmp_path)})
+    assert (ran.exit_code, advice in ran.output) == (8, True)
 
 
 @pytest.mark.parametrize(
