@@ -16,7 +16,8 @@ from jepsen_like.nemeses.base import Evidence, Fault
 from jepsen_like.nemeses.combination import FaultSelector, family
 from jepsen_like.recorder import Recorder
 
-INJECT_S_MAX: Final = 120.0
+#: Only against a hang: an injection that is cut off may leave a server half replaced.
+INJECT_S_MAX: Final = 600.0
 HEAL_S_MAX: Final = 120.0
 LEFT_S_MIN: Final = 3.0  #: shortest time left for a round, except the first
 _SHARE: Final = 0.8  #: largest share of the time left for the waiting times of a round
@@ -135,8 +136,8 @@ class Nemesis:
     async def watch(self) -> None:
         """Record processes that end by themselves and restart them, until cancelled.
 
-        Pauses while a fault is active that ends processes, and after a healing that failed, since
-        the reason is unknown then.
+        Pauses while a fault is active that ends processes, and after an injection or a healing
+        that failed, since the reason is unknown then.
         """
         while True:
             await asyncio.sleep(_LOOK_S)
@@ -172,7 +173,7 @@ class Nemesis:
             heal_ns = self._recorder.now_ns()
             heal = one.fault.heal(self._environment)
             evidence, error = await self._guard(f"heal {one.fault.name}", heal, HEAL_S_MAX)
-            self._unhealed |= error is not None
+            self._unhealed |= bool(error or one.error)
             self._write(one, heal_ns, evidence or Evidence(acted=False), error)
             self._open.pop()
         self._touched = frozenset()
