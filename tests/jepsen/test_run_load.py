@@ -10,6 +10,7 @@ from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 from typing import Any, ClassVar, cast
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -254,3 +255,23 @@ async def test_a_server_that_ends_by_itself_is_noticed_and_started(
             watch.cancel()
     (died,) = history.read(tmp_path / "h")
     assert (died.f, died.value["host"]) == ("died", "n2")
+
+
+async def test_no_crash_is_blamed_after_a_failed_injection(tmp_path, monkeypatch):
+    """It may have left a server without its files. The run is unknown for its error."""
+    monkeypatch.setattr(schedule, "_LOOK_S", 0.0)
+    fault, stop = Told("inject"), asyncio.Event()
+    hosts = environment([SimpleNamespace(name="n2", pid=None, start=AsyncMock())])
+    with Recorder(tmp_path / "h", itertools.count().__next__) as recorder:
+        nemesis = Nemesis(Together([fault]), hosts, recorder, tmp_path / "nemesis", Random(1))
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(nemesis.run(1000.0, stop))
+            await fault.injected.wait()
+            stop.set()
+        await nemesis.heal()
+        async with asyncio.TaskGroup() as tasks:
+            watch = tasks.create_task(nemesis.watch())
+            for _ in range(10):
+                await asyncio.sleep(0)
+            watch.cancel()
+    assert "died" not in {event.f for event in history.read(tmp_path / "h")}
