@@ -41,6 +41,7 @@ def run(main: Coroutine[Any, Any, _T], *, stays: bool = False, stop_s: float | N
         gc.freeze()  # also saves the collections at the exit
         gc.set_threshold(*_GC_THRESHOLDS)
     runner = asyncio.Runner(loop_factory=_loop_factory())
+    runner.get_loop().set_exception_handler(_log_error)
     if stays:
         from raftreg.runtime.slices import sweep_caches  # noqa: PLC0415  # heavy; not for commands
 
@@ -63,6 +64,16 @@ def run(main: Coroutine[Any, Any, _T], *, stays: bool = False, stop_s: float | N
 
     with contextlib.closing(deadline), runner:
         return runner.run(watched())
+
+
+def _log_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Log an error of the loop, except for the loss of a connection that nobody waits for.
+
+    uvloop leaves such a future behind if a dial is cancelled while the peer ends the TLS handshake.
+    """
+    is_no_task = type(context.get("future")) is asyncio.Future
+    if not (is_no_task and isinstance(context.get("exception"), ConnectionError)):
+        loop.default_exception_handler(context)
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
