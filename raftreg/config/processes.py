@@ -31,6 +31,8 @@ from raftreg.config.tls import TlsSettings
 
 #: Half of `RESTORE_BYTES_MAX`, so that the backup of a full store can be restored.
 QUOTA_BYTES_DEFAULT: Final = 512 << 20
+#: End of the name of the data directory of `raftreg dev`, which is deleted at its exit.
+DEV_DIRECTORY_SUFFIX: Final = ".raftreg-dev"
 
 LogFormat = Annotated[Literal["text", "json"], Flag(help="Format of log lines.")]
 LogLevel = Annotated[

@@ -11,7 +11,7 @@ import structlog
 
 from raftreg.client.access.client_file import read_client_file, user_directory
 from raftreg.config import HTTP_PORT_DEFAULT, DevSettings, ServerSettings, join_host_port
-from raftreg.config.processes import local_host
+from raftreg.config.processes import DEV_DIRECTORY_SUFFIX, local_host
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
 from raftreg.runtime.clock import SystemClock, new_id
@@ -30,7 +30,7 @@ async def run_dev(settings: DevSettings, *, reloader: SettingsReloader | None = 
     """
     clock, rng = SystemClock(), SystemRandom()
     machine = RegistryMachine()
-    with tempfile.TemporaryDirectory(prefix="raftreg-dev-") as directory:
+    with tempfile.TemporaryDirectory(suffix=DEV_DIRECTORY_SUFFIX) as directory:
         server = settings.server(directory)
         address = join_host_port(server.address, server.raft_port)
         replica = InMemoryReplica(

@@ -12,6 +12,7 @@ from raftreg.config import AgentSettings
 from raftreg.config.acl import AclTokens
 from raftreg.config.certificate_ends import End, certificate_problems
 from raftreg.config.descriptors import MORE_FILES
+from raftreg.config.processes import DEV_DIRECTORY_SUFFIX
 from raftreg.problems import DISK_FREE_MIN, Problem
 from raftreg.problems.thresholds import is_near
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
@@ -167,6 +168,8 @@ def _disk_space(facts: Facts) -> Iterator[Finding]:
 def _disk_kind(facts: Facts) -> Iterator[Finding]:
     """Look for a file system that loses data, or that other hosts can write to."""
     disk = known(facts.disk)
+    if disk.path.endswith(DEV_DIRECTORY_SUFFIX):
+        raise Skip("`raftreg dev` keeps no data")
     if not disk.kind:
         raise Skip("the type of the file system is unknown")
     if disk.kind in _VOLATILE:
