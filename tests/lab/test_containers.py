@@ -127,9 +127,12 @@ async def test_health_signals_and_a_death_while_the_registrar_is_down(host, engi
     await shows(host, a="", b="refused")
     async with registrar(host, engine) as log:
         await shows(host, a="")
-    assert re.findall(r"event=(\w+)", log.read_text()) == [
-        "registrar_started",
-        "instance_deregistered",
+        await host.until(f"cat {log}", "instance_registered")
+    # A new registrar gives the remaining instance its token, since the former may have expired.
+    assert sorted(re.findall(r"event=(\w+)(?:.*(web-[ab]))?", log.read_text())) == [
+        ("instance_deregistered", "web-b"),
+        ("instance_registered", "web-a"),
+        ("registrar_started", ""),
     ]
 
 
