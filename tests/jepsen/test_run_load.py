@@ -258,7 +258,7 @@ async def test_a_server_that_ends_by_itself_is_noticed_and_started(
 
 
 async def test_no_crash_is_blamed_after_a_failed_injection(tmp_path, monkeypatch):
-    """It may have left a server without its files. The run is unknown for its error."""
+    """A failed injection may leave a server without its files, and makes the run unknown."""
     monkeypatch.setattr(schedule, "_LOOK_S", 0.0)
     fault, stop = Told("inject"), asyncio.Event()
     hosts = environment([SimpleNamespace(name="n2", pid=None, start=AsyncMock())])

@@ -10,6 +10,12 @@ import pytest
 from raftreg_cli.processes import process
 
 
+@pytest.fixture(autouse=True)
+def no_garbage():
+    """Collect the futures of earlier tests, which would log their errors in this one."""
+    gc.collect()
+
+
 async def cancel_a_handshake(context, turns):
     """Cancel a TLS connection after some turns of the loop, while its peer hangs up."""
     loop = asyncio.get_running_loop()
