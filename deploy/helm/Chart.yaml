@@ -2,4 +2,4 @@ apiVersion: v2
 name: raftreg
 description: A service registry replicated by Raft, and its registrar for Kubernetes
 type: application
-version: 0.5.0
+version: 0.6.0

@@ -17,7 +17,8 @@ To change the effect of a command:
   `raftreg.core.state.PARTS` says whether a restore copies it.
 
 `NEWEST` rises with the first such change after a release, and only once per release. Level 1 is
-that of release 0.2, level 2 of 0.3, and level 3 of 0.4; a released level gets no further rule.
+that of release 0.2, level 2 of 0.3, level 3 of 0.4, and level 4 of 0.5; a released level gets no
+further rule.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from typing import Final
 #: Level of a log that has raised no level yet: release 0.1.
 FIRST: Final = 0
 #: Highest level that this version knows. New clusters start with it.
-NEWEST: Final = 4
+NEWEST: Final = 5
 #: What a cluster lacks below each level, for a sentence to operators.
 FEATURES: Final = {
     1: "access control",
@@ -36,6 +37,7 @@ FEATURES: Final = {
     "restores",
     4: "deadlines of replaced mesh roots that outlast downtime, times of absent hosts, restores "
     "that keep the mesh CA, intentions by datacenter, grants that hide services",
+    5: "restores that bring back no deleted token",
 }
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.
 SAME_ENTRY: Final = 1
@@ -106,3 +108,11 @@ GET_OR_EMPTY: Final = 4
 SESSION_OWNERS: Final = 4
 #: The former rows of a service or a host can be erased.
 CATALOG_ERASURES: Final = 4
+#: Outside services keep their TLS until it is lifted by name.
+LASTING_TLS: Final = 5
+#: Restrictions that raftreg can't apply are refused.
+RESTRICTIONS: Final = 5
+#: A restore brings back no token that was deleted.
+LASTING_REVOCATIONS: Final = 5
+#: An erasure also ends the files that hold the erased values.
+ERASED_FILES: Final = 5
