@@ -15,13 +15,13 @@ from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from raftreg.config import AgentSettings, join_host_port
+from raftreg.config.exposure import default_token_is_local
 from raftreg.config.processes import local_host
 from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
 from raftreg.dns.visible_view import VisibleView
 from raftreg.errors import NotProposed
 from raftreg.http.access.authorizer import AUTHORIZER, TOKEN_FROM_HEADER, TOKEN_HEADER
-from raftreg.http.access.exposure import warn_if_open
 from raftreg.http.access.permissions import PUBLIC
 from raftreg.http.error_responses import path_not_found
 from raftreg.http.fastpath.listener import HttpListener, http_listener
@@ -50,7 +50,7 @@ from raftreg.remote.view.saved_view import SavedView
 from raftreg.runtime.background import keep_running, logged_errors, run_logged, watch_crashes
 from raftreg.runtime.clock import Clock
 from raftreg.tls.reloading import CertificateCollector
-from raftreg_agent.access.decisions import AgentAuthorizer, DnsIdentity
+from raftreg_agent.access.decisions import AgentAuthorizer, Demand, DnsIdentity
 from raftreg_agent.access.host_rights import HostRights
 from raftreg_agent.access.problems import HeldTokens, narrowed_tokens
 from raftreg_agent.api.routes import agent_routes
@@ -162,8 +162,8 @@ class AgentApp:
             datacenter=settings.datacenter,
             node=settings.node,
             now_ms=clock_ms,
-            enforce=settings.acl.enabled and settings.acl.enforce,
-            default_is_local=settings.acl.default_token_local,
+            demand=Demand.of(settings),
+            default_is_local=default_token_is_local(settings),
         )
         self._create_forwarders(clock)
         self._consul = (
@@ -201,6 +201,7 @@ class AgentApp:
         self.local.problems.add_source(
             partial(host_problems, self.local, self.view, join=lambda: self.servers.seeds)
         )
+        self.local.problems.add_source(self.access.problems)
         self.local.problems.add_source(self._rights.problems)
         self.local.problems.add_source(HeldTokens(self.local, lambda: self.view.acl).problems)
         self.local.problems.add_source(partial(narrowed_tokens, self.access))
@@ -503,7 +504,6 @@ class AgentApp:
             await self.dns_ready.wait()
             dns = self._dns.address
         log.info("agent_ready", node=self.settings.node, http=http, dns=dns)
-        warn_if_open(self.settings, checks_permissions=self.view.acl.is_on)
 
     async def _end_when_refused(self) -> None:
         """End the agent if the registry refuses it before its first registration.

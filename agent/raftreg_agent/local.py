@@ -160,7 +160,7 @@ class LocalAgent:
         )
         self.problems.add_source(self.lease.claim.problems)
         self.scheduler = CheckScheduler(
-            default_runners(programs=settings.enable_script_checks) if runners is None else runners,
+            default_runners(programs=settings.runs_programs) if runners is None else runners,
             clock,
             rng,
             observed=self._observed,

@@ -2,6 +2,8 @@
 #   openssl rand -base64 32 > deploy/docker/encrypt.key
 #   docker compose -p raftreg -f deploy/docker/compose.yaml up --build
 # The ports below are open on this host's loopback alone: 8500 and 8600 are agent-1's.
+# RAFTREG_ACL_OPEN: there is no access control, so each container of the network and each user of this
+# host can read and change everything. For production, see deploy/README.md.
 
 x-node: &node
   image: raftreg
@@ -24,6 +26,7 @@ x-server: &server
   environment:
     RAFTREG_BOOTSTRAP_EXPECT: "3"
     RAFTREG_JOIN: server-1,server-2,server-3
+    RAFTREG_ACL_OPEN: "true"
     RAFTREG_ENCRYPT_KEY_FILE: /run/secrets/encrypt.key
 
 x-agent: &agent
@@ -31,6 +34,7 @@ x-agent: &agent
   depends_on: [server-1, server-2, server-3]
   environment:
     RAFTREG_JOIN: server-1,server-2,server-3
+    RAFTREG_ACL_OPEN: "true"
     RAFTREG_CONFIG_DIR: /etc/raftreg/services
 
 services:

@@ -59,6 +59,8 @@ _FIRST_SPARE: Final = 31  #: last byte of the address; servers start at 1
 _FIRST_AGENT: Final = 101
 _FIRST_EAST: Final = 241
 _CLONE: Final = 250
+#: The clients of the harness call sidecars, and clusters by hand, from another host.
+_OPEN: Final = {"RAFTREG_ACL_OPEN": "true"}
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
@@ -515,7 +517,7 @@ class _HostBuilder:
         """Create a server or agent, with disk and clock if the settings ask for them."""
         data_dir = self.site.data_dir(name)
         server = name.startswith("n")
-        environment = dict(names.ENVIRONMENT)
+        environment = self._environment()
         disk = await self._disk(name, data_dir) if server and self._settings.disk else None
         clock = None
         if server and self._settings.clock:
@@ -541,7 +543,7 @@ class _HostBuilder:
             partial(self._command, original, CLONE, name),
             data_dir=self.site.data_dir(CLONE),
             log=self._settings.logs / f"{CLONE}.log",
-            environment=names.ENVIRONMENT,
+            environment=self._environment(),
         )
         self._stack.push_async_callback(_end_all, [clone])
         return clone
@@ -558,8 +560,15 @@ class _HostBuilder:
             port=program.port,
             data_dir=data,
             log=self._settings.logs / f"{program.name}.log",
-            environment=None if self._access is None else self._access.environment(program.what),
+            environment={
+                **_OPEN,
+                **(self._access.environment(program.what) if self._access else {}),
+            },
         )
+
+    def _environment(self) -> dict[str, str]:
+        """Return the variables of a server or agent. Without access control, it must be open."""
+        return names.ENVIRONMENT | ({} if self._access else _OPEN)
 
     def _placed(self, host: str, command: list[str]) -> list[str]:
         """Return the command line that runs a command on a host."""

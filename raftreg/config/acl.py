@@ -12,6 +12,8 @@ from raftreg.config.text_files import read_text
 from raftreg.errors import ConfigurationError
 
 TOKEN_BYTES_MAX: Final = 4096
+#: Name of the file in which a joined host has its default token, which only reads the catalog.
+LOOKUP_TOKEN: Final = "lookup-token"
 
 TokenName = Literal[
     "initial_management",
@@ -53,18 +55,18 @@ class AccessSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of access control.
 
     Attributes:
-        enabled: Servers only: turn access control on. It starts in audit mode, which counts missing
-            permissions and denies nothing. See docs/operations/access-control.md.
-        enforce: On servers: skip audit mode, and deny requests without permission from the start.
-            On agents: deny all requests until a server has sent the tokens.
-        default_policy: Servers only: allow or deny what no rule mentions. Like `enforce`, it counts
-            only when access control is first enabled.
+        enabled: On servers: turn access control on, and enforce it. On agents: refuse all requests
+            until the cluster has turned it on. See docs/operations/access-control.md.
+        enforce: Servers only: with `false`, access control starts in audit mode, which counts
+            missing permissions and denies nothing. Later, `raftreg acl enforce` sets the mode.
+        default_policy: Servers only: allow or deny what no rule mentions; `deny` if it is not set.
+            A written `deny` also applies to a cluster that has started with `allow`.
         initial_management_token_file: Servers only: file with a UUID. The leader creates a
             management token with this secret, so `raftreg acl bootstrap` is not needed.
         agent_token_file: File with the token of this process for its own requests.
         default_token_file: File with the token for requests that have none.
         default_token_local: The default token counts only for plain HTTP on loopback, on the Unix
-            socket, and for DNS.
+            socket, and for DNS. With a default token and the API on the network, it must be set.
         dns_token_file: File with the token for DNS queries. If empty, the default token is used.
         config_file_service_registration_token_file: File with the token for services from
             definition files that name none. If empty, the default token is used.
@@ -72,24 +74,30 @@ class AccessSettings(msgspec.Struct, frozen=True, kw_only=True):
             server can be reached.
         login_idle_s: Servers only: a token from a login without `MaxTokenTTL` is deleted after
             this time without use, and within one more day. 0 keeps such tokens.
-        open: Accept that everyone can use the HTTP API of this process, and log no warning about
-            it.
+        open: Start although other hosts can use the HTTP API without a token, or the Raft port
+            without a key. They can then read and change everything. `raftreg dev` needs no such
+            setting.
         tokens: Tokens instead of files.
     """
 
     enabled: bool = False
-    enforce: bool = False
-    default_policy: Literal["allow", "deny"] = "deny"
+    enforce: bool | None = None
+    default_policy: Literal["allow", "deny"] | None = None
     initial_management_token_file: str = ""
     agent_token_file: str = ""
     default_token_file: str = ""
-    default_token_local: bool = False
+    default_token_local: bool | None = None
     dns_token_file: str = ""
     config_file_service_registration_token_file: str = ""
     agent_recovery_token_file: str = ""
     login_idle_s: Annotated[float, msgspec.Meta(ge=0)] = 2_592_000.0
     open: bool = False
     tokens: AclTokens = AclTokens()
+
+    @property
+    def starts_closed(self) -> bool:
+        """Whether access control begins by refusing all that no rule allows."""
+        return self.enabled and self.enforce is not False and self.default_policy != "allow"
 
     def token(self, name: TokenName) -> str:
         """Return a token of this process, from the settings or its file; "" for none.

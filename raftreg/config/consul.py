@@ -6,10 +6,11 @@ blocks contain a dot: `ports { http = 80 }` is `ports.http`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any, Final
 
+from raftreg.config import consul_unused
 from raftreg.config.addresses import split_host_port
 from raftreg.config.templates import expanded
 from raftreg.config.tls import TlsSettings
@@ -49,6 +50,7 @@ _NAMES: Final[Mapping[str, str]] = MappingProxyType(
         "dns_config.a_record_limit": "dns.a_record_limit",
         "dns_config.allow_stale": "dns.allow_stale",
         "dns_config.disable_compression": "dns.disable_compression",
+        "dns_config.enable_additional_node_meta_txt": "dns.node_meta_txt",
         "dns_config.enable_truncate": "dns.enable_truncate",
         "dns_config.max_stale": "dns.max_stale_s",
         "dns_config.node_meta_txt": "dns.node_meta_txt",
@@ -63,7 +65,6 @@ _NAMES: Final[Mapping[str, str]] = MappingProxyType(
         "dns_config.soa.retry": "dns.soa_retry_s",
         "dns_config.udp_answer_limit": "dns.udp_answer_limit",
         "domain": "dns.domain",
-        "enable_local_script_checks": "enable_script_checks",
         "limits.http_max_conns_per_client": "http.connections_per_client_max",
         "node_name": "node",
         "ports.dns": "dns_port",
@@ -85,51 +86,6 @@ _NAMES: Final[Mapping[str, str]] = MappingProxyType(
         "verify_incoming_https": "tls.verify_client",
     }
 )
-_OUTGOING: Final = "agents call servers by HTTPS with `outgoing = true` in the table [tls]"
-_DEFINITION: Final = "definitions are read from the directory `config_dir`"
-#: Settings without a counterpart, with their replacement.
-INSTEAD: Final[Mapping[str, str]] = MappingProxyType(
-    {
-        "auto_encrypt": "servers issue no certificates to agents; `raftreg tls cert create` does",
-        "ca_path": "`ca_file` takes one file with all CA certificates",
-        "check": _DEFINITION,
-        "checks": _DEFINITION,
-        "config_entries": "`raftreg config write` and `config_entries_dir` take this file",
-        "encrypt": "servers read their shared key from the file in `encrypt_key_file`",
-        "retry_join": "name the servers; cloud auto-join is not supported",
-        "service": _DEFINITION,
-        "services": _DEFINITION,
-        "server": "`raftreg server` starts a server, `raftreg agent` an agent",
-        "verify_outgoing": _OUTGOING,
-        "verify_server_hostname": _OUTGOING,
-        "watches": "`raftreg watch` runs programs on changes",
-    }
-)
-#: Further settings of Consul, without effect. Any other name is an error.
-_OTHERS: Final = _words(
-    """
-    acl_datacenter acl_down_policy acl_enable_key_list_policy acl_enforce_version_8
-    acl_replication_token acl_ttl
-    advertise_reconnect_timeout audit auto_config auto_reload_config autopilot bootstrap
-    bootstrap_expect cache check_update_interval cloud connect default_intention_policy
-    default_query_time disable_anonymous_signature disable_coordinates disable_host_node_id
-    disable_http_unprintable_char_filter disable_keyring_file disable_remote_exec
-    disable_update_check discard_check_output discovery_max_stale enable_acl_replication
-    enable_agent_tls_for_checks enable_central_service_config enable_debug enable_syslog
-    encrypt_verify_incoming encrypt_verify_outgoing experiments gossip_lan gossip_wan http_config
-    leave_on_terminate license_path locality log_file log_json log_rotate_bytes
-    log_rotate_duration log_rotate_max_files max_query_time non_voting_server partition
-    peering performance pid_file primary_datacenter primary_gateways primary_gateways_interval
-    protocol raft_boltdb raft_logstore raft_protocol raft_snapshot_interval
-    raft_snapshot_threshold raft_trailing_logs read_replica reconnect_timeout_wan
-    rejoin_after_leave reporting request_limits retry_interval retry_interval_wan retry_join_wan
-    retry_max retry_max_wan rpc segment segments serf_allowed_cidrs_lan serf_allowed_cidrs_wan
-    serf_lan serf_wan server_name server_rejoin_age_max skip_leave_on_interrupt start_join
-    start_join_wan syslog_facility tagged_addresses telemetry tls_cipher_suites tls_min_version
-    tls_prefer_server_cipher_suites translate_wan_addrs ui ui_config ui_content_path ui_dir
-    use_streaming_backend verify_incoming_rpc xds
-    """
-)
 #: Settings without effect in the block `acl`, which raftreg has too. Any other name is an error.
 _ACL: Final = _words(
     """
@@ -149,8 +105,8 @@ _DEFAULTS: Final = _words(
 #: At the top of a file of raftreg, these are the files of the Raft port.
 CERTIFICATES: Final = ("ca_file", "cert_file", "key_file")
 _OWN_TLS: Final = TlsSettings.__struct_fields__
-#: Blocks with some supported settings.
-_PARTLY: Final = _words("acl addresses dns_config limits locality ports tls unix_sockets")
+#: Settings that protect HTTPS as they do in Consul, but not the Raft port.
+ALSO_FOR_RAFT: Final = ("verify_incoming", "tls.defaults.verify_incoming")
 
 
 def translated(name: str, value: Any) -> dict[str, Any]:
@@ -188,21 +144,6 @@ def is_known(name: str) -> bool:
     """Return whether a name is a setting of Consul, or is in one of its blocks."""
     block, _, field = name.partition(".")
     return field in _ACL if block == "acl" else block in TOP
-
-
-def warnings(unused: Iterable[str]) -> list[str]:
-    """Describe settings without effect, with the replacement where there is one."""
-    texts: dict[str, None] = {}
-    rest = set()
-    for name in unused:
-        top = name.partition(".")[0]
-        if top == "tls":  # its fields are named as the former settings at the top
-            top = name.rpartition(".")[2]
-        if top in INSTEAD:
-            texts[f"{top}: {INSTEAD[top]}"] = None
-        else:
-            rest.add(name if name.partition(".")[0] in _PARTLY else top)
-    return [*texts, *([f"settings without effect: {', '.join(sorted(rest))}"] if rest else [])]
 
 
 def _join(value: Any) -> dict[str, Any]:
@@ -244,4 +185,6 @@ _RULES: Final[Mapping[str, Callable[[Any], dict[str, Any]]]] = MappingProxyType(
     }
 )
 #: Names at the top of a file: settings and blocks.
-TOP: Final = _OTHERS | INSTEAD.keys() | {each.partition(".")[0] for each in (*_NAMES, *_RULES)}
+TOP: Final = (
+    consul_unused.TOP | DEFINITIONS | {each.partition(".")[0] for each in (*_NAMES, *_RULES)}
+)

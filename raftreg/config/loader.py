@@ -19,8 +19,9 @@ from typing import Any, TypeVar, get_type_hints
 
 import msgspec
 
-from raftreg.config import consul
-from raftreg.config.addresses import is_loopback, split_host_port
+from raftreg.config import consul, consul_unused
+from raftreg.config.addresses import split_host_port
+from raftreg.config.exposure import require_closed, require_local_sidecar
 from raftreg.config.host_address import with_host_address
 from raftreg.config.listeners import with_listeners
 from raftreg.config.node_name import default_name
@@ -40,6 +41,7 @@ def load(
     file: Path | None = None,
     base_file: Path | None = None,
     warn: Callable[[str], None] = lambda text: None,
+    starts: bool = True,
 ) -> _S:
     """Build the settings of a process.
 
@@ -49,30 +51,39 @@ def load(
         env: Environment; only names that begin with `RAFTREG_` are read.
         file: Settings file; None reads none.
         base_file: Settings file for what `file` leaves open.
-        warn: Called with a sentence for settings without effect, if other hosts will not reach
-            the process, and if they can call through a sidecar.
+        warn: Called with a sentence for settings without effect, and if other hosts will not reach
+            the process.
+        starts: A process starts with these settings. Other callers may lack its flags, so they are
+            not refused for a missing protection.
 
     Raises:
-        ConfigurationError: A value can't be used; the text names it and where it came from.
+        ConfigurationError: A value can't be used; the text names it and where it came from. Or a
+            port, or a protection in Consul's files, would be left open.
     """
     source = Sources(kind, warn)
     values = source.read_all(flags, env, file, base_file)
     if not issubclass(kind, ProcessSettings):  # a sidecar
-        if not is_loopback(client := values.get("client", "127.0.0.1")):
-            warn(f"client is {client}: everybody who reaches that address calls as this service")
-        return _built(kind, values)
+        require_local_sidecar(
+            values.get("client", "127.0.0.1"), is_open=values.get("acl.open", False)
+        )
+        return built(kind, values)
     if source.consuls & {"auto_encrypt.tls", "ports.https"} and not values.get("tls.cert_file"):
         _drop_https(values, warn)
     if "node" not in values and "data_dir" in values:
         replaces = bool(values.get("replace_consul"))
         values["node"] = default_name(values["data_dir"], replaces_consul=replaces)
-    settings = _built(kind, with_listeners(values, warn))
+    settings = built(kind, with_listeners(values, warn))
     _check(settings)
     settings = with_host_address(settings, has_bind="bind" in values, warn=warn)
-    if isinstance(settings, ServerSettings):
-        _check_raft_port(settings, source.consuls)
-        if "0.0.0.0" in settings.http_hosts + settings.https_hosts and not settings.public_http:
-            warn(f"agents can't reach {settings.address}: 0.0.0.0 means IPv4; write :: instead")
+    if refusal := consul_unused.refusal(source.unused, settings):
+        if starts:
+            raise ConfigurationError(refusal)
+        warn(refusal)
+    if starts:
+        require_closed(settings)
+    is_wildcard = "0.0.0.0" in settings.http_hosts + settings.https_hosts
+    if isinstance(settings, ServerSettings) and is_wildcard and not settings.public_http:
+        warn(f"agents can't reach {settings.address}: 0.0.0.0 means IPv4; write :: instead")
     return settings
 
 
@@ -100,12 +111,12 @@ def is_setting(name: str) -> bool:
     )
 
 
-def _built(kind: type[_S], values: Values, above: str = "") -> _S:
+def built(kind: type[_S], values: Values, above: str = "") -> _S:
     """Build a struct, and the structs in it, from values by name."""
     own: dict[str, Any] = {}
     for name, hint in get_type_hints(kind, include_extras=True).items():
         if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
-            own[name] = _built(hint, values, f"{above}{name}.")
+            own[name] = built(hint, values, f"{above}{name}.")
         elif above + name in values:
             own[name] = values[above + name]
     return kind(**own)
@@ -169,17 +180,6 @@ def _check_server(settings: ServerSettings) -> None:
         raise ConfigurationError("mutual TLS needs all of ca_file, cert_file and key_file")
     if any(tls) and settings.encrypt_key_file:
         raise ConfigurationError("set encrypt_key_file or certificates, not both")
-
-
-def _check_raft_port(settings: ServerSettings, consuls: set[str]) -> None:
-    """Refuse to open the Raft port to everybody if Consul's files ask for TLS between servers."""
-    asks = any(name.removeprefix("tls.defaults.") in consul.CERTIFICATES for name in consuls)
-    if asks and not (settings.raft_is_protected or is_loopback(settings.bind)):
-        raise ConfigurationError(
-            "Consul's ca_file does not protect the Raft port, since agents have certificates of "
-            "that CA, too: set --encrypt-key-file, or --ca-file, --cert-file and --key-file of a "
-            "CA for servers only"
-        )
 
 
 def require_own_directory(data_dir: str) -> None:

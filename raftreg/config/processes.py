@@ -114,8 +114,7 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
             `advertise`.
         advertise_wan: It is the tagged address `wan` of the node.
         client: Spaces also separate them, and a file may have a list. HTTPS listens on them, too.
-            Without access control every client may do everything, so open it to your own network
-            only.
+            Any address but loopback needs access control, or `acl.open`.
         http_listen: `unix:///PATH` is a Unix socket.
         https_port: HTTPS needs `tls.cert_file` and `tls.key_file`.
         dns_port: The port serves UDP and TCP.
@@ -128,7 +127,10 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
             `[fd00::11]:8500`.
         config_dir: SIGHUP reloads it. These files may also hold settings, which every other source
             overrides.
-        enable_script_checks: `DOCKER_HOST` names the engine of the containers.
+        ignored_settings: Settings in Consul's files that may stay without effect, although they
+            protect something there. See docs/reference/configuration.md#consuls-agent-files.
+        enable_local_script_checks: `DOCKER_HOST` names the engine of the containers.
+        enable_script_checks: Whoever may register a check can then run programs as this process.
         node_meta: In a file it is the table `[node_meta]`, in a variable `zone=a,rack=7`. The mesh
             can prefer instances with the caller's `zone`: see
             docs/guides/mesh-calls.md#near-instances-first.
@@ -190,8 +192,12 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
         str,
         Flag(help="Directory of service and check definitions (*.json, *.hcl).", metavar="DIR"),
     ] = ""
+    ignored_settings: tuple[str, ...] = ()
+    enable_local_script_checks: Annotated[
+        bool, Flag(help="Let checks in --config-dir run programs on this host and in containers.")
+    ] = False
     enable_script_checks: Annotated[
-        bool, Flag(help="Allow health checks that run programs on this host and in its containers.")
+        bool, Flag(help="Also let checks from the HTTP API run programs.")
     ] = False
     node_meta: Annotated[
         NodeMeta,
@@ -233,6 +239,11 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     def address(self) -> str:
         """The address of this host for other hosts, without a port."""
         return self.advertise or self.found_address or self.bind
+
+    @property
+    def runs_programs(self) -> bool:
+        """Whether checks in definition files may run programs."""
+        return self.enable_local_script_checks or self.enable_script_checks
 
     @property
     def server_name(self) -> str:
@@ -366,8 +377,8 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
     """Settings of `raftreg server`.
 
     Attributes:
-        raft_port: The server opens it on `bind`. Without a key or certificates, anybody who reaches
-            this port can become a member: that is safe on loopback only.
+        raft_port: The server opens it on `bind`. Any address but loopback needs a key or
+            certificates, or `acl.open`.
         bootstrap_expect: It has no effect once the cluster exists.
         encrypt_key_file: During a key rotation the key in `FILE.next` is accepted, too. SIGHUP
             reloads both files. See docs/operations/security.md#rotating-the-cluster-key.
@@ -401,6 +412,8 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
             quota counts rows. Above it, this server keeps its last copy.
         config_entries_dir: A new cluster starts with them. Use the same files on all servers. See
             docs/guides/mesh-configuration.md#initial-entries.
+        default_intention_policy: With `deny`, the leader writes the intention that denies all calls
+            whenever there is none from `*` to `*`. Consul's files imply it by `default_policy`.
     """
 
     data_dir: _DataDir = ""
@@ -441,6 +454,7 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
     quota_bytes: Count = QUOTA_BYTES_DEFAULT
     datacenter_copy_bytes_max: Count = 256 << 20
     config_entries_dir: _ConfigEntriesDir = ""
+    default_intention_policy: Literal["allow", "deny"] = "allow"
     external_checks: ExternalCheckSettings = ExternalCheckSettings()
     consul: ConsulSettings = ConsulSettings()
     backup: BackupSettings = BackupSettings()
@@ -476,6 +490,7 @@ class DevSettings(ProcessSettings, frozen=True, kw_only=True):
 
     quota_bytes: Count = QUOTA_BYTES_DEFAULT
     config_entries_dir: _ConfigEntriesDir = ""
+    default_intention_policy: Literal["allow", "deny"] = "allow"
     external_checks: ExternalCheckSettings = ExternalCheckSettings()
     consul: ConsulSettings = ConsulSettings()
     chaos: ChaosDevSettings = ChaosDevSettings()
@@ -485,8 +500,10 @@ class DevSettings(ProcessSettings, frozen=True, kw_only=True):
         own = {
             "data_dir": data_dir,
             "bootstrap_expect": 1,
+            "acl": msgspec.structs.replace(self.acl, open=True),
             "quota_bytes": self.quota_bytes,
             "config_entries_dir": self.config_entries_dir,
+            "default_intention_policy": self.default_intention_policy,
             "external_checks": self.external_checks,
             "consul": self.consul,
         }

@@ -9,7 +9,7 @@ from typing import Any, NoReturn, get_type_hints
 
 import msgspec
 
-from raftreg.config import consul
+from raftreg.config import consul, consul_unused
 from raftreg.config.fields import split_flag
 from raftreg.config.files import decoded_file, definition_files, is_toml
 from raftreg.config.listeners import ADDRESS_SETTINGS, address_value
@@ -38,13 +38,14 @@ class Sources:
 
     Args:
         kind: The settings struct.
-        warn: Called with a sentence for each file that holds settings without effect.
+        warn: Called with a sentence for each file that holds harmless settings without effect.
 
     Attributes:
         known: Types of all settings by name.
         consuls: Names of the settings that are set in the agent files of Consul read so far.
             These are the files in `config_dir`, and HCL or JSON with a name that only Consul has.
         unused: Settings without effect in the files read so far, with their values.
+            `consul_unused` decides whether a process starts without them.
     """
 
     def __init__(self, kind: type, warn: Callable[[str], None]) -> None:
@@ -75,10 +76,18 @@ class Sources:
         for path in _definition_files(values.get("config_dir", "")):
             beside |= self._read(path, may_define=True)
         values = beside | values
+        found = self.completed(values).items()
+        return {name: value for name, value in found if value or name not in ADDRESS_SETTINGS}
+
+    def completed(self, values: Values) -> Values:
+        """Add the defaults that follow from Consul's files to the values of all sources."""
         if zone := values.pop(consul.ZONE, None):
             values["node_meta"] = zone | values.get("node_meta", {})
-        found = values.items()
-        return {name: value for name, value in found if value or name not in ADDRESS_SETTINGS}
+        is_consuls = self.consuls & {"acl.default_policy", "acl_default_policy"}
+        denies = values.get("acl.enabled") and values.get("acl.default_policy") == "deny"
+        if is_consuls and denies and self._is_server:  # in Consul it also denies calls
+            values.setdefault("default_intention_policy", "deny")
+        return values
 
     def _variables(self, env: Mapping[str, str]) -> Values:
         """Read the settings in the environment, without the service links of Kubernetes."""
@@ -128,8 +137,6 @@ class Sources:
         if toml:
             self._check_node_meta(table.get("node_meta"), path)
         values = self._values(leaves, path, may_define=may_define)
-        if dict(leaves).get("enable_local_script_checks"):
-            self._warn(f"{path}: enable_local_script_checks also allows them through the HTTP API")
         if not toml and (may_define or _shows_consul(name for name, _ in leaves)):
             self.consuls.update(name for name, value in leaves if value)
             self._as_consul_means(values, path)
@@ -159,17 +166,23 @@ class Sources:
     def _values(self, leaves: list[tuple[str, Any]], path: Path, *, may_define: bool) -> Values:
         """Convert the settings of a file, and report those without effect; see `_read`."""
         values: Values = {}
-        unused = []
+        unused = {}
         for name, value in leaves:
-            if name in consul.DEFINITIONS and self._takes_consul:
-                unused += [] if may_define else [name]
-            elif found := self._settings(name, value, path):
-                values |= found
-            elif value and not (name == "server" and self._is_server):
-                unused.append(name)
-                self.unused[name] = value
-        for text in consul.warnings(unused):
-            self._warn(f"{path}: {text}")
+            is_definition = name in consul.DEFINITIONS and self._takes_consul
+            found = {} if is_definition else self._settings(name, value, path)
+            values |= found
+            if is_definition and name != "config_entries":
+                if not may_define:
+                    self._warn(f"{path}: {name}: definitions are read from `config_dir`")
+            elif value and (not found or name in consul.ALSO_FOR_RAFT):
+                unused[name] = value
+        if self._is_server:
+            unused.pop("server", None)
+        self.unused |= unused
+        if names := sorted(
+            name for name in unused if consul_unused.is_harmless(name, unused[name])
+        ):
+            self._warn(f"{path}: settings without effect: {', '.join(names)}")
         return values
 
     def _settings(self, name: str, value: Any, path: Path) -> Values:

@@ -108,6 +108,8 @@ GET_OR_EMPTY: Final = 4
 SESSION_OWNERS: Final = 4
 #: The former rows of a service or a host can be erased.
 CATALOG_ERASURES: Final = 4
+#: Servers were started with settings that hold. Below it, the state may allow what they forbid.
+CLOSED_BY_DEFAULT: Final = 5
 #: Outside services keep their TLS until it is lifted by name.
 LASTING_TLS: Final = 5
 #: Restrictions that raftreg can't apply are refused.

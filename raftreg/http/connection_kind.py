@@ -35,3 +35,13 @@ def connection_kind(transport: Any) -> ConnectionKind:
             else ConnectionKind.NETWORK
         )
     return ConnectionKind.NETWORK if address is None else ConnectionKind.UNIX_SOCKET
+
+
+def is_from_this_host(transport: Any) -> bool:
+    """Return whether the client of a connection, also of HTTPS, is on this host."""
+    if transport is None:
+        return False
+    own, peer = (transport.get_extra_info(name) for name in ("sockname", "peername"))
+    if not isinstance(own, tuple):
+        return own is not None  # a Unix socket
+    return bool(peer) and (peer[0] == own[0] or str(peer[0]).startswith(_LOOPBACK))

@@ -16,6 +16,7 @@ from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from raftreg.config import ServerSettings
+from raftreg.config.exposure import default_token_is_local
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import hash_secret
 from raftreg.core.access.rights import EVERYTHING
@@ -305,7 +306,7 @@ class RegistryServer:
             lags=lambda: not leadership.is_certain(),
             awaits_tables=tables.are_awaited,
             is_closed=tables.is_closed,
-            default_is_local=settings.acl.default_token_local,
+            default_is_local=default_token_is_local(settings),
         )
         leader.handle(EXTEND, partial(extend_permitted, self.authorizer, self.leases.extend))
         self.access_reports = AccessReports(
@@ -325,7 +326,16 @@ class RegistryServer:
         )
         bootstrap = BootstrapEntries(settings.config_entries_dir, replica, machine, clock)
         access = AccessUpkeep(settings.acl, machine, clock, make_id, replica.cluster_time_ms)
-        self._upkeep = Upkeep(replica, machine, clock, make_id, bootstrap, access, self.quota)
+        self._upkeep = Upkeep(
+            replica,
+            machine,
+            clock,
+            make_id,
+            bootstrap,
+            access,
+            self.quota,
+            denies_calls=settings.default_intention_policy == "deny",
+        )
         self._store = SharedStore(
             Consul(settings.consul, settings.http, clock, rng),
             self.reads,

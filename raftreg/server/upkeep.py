@@ -15,7 +15,16 @@ import structlog
 
 from raftreg.core import levels
 from raftreg.core.changes import ALL, Topic, fold
-from raftreg.core.commands import Command, ConfigSet, Deregister, ReapTombstones, VersionsTrim
+from raftreg.core.commands import (
+    Command,
+    ConfigSet,
+    Deregister,
+    IntentionSet,
+    ReapTombstones,
+    VersionsTrim,
+)
+from raftreg.core.config.entry_history import Stamp
+from raftreg.core.config.intentions import exact
 from raftreg.core.identity import identity_entry, identity_of
 from raftreg.core.results import Outcome, Refused
 from raftreg.errors import RaftregError
@@ -52,6 +61,7 @@ class Upkeep:
         bootstrap: Configuration entries of a new cluster.
         access: Duties for access control.
         quota: Limits the former versions of entries.
+        denies_calls: Keep an intention from `*` to `*`; a missing one is written as a deny.
     """
 
     def __init__(
@@ -63,7 +73,10 @@ class Upkeep:
         bootstrap: BootstrapEntries,
         access: AccessUpkeep,
         quota: Quota,
+        *,
+        denies_calls: bool = False,
     ) -> None:
+        self._denies_calls = denies_calls
         self._quota = quota
         self._replica = replica
         self._machine = machine
@@ -139,6 +152,7 @@ class Upkeep:
             ("cluster id", self._write_identity),
             ("mesh roots", self._expire_roots),
             ("first entries", self._write_first_entries),
+            ("default intention", self._keep_default_intention),
             ("access control", self._keep_access_control),
             ("tombstones", self._reap_tombstones),
             ("versions of entries", self._trim_versions),
@@ -163,6 +177,17 @@ class Upkeep:
         if self._bootstrapped_in != term:
             await self._bootstrap.write(term)
             self._bootstrapped_in = term
+
+    async def _keep_default_intention(self, term: int) -> None:
+        if self._lacks_default_intention():
+            stamp = Stamp(
+                author="default_intention_policy", written_ms=int(self._clock.wall() * 1000)
+            )
+            deny = IntentionSet(source="*", destination="*", action="deny", stamp=stamp)
+            await self._propose(deny, term)
+
+    def _lacks_default_intention(self) -> bool:
+        return self._denies_calls and not exact(self._machine.state.config, "*", "*")
 
     async def _keep_access_control(self, term: int) -> None:
         """Propose the changes of access control that are due. Log a refusal, and stop at it."""
@@ -210,12 +235,14 @@ class Upkeep:
         self._wake.set()
 
     def _changed(self, topics: tuple[Topic, ...], *_: object) -> None:
-        """Start again after a restored snapshot, and with too many versions of entries.
+        """Start again after a restored snapshot, and when a change leaves work to do.
 
         The snapshot may hold other tombstones, and no cluster id.
         """
         if ALL in topics:
             self._reaped_index = 0
             self._wake.set()
-        elif self._term is not None and self._has_too_many_versions():
+        elif self._term is not None and (
+            self._has_too_many_versions() or self._lacks_default_intention()
+        ):
             self._wake.set()

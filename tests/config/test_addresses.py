@@ -12,12 +12,12 @@ import pytest
 from raftreg import config
 from raftreg.config import AgentSettings, DevSettings, ServerSettings, interfaces
 from raftreg.errors import ConfigurationError
-from raftreg.http.access.exposure import is_open_to_everyone
 from tests.config.conftest import Host
 
 LOCAL, DOCKER, OWN = "127.0.0.1", "172.17.0.1", "10.77.0.5"
 HTTPS = 'ports { https = 8501 } tls { https { cert_file = "c" key_file = "k" } }'
 KEY = 'encrypt_key_file = "k"'
+OPEN = {"RAFTREG_ACL_OPEN": "true"}
 
 
 class Loader:
@@ -32,7 +32,7 @@ class Loader:
         file = self.folder / name
         file.write_text(text)
         flags = {"data_dir": "d", **flags}
-        return config.load(kind, flags=flags, env={}, file=file, warn=self.warnings.append)
+        return config.load(kind, flags=flags, env=OPEN, file=file, warn=self.warnings.append)
 
     def warned(self, text: str) -> bool:
         """Return whether a warning has this text."""
@@ -116,18 +116,6 @@ def test_a_server_in_an_ipv6_network_names_the_right_wildcard(load: Loader) -> N
 
 def test_a_cluster_on_one_host_announces_loopback() -> None:
     assert ServerSettings(bind="127.0.0.2").public_http == "127.0.0.1:8500"
-
-
-@pytest.mark.parametrize(
-    ("text", "is_open"),
-    [
-        (f'client_addr = "0.0.0.0" addresses {{ http = "{LOCAL}" }}', False),
-        (f'client_addr = "{LOCAL} {DOCKER}"', True),
-        (f'addresses {{ https = "0.0.0.0" }} {HTTPS}', True),
-    ],
-)
-def test_any_listener_may_open_the_api(load: Loader, text: str, is_open: bool) -> None:
-    assert is_open_to_everyone(load(AgentSettings, text), checks_permissions=False) is is_open
 
 
 @pytest.mark.parametrize(
@@ -239,10 +227,8 @@ CERTIFICATES = 'ca_file = "ca" cert_file = "c" key_file = "k"'
 
 @pytest.mark.parametrize("form", [CERTIFICATES, f"tls {{ defaults {{ {CERTIFICATES} }} }}"])
 def test_the_ca_of_consul_does_not_admit_servers(load: Loader, form: str) -> None:
-    """The port is not opened without protection instead."""
     text = f'server = true bind_addr = "{OWN}" {form}'
-    with pytest.raises(ConfigurationError, match="does not protect the Raft port"):
-        load(ServerSettings, text)
+    assert not load(ServerSettings, text).raft_is_protected
     found = load(ServerSettings, text, encrypt_key_file="key")
     assert (found.ca_file, found.cert_file, found.tls.ca_file) == ("", "", "ca")
     found = load(ServerSettings, text, ca_file="own", cert_file="a", key_file="b")
@@ -261,9 +247,7 @@ def test_certificates_beside_the_definitions_are_those_of_consul(load: Loader) -
 
 
 def test_a_file_with_auto_encrypt_starts_without_https(load: Loader) -> None:
-    text = (
-        'auto_encrypt { tls = true } ca_file = "ca" verify_outgoing = true ports { https = 8501 }'
-    )
+    text = "auto_encrypt { tls = true } ports { https = 8501 } tls { outgoing = true }"
     assert load(AgentSettings, text).https_hosts == ()
     assert load.warned("port 8501 stays closed")
     assert load(AgentSettings, f"{text} {CERTIFICATES}").https_hosts == (LOCAL,)

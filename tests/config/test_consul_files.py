@@ -51,7 +51,7 @@ recursors = "9.9.9.9"
 addresses { http = "127.0.0.1 unix:///run/registry.sock" }
 """
 
-OUTGOING = "agents call servers by HTTPS with `outgoing = true` in the table [tls]"
+RAFT_TLS = {"ca_file": "raft-ca.pem", "cert_file": "raft.pem", "key_file": "raft.key"}
 
 
 def load(kind: Any, *files: Path, warnings: list[str] | None = None, **flags: Any) -> Any:
@@ -66,7 +66,9 @@ def test_an_agent_file_of_consul_configures_a_server(tmp_path: Path) -> None:
     file = tmp_path / "consul.hcl"
     file.write_text(SERVER)
     warnings: list[str] = []
-    found = load(ServerSettings, file, warnings=warnings)
+    found = load(
+        ServerSettings, file, warnings=warnings, encrypt_key_file="key", **{"acl.open": True}
+    )
     assert (found.node, found.datacenter, found.data_dir) == ("s1", "eu", "/var/lib/registry")
     assert (found.bind, found.client, found.bootstrap_expect) == ("10.0.0.1", "0.0.0.0", 3)
     assert found.join == ("10.0.0.2", "10.0.0.3", "[fe80::1]")
@@ -76,10 +78,8 @@ def test_an_agent_file_of_consul_configures_a_server(tmp_path: Path) -> None:
     assert (found.dns.service_ttl, found.dns.soa_min_ttl_s) == ({"*": 10, "web": 30}, 5)
     assert (found.node_meta, found.recursors) == ({"rack": "7"}, ("9.9.9.9",))
     assert found.http.unix_socket == "/run/registry.sock"
-    assert warnings == [
-        f"{file}: encrypt: servers read their shared key from the file in `encrypt_key_file`",
-        f"{file}: settings without effect: performance, ports.grpc, ui_config",
-    ]
+    unused = "performance.raft_multiplier, ports.grpc, ui_config.enabled"
+    assert warnings == [f"{file}: settings without effect: {unused}"]
 
 
 def test_certificates_of_consul_serve_https(tmp_path: Path) -> None:
@@ -98,17 +98,14 @@ def test_certificates_of_consul_serve_https(tmp_path: Path) -> None:
         """
     )
     warnings: list[str] = []
-    found = load(ServerSettings, file, warnings=warnings, data_dir="d")
+    found = load(ServerSettings, file, warnings=warnings, data_dir="d", **RAFT_TLS)
     assert (found.http_port, found.https_port) == (-1, 8501)
-    assert (found.ca_file, found.cert_file, found.key_file) == ("", "", "")
+    assert (found.ca_file, found.cert_file, found.key_file) == tuple(RAFT_TLS.values())
     assert found.tls == TlsSettings(
         cert_file="web.pem", key_file="web.key", ca_file="ca.pem", verify_client=True
     )
     assert found.local_http == "https://127.0.0.1:8501"
-    assert warnings == [
-        f"{file}: verify_outgoing: {OUTGOING}",
-        f"{file}: settings without effect: tls.defaults.tls_min_version",
-    ]
+    assert warnings == [f"{file}: settings without effect: tls.defaults.tls_min_version"]
 
 
 def test_former_names_of_certificates_configure_an_agent(tmp_path: Path) -> None:
@@ -121,11 +118,11 @@ def test_former_names_of_certificates_configure_an_agent(tmp_path: Path) -> None
         """
     )
     warnings: list[str] = []
-    found = load(AgentSettings, file, warnings=warnings, data_dir="d")
+    found = load(AgentSettings, file, warnings=warnings, data_dir="d", **{"tls.outgoing": True})
     assert found.tls == TlsSettings(
-        cert_file="a.pem", key_file="a.key", ca_file="ca.pem", verify_client=True
+        cert_file="a.pem", key_file="a.key", ca_file="ca.pem", verify_client=True, outgoing=True
     )
-    assert warnings == [f"{file}: verify_outgoing: {OUTGOING}"]
+    assert warnings == []
 
 
 def test_a_definition_directory_may_hold_settings(tmp_path: Path) -> None:
@@ -155,10 +152,7 @@ def test_settings_of_the_other_kind_of_process_are_named(tmp_path: Path) -> None
     warnings: list[str] = []
     found = load(AgentSettings, file, warnings=warnings)
     assert (found.join, found.server) == (("a",), False)
-    assert [text.removeprefix(f"{file}: ") for text in warnings] == [
-        "server: `raftreg server` starts a server, `raftreg agent` an agent",
-        "settings without effect: bootstrap_expect",
-    ]
+    assert warnings == [f"{file}: settings without effect: bootstrap_expect, server"]
 
 
 def test_definitions_in_the_settings_file_are_named(tmp_path: Path) -> None:
@@ -167,14 +161,14 @@ def test_definitions_in_the_settings_file_are_named(tmp_path: Path) -> None:
     file.write_text('node_name = "a"\nservice { name = "web" }')
     warnings: list[str] = []
     load(DevSettings, file, warnings=warnings)
-    assert warnings == [f"{file}: service: definitions are read from the directory `config_dir`"]
+    assert warnings == [f"{file}: service: definitions are read from `config_dir`"]
 
 
 def test_access_control_is_set_as_in_consul(tmp_path: Path) -> None:
     """Both the block `acl` and the older settings count. No token appears in a representation."""
     file = tmp_path / "consul.hcl"
     file.write_text(
-        """acl { enabled = true default_policy = "allow" down_policy = "deny" tokens {
+        """acl { enabled = true default_policy = "allow" down_policy = "extend-cache" tokens {
         master = "m" agent = "a" default = "d" dns = "n" replication = "r" } }"""
     )
     warnings: list[str] = []

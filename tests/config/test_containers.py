@@ -14,7 +14,7 @@ from raftreg_cli.envoy.command import EnvoySettings
 
 PROCESSES, SIDECARS = [ServerSettings, AgentSettings, DevSettings], [SidecarSettings, EnvoySettings]
 BASE = {"RAFTREG_DATA_DIR": "d", "RAFTREG_BIND": "127.0.0.1"}
-DEFAULT = BASE | {"RAFTREG_DEFAULT_CLIENT": "0.0.0.0"}
+DEFAULT = BASE | {"RAFTREG_DEFAULT_CLIENT": "0.0.0.0", "RAFTREG_ACL_OPEN": "true"}
 
 
 def links(prefix: str, protocol: str) -> dict[str, str]:
@@ -59,10 +59,7 @@ def test_every_source_overrides_the_default_client(kind: type, tmp_path: Path) -
 
 
 @pytest.mark.parametrize("kind", SIDECARS)
-def test_a_sidecar_opens_its_local_ports_only_when_told_and_then_warns(kind: type) -> None:
+def test_a_sidecar_opens_its_local_ports_only_when_told(kind: type) -> None:
     assert load(kind, flags={}, env=DEFAULT, warn=pytest.fail).client == "127.0.0.1"
-    warnings: list[str] = []
-    load(kind, flags={}, env={"RAFTREG_CLIENT": "0.0.0.0"}, warn=warnings.append)
-    assert warnings == [
-        "client is 0.0.0.0: everybody who reaches that address calls as this service"
-    ]
+    with pytest.raises(ConfigurationError, match="can call as this service"):
+        load(kind, flags={}, env={"RAFTREG_CLIENT": "0.0.0.0"})

@@ -147,7 +147,8 @@ def test_what_a_process_can_not_do_without() -> None:
 
 def test_the_agent_inside_a_server() -> None:
     """It asks its own server, keeps its files apart, and says that it is a server."""
-    agent = server({"client": "0.0.0.0", "http_port": 81, "node": "s", "raft_port": 9}).agent()
+    flags = {"client": "0.0.0.0", "http_port": 81, "node": "s", "raft_port": 9, "acl.open": True}
+    agent = server(flags).agent()
     assert agent.join == ("127.0.0.1:81",)
     assert (agent.node, agent.server, agent.raft_port) == ("s", True, 9)
     assert agent.data_dir == "d/agent"

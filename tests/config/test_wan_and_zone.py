@@ -17,7 +17,9 @@ def node_of(directory, text, **flags):
     (directory / "consul.hcl").write_text(text)
     flags |= {"data_dir": "/data", "bind": LAN, "config_dir": str(directory)}
     warnings = []
-    settings = config.load(ServerSettings, flags=flags, env={}, warn=warnings.append)
+    settings = config.load(
+        ServerSettings, flags=flags, env={"RAFTREG_ACL_OPEN": "true"}, warn=warnings.append
+    )
     return node_row(settings.agent(), ""), warnings
 
 

@@ -11,8 +11,10 @@ from typing import Any
 
 import yaml
 
-from raftreg.config import AgentSettings, ServerSettings, load
+from raftreg.config import AgentSettings, ServerSettings, env_name, load
+from raftreg.config.sources import Sources
 from raftreg.dataplane.sidecar.settings import SidecarSettings
+from raftreg.errors import ConfigurationError
 from tests.support.tools import find
 from tests.support.wheel import python
 
@@ -50,7 +52,7 @@ def test_the_environment_is_one_that_raftreg_accepts() -> None:
         environment = IMAGE_ENV | service["environment"]
         settings = load(kind, flags={"node": service["command"][2]}, env=environment)
         assert settings.node == name == service["hostname"]
-        known = {"RAFTREG_" + field.upper() for field in kind.__struct_fields__}
+        known = set(map(env_name, Sources(kind, print).known))
         assert set(environment) <= known
 
 
@@ -73,7 +75,8 @@ def test_the_image_runs_as_nobody_special_from_hashed_requirements() -> None:
     assert "\nUSER 8300:8300\n" in final
     assert "\nHEALTHCHECK " in final
     variables = dict(re.findall(r"(RAFTREG_\w+)=(\S+)", final))
-    assert load(ServerSettings, flags={"advertise": "10.0.0.1"}, env=variables).client == "0.0.0.0"
+    with pytest.raises(ConfigurationError, match=r"0\.0\.0\.0:8500 has no access control"):
+        load(ServerSettings, flags={"advertise": "10.0.0.1"}, env=variables)
     assert load(SidecarSettings, flags={}, env=variables).client == "127.0.0.1"
 
 

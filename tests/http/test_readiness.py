@@ -24,7 +24,7 @@ from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
 DOCKER = Path(__file__).parents[2] / "deploy" / "docker"
-ENFORCED = {"acl": AccessSettings(enabled=True), "lease_ttl_s": 60.0}
+ENFORCED = {"acl": AccessSettings(enabled=True, enforce=False), "lease_ttl_s": 60.0}
 
 
 async def probe(address: str) -> tuple[int, str]:

@@ -151,7 +151,7 @@ def test_config_passes_settings_of_any_type(tmp_path):
     given = {
         "quota_bytes": 2**31,
         "log_format": "text",
-        "acl": {"enforce": False},
+        "acl": {"enforce": False, "open": True},
         "backup": {"dir": ""},
         "http": {"allowed_hosts": ["registry.example"]},
     }

@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.support.wheel import ROOT
 
 RUN = "docker run --detach --read-only --health-interval 2s --health-timeout 60s"
+OPEN = "-e RAFTREG_ACL_OPEN=true"
 HEALTH = "docker inspect --format '<{{.State.Health.Status}}>'"
 ADDRESS = "docker inspect --format '{{.NetworkSettings.IPAddress}}'"
 
@@ -28,7 +29,7 @@ async def test_the_compose_file(shell, image):
 
 
 async def test_a_server_is_healthy_under_enforced_access_control(shell, image):
-    enforced = "-e RAFTREG_ACL_ENABLED=true -e RAFTREG_ACL_ENFORCE=true"
+    enforced = "-e RAFTREG_ACL_ENABLED=true -e RAFTREG_BIND=127.0.0.1"
     try:
         await shell.run(f"{RUN} --name image-server {enforced} $IMAGE server")
         await shell.until(f"{HEALTH} image-server", "<healthy>")
@@ -60,7 +61,7 @@ async def test_a_sidecar_is_healthy_and_takes_calls_only_on_loopback(shell, imag
 
 async def test_the_start_line_of_a_consul_server_keeps_its_data_in_its_volume(shell, image):
     line = "agent -server -ui -bootstrap-expect=1 -client=0.0.0.0 -node=one"
-    start = f"{RUN} --name image-swap --volume image-swap:/consul/data $IMAGE {line}"
+    start = f"{RUN} --name image-swap --volume image-swap:/consul/data {OPEN} $IMAGE {line}"
     consul = "docker exec image-swap consul"
     try:
         await shell.run(start)

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import enum
 import shlex
 from collections.abc import Callable, Iterator
 from typing import Final
 
 import structlog
+from aiohttp import web
 
+from raftreg.config import AgentSettings
+from raftreg.config.exposure import OR_ACCEPT, exposed_api
 from raftreg.core.access.builtin import HOST_LOOKUP
 from raftreg.core.access.host_tokens import lookup_secret
 from raftreg.core.access.principals import Principal
@@ -33,16 +37,43 @@ REFRESH_S: Final = 1.0
 #: Time after which a token of DNS that does not exist is logged.
 UNKNOWN_S: Final = 10.0
 _SHOWN_BY_DNS: Final = (Resource.SERVICE, Resource.NODE)
+_OWN_PATHS: Final = ("/v1/agent/", "/v1/status/ready")
+_CLUSTER_IS_OPEN: Final = Problem(
+    "access_control_missing",
+    "This agent refuses all requests: it has acl.enabled or listens on the network, but its "
+    "cluster lets callers without a token do everything.",
+    f"Turn access control on at the servers, with the default policy `deny`; {OR_ACCEPT}.",
+    public=True,
+)
 
 log = structlog.get_logger("raftreg_agent.access")
+
+
+class Demand(enum.Enum):
+    """The access control without which an agent refuses all requests."""
+
+    NOTHING = enum.auto()
+    TABLES = enum.auto()  #: the tables have arrived, whatever they say
+    ENABLED = enum.auto()  #: the cluster has turned it on
+    DENYING = enum.auto()  #: likewise, with the default policy `deny`
+
+    @classmethod
+    def of(cls, settings: AgentSettings) -> Demand:
+        """Return what the settings and the addresses of an agent demand."""
+        if exposed_api(settings):
+            return cls.DENYING
+        if settings.acl.enabled:
+            return cls.TABLES if settings.acl.open else cls.ENABLED
+        return cls.NOTHING
 
 
 class AgentAuthorizer(Authorizer):
     """Authorizes the requests of an agent.
 
-    An agent that never received the tables can't decide. If it has a token or the setting
-    `enforce`, or the servers refuse to send the tables, access control is on: then all but the
-    recovery token is refused. The same goes for saved tables from before it was enforced.
+    An agent that never received the tables can't decide. If it has a token or a `Demand`, or the
+    servers refuse to send the tables, access control is on: then all but the recovery token is
+    refused. The same goes for saved tables from before it was enforced, and for tables that do not
+    meet the demand.
 
     Args:
         view: Has the tables.
@@ -51,7 +82,7 @@ class AgentAuthorizer(Authorizer):
         datacenter: Name of this datacenter.
         node: Name of this host.
         now_ms: Returns milliseconds since the Unix epoch.
-        enforce: The settings say that access control is enforced.
+        demand: The access control that this agent needs.
         default_is_local: See `Authorizer`.
     """
 
@@ -64,7 +95,7 @@ class AgentAuthorizer(Authorizer):
         datacenter: str,
         node: str,
         now_ms: Callable[[], int],
-        enforce: bool = False,
+        demand: Demand = Demand.NOTHING,
         default_is_local: bool = False,
     ) -> None:
         super().__init__(
@@ -78,7 +109,8 @@ class AgentAuthorizer(Authorizer):
             is_closed=self.lacks_tables,
             default_is_local=default_is_local,
         )
-        self._enforce = enforce
+        self._demand = demand
+        self._is_demanding = demand in (Demand.ENABLED, Demand.DENYING)
         self._view = view
         self._empty_table = view.acl
         self._tokens = tokens
@@ -106,15 +138,38 @@ class AgentAuthorizer(Authorizer):
         """Return whether access control is on, but the agent does not have its present tables."""
         if self._view.refusal:  # only a cluster that enforces it refuses an agent
             return self.settings.mode is not Mode.ENFORCE
-        is_empty = self._view.acl is self._empty_table and not self._view.resets_total
-        return is_empty and (self._enforce or bool(self._tokens.agent))
+        if self._is_empty():
+            return self._demand is not Demand.NOTHING or bool(self._tokens.agent)
+        return self._is_cluster_open()
+
+    def _is_empty(self) -> bool:
+        return self._view.acl is self._empty_table and not self._view.resets_total
+
+    def _is_cluster_open(self) -> bool:
+        """Return whether the cluster has less access control than this agent demands."""
+        if not self._is_demanding or self._is_empty():
+            return False
+        allows = self._demand is Demand.DENYING and self.settings.allow_by_default
+        return allows or self.settings.mode is Mode.OFF
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield a problem while the agent refuses all requests because its cluster is open."""
+        if self._is_cluster_open() and not self._view.refusal:
+            yield _CLUSTER_IS_OPEN
+
+    async def admit(self, request: web.Request) -> None:
+        """See `Authorizer.admit`. A cluster that may be open gets no forwarded request."""
+        is_forwarded = request.path.startswith("/v1/") and not request.path.startswith(_OWN_PATHS)
+        if is_forwarded and self._is_demanding and self.lacks_tables() and not self._view.refusal:
+            await self.authorize(self.token_of(request))
+        await super().admit(request)
 
     async def authorize(self, token: Token, *, strict: bool = False) -> Authorization:
         """See `Authorizer.authorize`.
 
         Raises:
             NoLeader: The agent has not received the tables yet.
-            PermissionDenied: The servers refuse to send them.
+            PermissionDenied: The servers refuse to send them, or they do not meet the demand.
         """
         if self.lacks_tables():
             own = self._tokens.own_principal(token.secret)
@@ -126,6 +181,8 @@ class AgentAuthorizer(Authorizer):
                     "Permission denied: this agent needs a token itself, see acl.agent_token_file "
                     f"({self._view.refusal})"
                 )
+            if self._is_cluster_open():
+                raise PermissionDenied(f"Permission denied. {_CLUSTER_IS_OPEN}")
             if self.lacks_tables():
                 raise NoLeader("No cluster leader: this agent has not received the tokens yet")
         return await super().authorize(token, strict=strict)

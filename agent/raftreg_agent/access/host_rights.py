@@ -16,8 +16,8 @@ from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
 
-from raftreg.client.access.client_file import LOOKUP_TOKEN
 from raftreg.client.api import RegistryClient
+from raftreg.config.acl import LOOKUP_TOKEN
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import Mode
 from raftreg.core.access.rights import Level, Resource

@@ -80,7 +80,7 @@ def debug_config(settings: AgentSettings, node: Node) -> dict[str, Any]:
         "DataDir": settings.data_dir,
         "Datacenter": settings.datacenter,
         "EnableDebug": False,  # `consul debug` refuses agents without this field
-        "EnableLocalScriptChecks": settings.enable_script_checks,
+        "EnableLocalScriptChecks": settings.runs_programs,
         "EnableRemoteScriptChecks": settings.enable_script_checks,
         "GRPCAddrs": [],
         "GRPCPort": -1,

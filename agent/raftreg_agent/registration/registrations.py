@@ -184,17 +184,24 @@ class Registrations:
         self._scheduler.expect(check.check_id, machine.ttl_deadline_s)
         self._aliases.put(check)
 
-    def admit(self, check: CheckDefinition) -> None:
+    def admit(self, check: CheckDefinition, source: Source = Source.API) -> None:
         """Refuse a check that this host can't or may not run.
 
         Raises:
-            InvalidRequest: Scripts are not enabled, or a library is missing.
+            InvalidRequest: Scripts are not enabled for this source, or a library is missing.
         """
-        if check.kind is CheckKind.SCRIPT and not self._settings.enable_script_checks:
-            raise InvalidRequest(
-                "Scripts are disabled on this agent; to enable, start it with "
-                "--enable-script-checks"
-            )
+        settings = self._settings
+        if check.kind in (CheckKind.SCRIPT, CheckKind.DOCKER) and not settings.enable_script_checks:
+            if settings.enable_local_script_checks and source is not Source.CONFIG:
+                raise InvalidRequest(
+                    "Scripts are disabled on this agent from remote calls; define the check in a "
+                    "file of --config-dir"
+                )
+            if not settings.enable_local_script_checks and check.kind is CheckKind.SCRIPT:
+                raise InvalidRequest(
+                    "Scripts are disabled on this agent; to enable, start it with "
+                    f"--enable-{'local-' if source is Source.CONFIG else ''}script-checks"
+                )
         if check.kind is CheckKind.GRPC:
             require_grpc()
 
@@ -268,7 +275,7 @@ class Registrations:
         loaded = definitions.load(directory, self._state.node.name)
         for check in loaded.all_checks():
             try:
-                self.admit(check)
+                self.admit(check, Source.CONFIG)
             except InvalidRequest as error:
                 raise ConfigurationError(
                     f"{directory}: check {check.check_id!r}: {error.message}"

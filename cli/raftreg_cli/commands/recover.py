@@ -93,7 +93,8 @@ def _settings(file: Path | None, data_dir: str | None) -> ServerSettings:
             raise ConfigurationError(
                 f"found no {file}: run this as root on the server, or give --config or --data-dir"
             )
-    return config.load(ServerSettings, flags={"data_dir": data_dir}, env=os.environ, file=file)
+    flags = {"data_dir": data_dir}
+    return config.load(ServerSettings, flags=flags, env=os.environ, file=file, starts=False)
 
 
 def _open(stack: contextlib.ExitStack, settings: ServerSettings) -> Survivor:

@@ -60,7 +60,13 @@ def own_words(words: list[str]) -> list[str]:
     if words[0] == "consul" or _has_consuls_flag(words) or (words == ["agent"] and is_consuls):
         _replace_process(prepare(words, env))
     own = " ".join([*words, env.get("RAFTREG_CONFIG", ""), env.get("RAFTREG_CONFIG_DIR", "")])
-    if unread := [each for each in inputs if each not in own]:
+    unread = [each for each in inputs if each not in own]
+    if lost := [each for each in unread if each == LOCAL_CONFIG or each not in variables(env)]:
+        raise ConfigurationError(
+            f"only a start with Consul's flags reads the settings in {', '.join(lost)}.\n"
+            "Start with `agent -server …` or `agent -retry-join …`, or remove them"
+        )
+    if unread:
         _warn(f"only a start with Consul's flags reads {', '.join(unread)}")
     return words
 
@@ -81,11 +87,10 @@ def prepare(words: Sequence[str], env: Mapping[str, str]) -> Start:
     for name, text in line.texts.items():
         place = local if name == LOCAL_CONFIG else len(tables)
         tables.insert(place, _table(name, decoded(text.encode(), name), ""))
-    start = translate(line, tables, list(map(str, directories)))
+    start = translate(line, tables, list(map(str, directories)), env)
     if start.refusals:
-        reasons = "".join(f"\n  - {each}" for each in start.refusals)
         # Without these settings, the translated line might be a less secure start.
-        raise ConfigurationError(f"this start of Consul works after these changes:{reasons}")
+        raise ConfigurationError("\n".join(start.refusals))
     if start.words[0] != "dev":
         require_own_directory(start.data_dir)
     return start

@@ -1,61 +1,31 @@
 """Translates the start of Consul's agent to a start of raftreg. Only address templates do I/O.
 
-`raftreg.config.consul` translates each setting. Settings without a counterpart stop the start,
-unless they are listed here as harmless: a setting for security can't be lost by an omission.
+`raftreg.config.consul` translates each setting, and `consul_unused` judges those without effect.
 """
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Final, NamedTuple, get_type_hints
 
-from raftreg.config import AgentSettings, DevSettings, ServerSettings, consul, env_name, split_flag
+from raftreg.config import (
+    AgentSettings,
+    DevSettings,
+    ServerSettings,
+    consul,
+    consul_unused,
+    env_name,
+    split_flag,
+)
+from raftreg.config.listeners import with_listeners
+from raftreg.config.loader import built
 from raftreg.config.sources import Sources, Values
 from raftreg_cli.consul_image.line import Line
 
 _KINDS: Final = {"dev": DevSettings, "server": ServerSettings, "agent": AgentSettings}
-_HARMLESS: Final = """
-    acl.*_ttl acl.enable_token_persistence advertise_reconnect_timeout auto_reload_config
-    autopilot.* bootstrap bootstrap_expect cache.* check_update_interval connect.enabled
-    default_query_time disable_anonymous_signature disable_coordinates disable_host_node_id
-    disable_keyring_file disable_remote_exec disable_update_check discovery_max_stale
-    dns_config.cache_max_age dns_config.use_cache enable_central_service_config enable_debug
-    enable_syslog encrypt_verify_* gossip_?an.* http_config.response_headers.* http_config.use_cache
-    license_path locality.region log_file log_rotate_* max_query_time performance.* pid_file
-    ports.*_m??_port ports.grpc ports.serf_?an ports.server primary_datacenter protocol raft_*
-    reconnect_timeout* rejoin_after_leave reporting.* retry_interval* retry_max* rpc.* serf_?an
-    server server_rejoin_age_max session_ttl_min skip_leave_on_interrupt syslog_facility
-    telemetry.* translate_wan_addrs ui ui_* use_streaming_backend
-    """.split()  # noqa: SIM905  # a table
-#: Values with which a setting asks for no protection that raftreg lacks.
-_HARMLESS_VALUES: Final = {
-    "acl.down_policy": ("allow", "async-cache", "extend-cache"),
-    "default_intention_policy": ("allow",),
-    "ports.grpc_tls": (-1,),
-}
-_TLS: Final = (
-    "remove it. Servers take -encrypt, HTTPS takes RAFTREG_TLS_VERIFY_CLIENT=true, and agents "
-    "RAFTREG_TLS_OUTGOING=true; see docs/operations/tls.md"
-)
-_DENY_CALLS: Final = "`raftreg intention create --deny '*' '*'`"
-#: Patterns of settings that stop the start, with their replacement. The first match counts.
-_INSTEAD: Final = {
-    "*verify_*": _TLS,
-    "acl_datacenter": "replace it by acl { enabled = true }",
-    "encrypt": "only servers have a shared key. Remove it here; access control and TLS protect "
-    "the requests of agents: see docs/operations/security.md",
-    "enable_local_script_checks": "enable_script_checks allows them, but also through the HTTP "
-    "API, so use it with access control or on loopback",
-    "*_join_wan": "`raftreg datacenter join` joins datacenters",
-    "default_intention_policy": f"remove it, and run {_DENY_CALLS}",
-    **{f"{name}*": text for name, text in consul.INSTEAD.items()},
-}
-#: Settings that translate to less protection than they give in Consul.
-_WEAKER: Final = ("enable_local_script_checks", "verify_incoming", "tls.defaults.verify_incoming")
 #: Flags even if `config_dir` has them: the image's variables would win, or its health check reads
 #: them.
 _ALWAYS: Final = ("bind", "client", "config_dir", "data_dir", "http_port", "log_format")
@@ -97,13 +67,16 @@ class Start:
         return " ".join([*env, "raftreg", shlex.join(self.words)])
 
 
-def translate(line: Line, tables: Sequence[Table], directories: Sequence[str]) -> Start:
+def translate(
+    line: Line, tables: Sequence[Table], directories: Sequence[str], env: Mapping[str, str]
+) -> Start:
     """Translate a start line.
 
     Args:
         line: The start line.
         tables: Its files and texts. Later ones win.
         directories: The directories among its paths. The process reads and reloads one of them.
+        env: The environment, which may have further settings of raftreg.
 
     Raises:
         ConfigurationError: A setting is unknown, or its value can't be used.
@@ -114,43 +87,40 @@ def translate(line: Line, tables: Sequence[Table], directories: Sequence[str]) -
     filled = [each.directory for each in tables if each.directory]
     defining = [each.directory for each in tables if each.directory and _defines(each)]
     config_dir = ["", *directories, *filled, *defining][-1]
-    values, unused, consuls = _merged(role, tables)
+    values, unused = _merged(role, tables)
     own = _merged(role, [each for each in tables if config_dir and each.directory == config_dir])
     values["config_dir"] = config_dir
     warnings = _with_defaults(role, values, line.home)
-    if role != "agent" and values.get("acl.enabled") and values["acl.default_policy"] == "deny":
-        warnings.append(f"default_policy denies no calls in the mesh; {_DENY_CALLS} does")
     files = {}
     if role == "server" and "encrypt" in unused:
         values["encrypt_key_file"] = str(Path(values.get("data_dir", ""), "encrypt.key"))
         files[Path(values["encrypt_key_file"])] = str(unused.pop("encrypt"))
-    lost = [name for name in unused if not _is_harmless(name, unused[name])]
-    lost += [name for name in _WEAKER if name in consuls]
-    lost += ["config_entries" for each in tables if each.content.get("config_entries")]
-    if "enable_local_script_checks" in lost:
-        values.pop("enable_script_checks")
+    kind = _KINDS[role]
+    given = Sources(kind, lambda text: None).read_all({}, env) | values
+    lost = consul_unused.refusal(unused, built(kind, with_listeners(given, lambda text: None)))
+    harmless = {name for name in unused if consul_unused.is_harmless(name, unused[name])}
     # The process itself reports the settings in `config_dir`.
-    quiet = {*own[1], *lost, "server", "ui", "ui_config.enabled"}
-    if ignored := sorted(unused.keys() - quiet) + line.unread:
+    quiet = {*own[1], "server", "ui", "ui_config.enabled"}
+    if ignored := sorted(harmless - quiet) + line.unread:
         warnings.append(f"without effect in raftreg: {', '.join(ignored)}")
     passed = {
         name: value
         for name, value in values.items()
         if name in _ALWAYS or value != own[0].get(name)
     }
-    words, env = _spelled(role, passed)
+    words, variables = _spelled(role, passed)
     return Start(
         words=words,
-        env=env,
+        env=variables,
         data_dir=values.get("data_dir", ""),
         files=files,
         warnings=warnings,
-        refusals=[*map(_refusal, dict.fromkeys(lost)), *_unsupported(role, values, tables)],
+        refusals=[*_unsupported(role, values, tables), *filter(None, [lost])],
     )
 
 
-def _merged(role: str, tables: Sequence[Table]) -> tuple[Values, dict[str, Any], set[str]]:
-    """Return raftreg's settings, Consul's without effect, and the names of all that are set."""
+def _merged(role: str, tables: Sequence[Table]) -> tuple[Values, dict[str, Any]]:
+    """Return raftreg's settings, and Consul's without effect."""
     source = Sources(_KINDS[role], lambda text: None)
     values: Values = {}
     for table in tables:
@@ -160,15 +130,12 @@ def _merged(role: str, tables: Sequence[Table]) -> tuple[Values, dict[str, Any],
                 values[name] += value
             else:
                 values[name] = values.get(name, {}) | value if isinstance(value, dict) else value
-    if zone := values.pop(consul.ZONE, None):
-        values["node_meta"] = zone | values.get("node_meta", {})
-    return values, source.unused, source.consuls
+    return source.completed(values), source.unused
 
 
 def _with_defaults(role: str, values: Values, home: str) -> list[str]:
     """Add Consul's defaults where raftreg has others. Return warnings about the differences."""
     if values.get("acl.enabled"):
-        values.setdefault("acl.enforce", True)
         values.setdefault("acl.default_policy", "allow")
     if role == "dev":
         values.pop("data_dir", None)
@@ -199,17 +166,6 @@ def _with_server_defaults(values: Values, home: str) -> list[str]:
 
 def _defines(table: Table) -> bool:
     return any(key.lower() in _DEFINITIONS and value for key, value in table.content.items())
-
-
-def _is_harmless(name: str, value: object) -> bool:
-    return value in _HARMLESS_VALUES.get(name, ()) or any(
-        fnmatchcase(name, pattern) for pattern in _HARMLESS
-    )
-
-
-def _refusal(name: str) -> str:
-    found = (text for pattern, text in _INSTEAD.items() if fnmatchcase(name, pattern))
-    return f"{name}: {next(found, 'raftreg has no such setting; remove it if you can do without')}"
 
 
 def _unsupported(role: str, values: Values, tables: Sequence[Table]) -> Iterator[str]:

@@ -49,7 +49,9 @@ def settings_of(path: Path | None, env: Mapping[str, str]) -> SettingsFile:
     settings, error = None, ""
     try:
         kind = config.process_kind(env=env, file=path)
-        settings = config.load(kind, flags={}, env=env, file=path, warn=warnings.append)
+        settings = config.load(
+            kind, flags={}, env=env, file=path, warn=warnings.append, starts=False
+        )
     except ConfigurationError as problem:
         error = problem.message
     return SettingsFile(

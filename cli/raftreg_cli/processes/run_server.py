@@ -6,9 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from random import SystemRandom
 
-import structlog
-
-from raftreg.config import ServerSettings, is_loopback
+from raftreg.config import ServerSettings
 from raftreg.config.certificate_ends import certificate_problems
 from raftreg.config.processes import ProcessSettings
 from raftreg.core.snapshots.lineage import lineage_of
@@ -36,8 +34,6 @@ _ROTATING = Problem(
     warning=True,
 )
 
-_log = structlog.get_logger(__name__)
-
 
 async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | None = None) -> None:
     """Run a server until SIGTERM, SIGINT, a request to leave, or a failure of its disk.
@@ -46,7 +42,6 @@ async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | N
         RaftregError: The server could not start, or had to stop by itself.
     """
     clock, rng = SystemClock(), SystemRandom()
-    _warn_when_open(settings)
     if settings.restore:
         await restore_once(settings)
     certificates = OwnCertificates(settings, clock)
@@ -104,16 +99,3 @@ async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | N
 def _check_raft_files(settings: ProcessSettings) -> None:
     assert isinstance(settings, ServerSettings)
     replica_settings(settings).security()
-
-
-def _warn_when_open(settings: ServerSettings) -> None:
-    """Log a warning if other hosts can reach the Raft port without a key or certificate."""
-    if is_loopback(settings.bind) or settings.encrypt_key_file or settings.cert_file:
-        return
-    _log.warning(
-        "raft_port_is_open_to_anybody",
-        bind=settings.bind,
-        port=settings.raft_port,
-        consequence="whoever reaches this port can become a member and read and change everything",
-        remedy="set encrypt_key_file, or ca_file, cert_file and key_file",
-    )

@@ -24,13 +24,13 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
 from raftreg.errors import ConfigurationError, RaftregError
-from raftreg.http.access.exposure import warn_if_open
 from raftreg.http.metrics.metrics_page import MetricsPage
 from raftreg.problems import Problem
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.remote.forwarding.other_datacenters import DatacenterClient
 from raftreg.runtime.background import keep_running, watch_crashes
 from raftreg.runtime.clock import Clock, new_id
+from raftreg.server.access.exposure import open_api, require_no_surprise
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.access.decisions import DnsIdentity
@@ -183,7 +183,6 @@ async def run_server_process(parts: ServerParts) -> None:
                 dns=" ".join(join_host_port(host, settings.dns_port) for host in settings.dns_hosts)
                 or "off",
             )
-            warn_if_open(settings, checks_permissions=settings.acl.enabled)
             parts.ready()
             failure = await _wait_for_end(stop, agent, parts.failed)
             begin_stop()
@@ -251,6 +250,7 @@ async def _start(
     machine.on_change(statuses.changed)
     # `begin` forms or joins a cluster after all ports are open: a failed start changes no data.
     await _start_part(stack, partial(replica.start, begin=False), replica.stop)
+    require_no_surprise(settings, machine.state)
     await _start_part(stack, partial(server.start, tasks), server.stop)
     metrics = MetricsListener(
         agent.settings,
@@ -309,6 +309,7 @@ async def _start(
 def _add_problems(agent: LocalAgent, server: RegistryServer, parts: ServerParts) -> None:
     """Let the agent of this host also watch the server."""
     agent.problems.add_source(parts.problems)
+    agent.problems.add_source(lambda: open_api(parts.settings, parts.machine.state.acl.settings))
     agent.problems.add_source(watch_crashes(agent.now))
     agent.problems.add_source(HeldTokens(agent, lambda: parts.machine.state.acl).problems)
     agent.problems.add_source(partial(narrowed_tokens, server.authorizer))

@@ -18,7 +18,6 @@ import msgspec
 
 from raftreg import config
 from raftreg.client.access import client_file
-from raftreg.client.access.client_file import LOOKUP_TOKEN
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import TlsOptions
 from raftreg.config import (
@@ -29,7 +28,7 @@ from raftreg.config import (
     join_host_port,
     token_in,
 )
-from raftreg.config.acl import AclTokens
+from raftreg.config.acl import LOOKUP_TOKEN, AclTokens
 from raftreg.config.addresses import why_not_bound
 from raftreg.config.authority import AUTHORITY_FILES, HTTPS_CA
 from raftreg.config.files import decoded_file

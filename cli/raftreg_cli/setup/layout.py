@@ -16,11 +16,11 @@ from typing import Final
 from raftreg.client.access import client_file
 from raftreg.client.access.client_file import (
     AGENT_TOKEN,
-    LOOKUP_TOKEN,
     SERVER_TOKEN,
     TOKENS,
     data_directory,
 )
+from raftreg.config.acl import LOOKUP_TOKEN
 from raftreg.config.authority import AUTHORITY_FILES, HTTPS_CA
 from raftreg.decoding import file_text
 from raftreg.errors import ConfigurationError, Conflict

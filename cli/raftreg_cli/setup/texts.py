@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from raftreg.client.access.client_file import LOOKUP_TOKEN
 from raftreg.config import is_wildcard
+from raftreg.config.acl import LOOKUP_TOKEN
 from raftreg.config.addresses import HTTPS_PORT_DEFAULT
 from raftreg.config.authority import HTTPS_CA
 from raftreg.config.processes import ProcessSettings

@@ -15,7 +15,7 @@ x-agent: &agent
 services:
   server:
     <<: *raftreg
-    command: [dev]
+    command: [dev] # implies acl.open: each container of the network can read and change everything
 
   web-agent:
     <<: *agent

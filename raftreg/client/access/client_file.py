@@ -18,7 +18,6 @@ DIRECTORY_VARIABLE: Final = "RAFTREG_DIR"
 #: Names of the token files beside it, and of the folder with the grants.
 SERVER_TOKEN: Final = "management-token"
 AGENT_TOKEN: Final = "host-token"
-LOOKUP_TOKEN: Final = "lookup-token"
 TOKENS: Final = "tokens"
 _DATA: Final = Path("/var/lib/raftreg")
 

@@ -53,6 +53,16 @@ TraceShare = Annotated[
 ]
 
 
+class SidecarAccess(msgspec.Struct, frozen=True, kw_only=True):
+    """Access to the local ports of a sidecar.
+
+    Attributes:
+        open: Start although `client` is not loopback, so that other hosts can call as the service.
+    """
+
+    open: bool = False
+
+
 class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of `raftreg proxy`. A port of 0 is the lowest free one from a fixed number on.
 
@@ -70,7 +80,7 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
             the token from `raftreg grant`, or that of the host. The identity of the service is
             enough.
         client: It applies to `admin_port`, `proxy_port` and upstreams without an address. Whoever
-            reaches these ports calls as the service, so any address but loopback causes a warning.
+            reaches these ports calls as the service, so any address but loopback needs `acl.open`.
         proxy_port: It does not apply to Envoy.
         access_log: It does not apply to Envoy. See docs/guides/mesh-telemetry.md#access-log.
         traces, trace_share: It does not apply to Envoy.
@@ -138,6 +148,7 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
     trace_share: TraceShare = 0.01
     log_format: LogFormat = "text"
     log_level: LogLevel = "info"
+    acl: SidecarAccess = SidecarAccess()
 
     @property
     def instance_id(self) -> str:

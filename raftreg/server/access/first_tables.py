@@ -27,9 +27,7 @@ class FirstTables:
         self._machine = machine
         self._catch_up = catch_up
         self._is_behind = settings.enabled
-        self._is_closed = (
-            settings.enabled and settings.enforce and settings.default_policy == "deny"
-        )
+        self._is_closed = settings.starts_closed
         if self._is_closed:
             machine.on_change(self._open_when_on)
 

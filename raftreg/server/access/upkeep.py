@@ -97,10 +97,10 @@ class AccessUpkeep:
         )
 
     def _mode(self, table: AclTable) -> Command | None:
-        """Follow `enabled`. Only an operator ends enforcement."""
+        """Follow `enabled`, and a written `deny`. Only an operator ends enforcement."""
         mode, wanted = table.settings.mode, self._settings
         if wanted.enabled and mode is Mode.OFF:
-            new = Mode.ENFORCE if wanted.enforce else Mode.AUDIT
+            new = Mode.AUDIT if wanted.enforce is False else Mode.ENFORCE
             _log.info("access_control_on", mode=new.value)
             return AclConfigure(
                 mode=new, expected_mode=mode, allow_by_default=wanted.default_policy == "allow"
@@ -108,6 +108,9 @@ class AccessUpkeep:
         if not wanted.enabled and mode is Mode.AUDIT:
             _log.info("access_control_off")
             return _TURN_OFF
+        if wanted.enabled and wanted.default_policy == "deny" and table.settings.allow_by_default:
+            _log.info("default_policy_denies")
+            return AclConfigure(mode=mode, expected_mode=mode, allow_by_default=False)
         return None
 
     def _initial_token(self, table: AclTable) -> Command | None:

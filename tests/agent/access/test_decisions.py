@@ -23,7 +23,7 @@ from raftreg.http.access.permissions import UNDECLARED
 from raftreg.http.operation import needs_of
 from raftreg.model import Node, ServiceInstance, Status
 from raftreg.runtime.clock import SystemClock
-from raftreg_agent.access import host_rights
+from raftreg_agent.access import decisions, host_rights
 from raftreg_agent.app import AgentApp
 from tests.agent.registry import Registry, agent_of, registry
 from tests.agent.servers_rig import running, servers, settings_for
@@ -56,7 +56,7 @@ class Http:
 @pytest.fixture
 async def found() -> AsyncIterator[Registry]:
     """Run a server that enforces access control."""
-    async with registry(acl=AccessSettings(enabled=True)) as made:
+    async with registry(acl=AccessSettings(enabled=True, enforce=False)) as made:
         await turn_on(made)
         yield made
 
@@ -332,3 +332,27 @@ async def test_audit_mode_does_not_let_everybody_set_tokens(found: Registry) -> 
         path, body = "agent/token/agent_recovery", {"Token": "chosen"}
         assert (await http("PUT", path, json=body))[0] == 403
         assert await http("PUT", path, MANAGEMENT, body) == (200, "")
+
+
+@pytest.mark.parametrize("cause", ["enabled", "network"])
+async def test_an_agent_that_needs_access_control_is_closed_without_it(
+    eventually, monkeypatch, cause
+):
+    """It opens by itself once the cluster has it."""
+    if cause == "network":
+        monkeypatch.setattr(decisions, "exposed_api", lambda _: "10.0.0.5:8500")
+    acl = AccessSettings(enabled=cause == "enabled", tokens=AclTokens(agent=MANAGEMENT))
+    async with (
+        registry() as found,
+        running(agent_of(found, acl=acl)) as app,
+        aiohttp.ClientSession() as session,
+    ):
+        await app.view.ready.wait()
+        http = Http(app, session)
+        for request in (("PUT", "kv/a"), ("GET", "catalog/nodes?stale"), ("GET", "agent/self")):
+            status, text = await http(*request)
+            assert (status, "RAFTREG_ACL_OPEN" in text) == (403, True)
+        assert "access_control_missing" in [each.code for each in app.local.problems.all()]
+        await turn_on(found)
+        await eventually(lambda: not app.access.lacks_tables())
+        assert await http("PUT", "kv/a", MANAGEMENT) == (200, "true")

@@ -62,7 +62,7 @@ TRANSACTIONS = [
 
 
 async def _results(session, *, has_default, fast_path):
-    async with registry(acl=AccessSettings(enabled=True)) as found:
+    async with registry(acl=AccessSettings(enabled=True, enforce=False)) as found:
         await turn_on(found)
         default = await token(found, 'key "k" { policy = "read" }') if has_default else ""
         acl = AccessSettings(tokens=AclTokens(agent=MANAGEMENT, default=default))

@@ -52,7 +52,7 @@ class _Rig:
 
 @asynccontextmanager
 async def rigged(session, fast_path):
-    async with registry(acl=AccessSettings(enabled=True), renew_s=10) as found:
+    async with registry(acl=AccessSettings(enabled=True, enforce=False), renew_s=10) as found:
         await turn_on(found)
         acl = AccessSettings(tokens=AclTokens(agent=MANAGEMENT))
         settings = agent_of(found, acl=acl, http=HttpLimits(fast_path=fast_path), renew_s=10)

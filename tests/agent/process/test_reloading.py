@@ -55,7 +55,7 @@ def problems(app):
 
 
 async def test_new_tokens_are_used_and_not_logged(tmp_path):
-    async with registry(acl=AccessSettings(enabled=True)) as found:
+    async with registry(acl=AccessSettings(enabled=True, enforce=False)) as found:
         await turn_on(found)
         async with agent(found, tmp_path) as (app, reload):
             await eventually(lambda: app.local.lease.failing)

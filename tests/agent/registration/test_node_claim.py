@@ -161,7 +161,7 @@ async def test_a_copy_with_a_name_and_a_token_of_its_own_takes_a_new_id(
         acl = AccessSettings(tokens=AclTokens(agent=await token(found, rules)))
         return agent_of(found, node=node, data_dir=str(tmp_path / node), acl=acl)
 
-    async with registry(acl=AccessSettings(enabled=True)) as found:
+    async with registry(acl=AccessSettings(enabled=True, enforce=False)) as found:
         await turn_on(found)
         nodes = found.machine.state.catalog.nodes
         async with running(await settings("n1")):
@@ -188,7 +188,7 @@ async def test_an_id_from_the_settings_is_never_replaced(eventually: Any) -> Non
 async def test_a_renamed_host_keeps_its_id_in_audit_mode() -> None:
     """Audit mode refuses nothing, so an agent without a token may replace its former node."""
     async with (
-        registry(acl=AccessSettings(enabled=True)) as found,
+        registry(acl=AccessSettings(enabled=True, enforce=False)) as found,
         RegistryClient([found.address], token="") as client,
     ):
         await turn_on(found, Mode.AUDIT)

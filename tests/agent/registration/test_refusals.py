@@ -146,7 +146,7 @@ async def test_failures_are_stored_after_a_restart_with_rows_that_do_not_fit(tmp
 @pytest.mark.parametrize("full", [False, True])
 async def test_a_missing_permission_refuses_a_change_as_a_whole(tmp_path, full):
     file = tmp_path / "web.json"
-    async with registry(acl=AccessSettings(enabled=True)) as found:
+    async with registry(acl=AccessSettings(enabled=True, enforce=False)) as found:
         await turn_on(found)
         own = await token(found, NODE_N1 + WRITE_WEB, "n1")
         file.write_text(json.dumps({"service": web()}))

@@ -173,7 +173,7 @@ async def test_an_agent_works_while_its_catalog_is_loaded(
         await restore(view, *args)
 
     monkeypatch.setattr(CatalogView, "restore_in_slices", slow)
-    async with registry(acl=AccessSettings(enabled=True)) as found:
+    async with registry(acl=AccessSettings(enabled=True, enforce=False)) as found:
         await turn_on(found)
         rules = 'node_prefix "" { policy = "write" } service_prefix "" { policy = "read" }'
         secret = await token(found, rules)

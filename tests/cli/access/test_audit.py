@@ -28,7 +28,7 @@ async def found(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Registry]:
     """Run a server in audit mode."""
     monkeypatch.setattr(host_rights, "GATHER_S", 0.01)
     monkeypatch.setattr(reports, "MENDED_WAIT_S", 0.0)
-    async with registry(acl=AccessSettings(enabled=True), **LEASE) as made:
+    async with registry(acl=AccessSettings(enabled=True, enforce=False), **LEASE) as made:
         await turn_on(made, Mode.AUDIT)
         yield made
 

@@ -43,7 +43,7 @@ class Shell:
 @pytest.fixture
 async def shell(tmp_path):
     """Commands with the first management token."""
-    acl = AccessSettings(enabled=True)
+    acl = AccessSettings(enabled=True, enforce=False)
     async with running(SystemClock(), acl=acl, data_dir=str(tmp_path)) as api:
         await eventually(lambda: api.machine.state.acl.is_on)
         found = Shell(api.url, tmp_path)

@@ -22,7 +22,7 @@ WEB = {"name": "web", "id": "web-1", "port": 80, "token": MANAGEMENT}
 @pytest.fixture
 async def host(tmp_path):
     """A registry, its agent `n1` with the instance `web-1`, and commands for that agent."""
-    async with registry(acl=AccessSettings(enabled=True)) as found:
+    async with registry(acl=AccessSettings(enabled=True, enforce=False)) as found:
         await turn_on(found)
         async with agent(found, tmp_path, acl=ACL, services=[WEB]) as (app, _):
             await eventually(lambda: found.machine.state.catalog.instances("web"))

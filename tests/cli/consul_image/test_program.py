@@ -79,15 +79,13 @@ def test_every_flag_names_a_known_setting(home: Path, flag: str) -> None:
         ("agent -server -retry-join=a", "", "every server needs -bootstrap-expect"),
         ("agent -dev -retry-join=a", "", "-dev joins no cluster"),
         ("agent -retry-join=provider=aws", "", "cloud auto-join"),
-        (f"agent -encrypt={KEY}", "", "only servers have a shared key"),
-        (f"{SERVER} -enable-local-script-checks", "", "also through the HTTP API"),
+        (f"agent -encrypt={KEY}", "", "agents have no key"),
         (f"{SERVER} -serf-lan-allowed-cidrs=10.0.0.0/8", "", "serf_allowed_cidrs_lan"),
         (f"{SERVER} -retry-join-wan=a", "", "datacenter join"),
-        (SERVER, "verify_incoming = true", "RAFTREG_TLS_VERIFY_CLIENT"),
-        (SERVER, "tls { internal_rpc { verify_server_hostname = true } }", "TLS_OUTGOING"),
+        (SERVER, "verify_incoming = true", "verify_incoming: agents need"),
+        (SERVER, "tls { internal_rpc { verify_server_hostname = true } }", "tls.outgoing"),
         (SERVER, 'acl { down_policy = "deny" }', "acl.down_policy"),
         (SERVER, 'acl_datacenter = "dc1"', "enabled = true"),
-        (SERVER, 'default_intention_policy = "deny"', "intention create"),
         (SERVER, 'http_config { block_endpoints = ["/v1/kv"] }', "block_endpoints"),
         (SERVER, 'config_entries { bootstrap = [{kind = "mesh"}] }', "config write"),
         (SERVER, 'service { name = "web" }', "move them to a file in config"),
@@ -102,15 +100,25 @@ def test_a_start_fails_rather_than_lose_a_setting(
     assert "--bind" not in refusal.value.message, "a line to copy would lack the setting"
 
 
-def test_a_denying_policy_warns_that_it_leaves_the_mesh_open(home: Path) -> None:
-    for policy, count in ("deny", 1), ("allow", 0):
-        found = start(SERVER, f'acl {{ enabled = true, default_policy = "{policy}" }}')
-        assert sum("intention create --deny" in text for text in found.warnings) == count
+@pytest.mark.parametrize(("policy", "calls"), [("deny", "deny"), ("allow", None)])
+def test_a_denying_policy_also_denies_calls(home: Path, policy: str, calls: str | None) -> None:
+    found = start(SERVER, f'acl {{ enabled = true, default_policy = "{policy}" }}')
+    assert found.env.get("RAFTREG_DEFAULT_INTENTION_POLICY") == calls
+
+
+def test_variables_of_raftreg_replace_a_setting_or_lift_it(home: Path) -> None:
+    for env in {"RAFTREG_TLS_OUTGOING": "true"}, {"RAFTREG_IGNORED_SETTINGS": "encrypt"}:
+        assert start(f"agent -encrypt={KEY}", **env).words[0] == "agent"
+
+
+def test_local_scripts_stay_local(home: Path) -> None:
+    found = start(f"{SERVER} -enable-local-script-checks")
+    assert found.env == {"RAFTREG_ENABLE_LOCAL_SCRIPT_CHECKS": "True"}
 
 
 def test_a_file_in_the_folder_is_held_to_the_same_rule(home: Path) -> None:
     (home / "config/tls.hcl").write_text("verify_outgoing = true")
-    with pytest.raises(ConfigurationError, match="verify_outgoing: remove it"):
+    with pytest.raises(ConfigurationError, match="verify_outgoing: agents need"):
         start(SERVER)
 
 
@@ -125,7 +133,6 @@ def test_variables_take_effect_or_are_reported(home: Path) -> None:
     assert found.warnings == ["without effect in raftreg: rejoin_after_leave, CONSUL_UI_BETA"]
     assert found.env["RAFTREG_ACL_TOKENS_INITIAL_MANAGEMENT"] == "secret"
     assert "--client=127.0.0.1" in found.words
-    assert found.env["RAFTREG_ACL_ENFORCE"] == "True"
     assert "secret" not in str(found)
     with pytest.raises(ConfigurationError, match="CONSUL_GOSSIP_ENCRYPTION"):
         start(SERVER, CONSUL_GOSSIP_ENCRYPTION="yes")
@@ -157,10 +164,10 @@ def test_own_lines_stay(home: Path, line: str, monkeypatch: pytest.MonkeyPatch) 
     assert program.own_words(line.split()) == line.split()
 
 
-def test_own_flags_report_unread_files(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_own_flags_do_not_lose_the_files_of_consul(home: Path) -> None:
     (home / "config/a.hcl").touch()
-    program.own_words(["server"])
-    assert "only a start with Consul's flags reads config" in capsys.readouterr().err
+    with pytest.raises(ConfigurationError, match="Consul's flags reads the settings in config"):
+        program.own_words(["server"])
 
 
 def test_only_commands_with_the_same_meaning_run() -> None:
@@ -193,4 +200,4 @@ async def test_the_default_command_enforces_the_access_control_of_its_variable(h
     finally:
         process.terminate()
         await process.wait()
-    assert re.findall(r"Warning: (\w+)", (home / "dev.log").read_text()) == ["default_policy"]
+    assert "Warning" not in (home / "dev.log").read_text()

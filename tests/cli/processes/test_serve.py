@@ -49,23 +49,7 @@ def test_every_flag_has_a_variable_and_a_key(
 
 
 def _settings(**fields: object) -> ServerSettings:
-    return config.load(ServerSettings, flags={"data_dir": "d", **fields}, env={})
-
-
-@pytest.mark.parametrize(
-    ("fields", "warned"),
-    [
-        ({"bind": "127.0.0.1"}, False),
-        ({"bind": "10.0.0.1"}, True),
-        ({"bind": "0.0.0.0", "advertise": "10.0.0.1"}, True),  # that is the point
-        ({"bind": "10.0.0.1", "encrypt_key_file": "k"}, False),
-    ],
-)
-def test_an_open_raft_port_causes_a_warning(fields: dict[str, object], warned: bool) -> None:
-    """Without key or certificates on a reachable address the log describes the risk."""
-    with capture_logs() as logs:
-        run_server._warn_when_open(_settings(**fields))
-    assert [entry["log_level"] for entry in logs] == ["warning"] * warned
+    return config.load(ServerSettings, flags={"data_dir": "d", "acl.open": True, **fields}, env={})
 
 
 def test_the_replica_gets_its_settings() -> None:

@@ -63,7 +63,10 @@ async def test_a_reader_at_an_agent_sees_the_failure_and_then_the_age(tmp_path, 
     monkeypatch.setattr(backups, "RETRY_S", 0.05)
     directory = tmp_path / "backups"
     directory.touch()
-    settings = {"acl": AccessSettings(enabled=True), "backup": BackupSettings(dir=str(directory))}
+    settings = {
+        "acl": AccessSettings(enabled=True, enforce=False),
+        "backup": BackupSettings(dir=str(directory)),
+    }
     with capture_logs():
         async with registry(**settings, **LEASE) as found:
             await turn_on(found)

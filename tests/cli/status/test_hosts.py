@@ -66,7 +66,7 @@ def no_log() -> Iterator[None]:
 @pytest.fixture
 async def found() -> AsyncIterator[Registry]:
     """Run a server that enforces access control."""
-    async with registry(acl=AccessSettings(enabled=True), **LEASE) as made:
+    async with registry(acl=AccessSettings(enabled=True, enforce=False), **LEASE) as made:
         await turn_on(made)
         yield made
 

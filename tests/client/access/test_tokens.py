@@ -58,7 +58,7 @@ async def test_access_control_by_the_clients(tmp_path):
             client.acl.delete_role(role["ID"])
             assert client.acl.roles() == []
 
-    acl = AccessSettings(enabled=True)
+    acl = AccessSettings(enabled=True, enforce=False)
     async with running(SystemClock(), acl=acl, data_dir=str(tmp_path)) as server:
         await eventually(lambda: server.machine.state.acl.is_on)
         async with RegistryClient([server.url], token="") as nobody:

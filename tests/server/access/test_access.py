@@ -477,7 +477,7 @@ async def _compare(requests):
 async def test_a_server_without_the_tables_answers_nobody(monkeypatch, fast_path, method, path):
     """A server that joins has an empty state, in which access control is off."""
     monkeypatch.setattr(AccessUpkeep, "next_command", lambda _: None)
-    acl = AccessSettings(enabled=True)
+    acl = AccessSettings(enabled=True, enforce=False)
     async with running(SystemClock(), acl=acl, fast_path=fast_path) as api:
         confirm = api.replica.read_index
 
@@ -495,7 +495,7 @@ async def test_a_server_that_has_caught_up_needs_no_token_while_access_control_i
 ):
     """The leader has not turned it on yet."""
     monkeypatch.setattr(AccessUpkeep, "next_command", lambda _: None)
-    acl = AccessSettings(enabled=True)
+    acl = AccessSettings(enabled=True, enforce=False)
     async with running(SystemClock(), acl=acl, fast_path=fast_path) as api:
         for _ in range(2):
             await api.json("PUT", "/v1/kv/a", data=b"1")

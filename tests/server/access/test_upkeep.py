@@ -50,14 +50,14 @@ def test_plain_tokens_in_queries_are_replaced() -> None:
 
 
 async def test_a_leader_turns_access_control_on(tmp_path: Path) -> None:
-    """Audit mode, and the configured management token."""
+    """Enforcement, and the configured management token."""
     file = tmp_path / "token"
     file.write_text(f"{SECRET}\n")
     acl = AccessSettings(enabled=True, initial_management_token_file=str(file))
     async with running(SystemClock(), acl=acl) as api:
         table = api.machine.state.acl
         await eventually(lambda: table.token_with(hash_secret(SECRET)))
-        assert table.settings.mode is Mode.AUDIT
+        await eventually(lambda: table.settings.mode is Mode.ENFORCE)
         assert table.settings.bootstrap_index > 0
 
 
@@ -145,3 +145,15 @@ def test_a_word_in_a_file_of_consul_is_the_management_token() -> None:
         command = upkeep(machine, enabled=True, tokens=tokens).next_command()
     assert command.token.secret_hash == hash_secret("the-one-ring")
     assert logged[0]["event"] == "initial_management_token_is_short"
+
+
+def test_a_written_deny_ends_a_default_of_allow() -> None:
+    """A server whose settings say nothing leaves the default as it is."""
+    machine = RegistryMachine()
+    machine.raise_level(levels.NEWEST)
+    acl = machine.state.acl
+    acl.put_settings(type(acl.settings)(mode=Mode.ENFORCE, allow_by_default=True))
+    assert upkeep(machine, enabled=True).next_command() is None
+    assert upkeep(machine, enabled=True, default_policy="deny").next_command() == AclConfigure(
+        mode=Mode.ENFORCE, expected_mode=Mode.ENFORCE, allow_by_default=False
+    )

@@ -1,0 +1,94 @@
+"""The rule for ports: on an address of the network a port has a protection, or `acl.open`. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+from raftreg.config.acl import LOOKUP_TOKEN
+from raftreg.config.addresses import is_loopback, join_host_port
+from raftreg.config.processes import AgentSettings, DevSettings, ProcessSettings, ServerSettings
+from raftreg.errors import ConfigurationError
+
+OR_ACCEPT: Final = "or accept that with acl.open = true (RAFTREG_ACL_OPEN=true)"
+_EVERYTHING: Final = "whoever reaches it can read and change everything"
+
+
+def exposed_api(settings: ProcessSettings) -> str:
+    """Return "host:port" of a listener that only access control can close; "" if there is none.
+
+    Loopback, HTTPS with client certificates, and any port with `acl.open` need no access control.
+    """
+    if settings.acl.open:
+        return ""
+    https = () if settings.tls.verify_client else settings.https_hosts
+    return _first(settings.http_hosts, settings.http_port) or _first(https, settings.https_port)
+
+
+def default_token_is_local(settings: ProcessSettings) -> bool:
+    """Return whether callers on the network do not get the default token.
+
+    An agent in a container gives its token for lookups to the other containers.
+    """
+    if settings.acl.default_token_local is None:
+        return isinstance(settings, ServerSettings) and bool(exposed_api(settings))
+    return settings.acl.default_token_local
+
+
+def require_closed(settings: ProcessSettings) -> None:
+    """Refuse the start of a process that would admit strangers. `raftreg dev` implies `acl.open`.
+
+    Raises:
+        ConfigurationError: The first line says what is unprotected, the second what to set.
+    """
+    if isinstance(settings, DevSettings) or not (found := list(_openings(settings))):
+        return
+    facts, remedies = zip(*found, strict=True)
+    new = "Run `raftreg init` or `raftreg join` instead; or set"
+    start = "Set" if _has_access_control(settings) else new
+    raise ConfigurationError(f"{'; '.join(facts)}.\n{start} {', and '.join(remedies)}; {OR_ACCEPT}")
+
+
+def require_local_sidecar(client: str, *, is_open: bool) -> None:
+    """Refuse the start of a sidecar through which strangers could call; see `require_closed`."""
+    if not (is_loopback(client) or is_open):
+        raise ConfigurationError(
+            f"client is {client}: whoever reaches that address can call as this service.\n"
+            f"Set client = 127.0.0.1; {OR_ACCEPT}"
+        )
+
+
+def _openings(settings: ProcessSettings) -> Iterator[tuple[str, str]]:
+    """Yield each unprotected port, with the settings that protect it."""
+    acl, api = settings.acl, exposed_api(settings)
+    is_server = isinstance(settings, ServerSettings)
+    if api and not _has_access_control(settings):
+        yield f"the API at {api} has no access control: {_EVERYTHING}", "acl.enabled = true"
+    elif api and is_server and acl.enforce is False:
+        yield f"the API at {api} is in audit mode: {_EVERYTHING}", "acl.enforce = true"
+    elif api and is_server and acl.default_policy == "allow":
+        yield f"the API at {api} allows by default: {_EVERYTHING}", 'acl.default_policy = "deny"'
+    has_default = acl.tokens.default or Path(acl.default_token_file).name not in {"", LOOKUP_TOKEN}
+    if api and has_default and acl.default_token_local is None:
+        fact = f"the API at {api} gives the default token to whoever reaches it"
+        yield fact, "acl.default_token_local = true (false, if that is meant)"
+    if (
+        isinstance(settings, ServerSettings)
+        and not (acl.open or settings.raft_is_protected)
+        and (raft := _first([settings.bind], settings.raft_port))
+    ):
+        yield f"Raft at {raft} has no key: anybody can join as a server", "encrypt_key_file"
+
+
+def _has_access_control(settings: ProcessSettings) -> bool:
+    """Return whether the settings ask for access control. A token of an agent does so, too."""
+    acl = settings.acl
+    if isinstance(settings, AgentSettings):
+        has_token = acl.agent_token_file or acl.tokens.agent or settings.invitation_file
+        return acl.enabled or bool(has_token)
+    return acl.enabled
+
+
+def _first(hosts: Iterable[str], port: int) -> str:
+    return next((join_host_port(host, port) for host in hosts if not is_loopback(host)), "")
