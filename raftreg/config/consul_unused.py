@@ -148,10 +148,12 @@ def refusal(unused: Mapping[str, object], settings: ProcessSettings) -> str:
     """Return why a process can't do without these settings, and what to change; "" if it can."""
     lost = {}
     for name, value in unused.items():
-        counterpart = NEEDED.get(_matches(name, NEEDED) or "", _UNKNOWN)
-        is_ignored = {name, _plain(name), name.partition(".")[0]} & {*settings.ignored_settings}
+        pattern = _matches(name, NEEDED) or name
+        counterpart = NEEDED.get(pattern, _UNKNOWN)
+        shown = pattern.rstrip("*") if "." not in pattern else name  # a block is named once
+        is_ignored = {name, shown, name.partition(".")[0]} & {*settings.ignored_settings}
         if not (is_harmless(name, value) or is_ignored or counterpart.holds(settings)):
-            lost[_plain(name)] = counterpart.instead
+            lost[shown] = counterpart.instead
     if not lost:
         return ""
     lines = "".join(f"\n  - {name}: {instead}" for name, instead in lost.items())

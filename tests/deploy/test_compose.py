@@ -9,6 +9,7 @@ import zipfile
 from pathlib import Path
 from typing import Any
 
+import pytest
 import yaml
 
 from raftreg.config import AgentSettings, ServerSettings, env_name, load

@@ -14,6 +14,11 @@ from tests.released.surface import PUBLIC_MODULES, missing, surface
 
 __all__ = ["dev"]
 RELEASES = sorted(Path(__file__).parent.glob("surface-*.json"))
+#: Parts that the changelog takes away.
+REMOVED = {
+    "loggers: raftreg.http.exposure",
+    "loggers: raftreg_cli.processes.run_server",
+}
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda file: file.stem)
@@ -25,7 +30,7 @@ async def test_nothing_of_a_release_is_gone(release, dev):
         async with http.get("/v1/agent/metrics?format=prometheus") as answer:
             metrics = await answer.text()
     old = msgspec.json.decode(release.read_bytes())
-    assert list(missing(old, surface(openapi, metrics))) == []
+    assert set(missing(old, surface(openapi, metrics))) <= REMOVED
 
 
 def test_documents_import_only_the_modules_that_they_call_public():
