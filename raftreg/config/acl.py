@@ -30,7 +30,7 @@ class AclTokens(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         initial_management: The token itself, instead of `acl.initial_management_token_file`. Here
-            it may be any text; a short one causes a warning in the log.
+            it may be any text; with the API on the network, it needs 16 characters.
         agent: The token itself, instead of `acl.agent_token_file`.
         default: The token itself, instead of `acl.default_token_file`.
         dns: The token itself, instead of `acl.dns_token_file`.

@@ -12,6 +12,8 @@ from raftreg.config.processes import AgentSettings, DevSettings, ProcessSettings
 from raftreg.errors import ConfigurationError
 
 OR_ACCEPT: Final = "or accept that with acl.open = true (RAFTREG_ACL_OPEN=true)"
+#: A shorter secret was hardly made at random.
+_SECRET_CHARS_MIN: Final = 16
 _EVERYTHING: Final = "whoever reaches it can read and change everything"
 
 
@@ -61,24 +63,32 @@ def require_local_sidecar(client: str, *, is_open: bool) -> None:
 
 def _openings(settings: ProcessSettings) -> Iterator[tuple[str, str]]:
     """Yield each unprotected port, with the settings that protect it."""
-    acl, api = settings.acl, exposed_api(settings)
-    is_server = isinstance(settings, ServerSettings)
-    if api and not _has_access_control(settings):
-        yield f"the API at {api} has no access control: {_EVERYTHING}", "acl.enabled = true"
-    elif api and is_server and acl.enforce is False:
-        yield f"the API at {api} is in audit mode: {_EVERYTHING}", "acl.enforce = true"
-    elif api and is_server and acl.default_policy == "allow":
-        yield f"the API at {api} allows by default: {_EVERYTHING}", 'acl.default_policy = "deny"'
-    has_default = acl.tokens.default or Path(acl.default_token_file).name not in {"", LOOKUP_TOKEN}
-    if api and has_default and acl.default_token_local is None:
-        fact = f"the API at {api} gives the default token to whoever reaches it"
-        yield fact, "acl.default_token_local = true (false, if that is meant)"
+    if api := exposed_api(settings):
+        yield from ((f"the API at {api} {fact}", remedy) for fact, remedy in _gaps(settings))
     if (
         isinstance(settings, ServerSettings)
-        and not (acl.open or settings.raft_is_protected)
+        and not (settings.acl.open or settings.raft_is_protected)
         and (raft := _first([settings.bind], settings.raft_port))
     ):
         yield f"Raft at {raft} has no key: anybody can join as a server", "encrypt_key_file"
+
+
+def _gaps(settings: ProcessSettings) -> Iterator[tuple[str, str]]:
+    """Yield the ways in which a stranger gets rights at the API, with their remedies."""
+    acl = settings.acl
+    if not _has_access_control(settings):
+        yield f"has no access control: {_EVERYTHING}", "acl.enabled = true"
+    elif isinstance(settings, ServerSettings):
+        if acl.enforce is False:
+            yield f"is in audit mode: {_EVERYTHING}", "acl.enforce = true"
+        if acl.default_policy == "allow":
+            yield f"allows by default: {_EVERYTHING}", 'acl.default_policy = "deny"'
+        if 0 < len(acl.tokens.initial_management) < _SECRET_CHARS_MIN:
+            yield "has a management token that can be guessed", "that token to a UUID"
+    has_default = acl.tokens.default or Path(acl.default_token_file).name not in {"", LOOKUP_TOKEN}
+    if has_default and acl.default_token_local is None:
+        remedy = "acl.default_token_local = true (false, if that is meant)"
+        yield "gives the default token to whoever reaches it", remedy
 
 
 def _has_access_control(settings: ProcessSettings) -> bool:

@@ -40,6 +40,7 @@ def load(tmp_path: Path):
         (ServerSettings, f"{API} acl {{ enabled = true enforce = false }}", "audit mode"),
         (ServerSettings, f'{API} acl {{ enabled = true default_policy = "allow" }}', "allows by"),
         (AgentSettings, f'{API} acl {{ tokens {{ agent = "a" default = "b" }} }}', "default token"),
+        (ServerSettings, f'{API} {ENABLED} acl_master_token = "root"', "can be guessed"),
         (ServerSettings, f"{RAFT} {ENABLED}", "Raft at 10.0.0.5:8300 has no key"),
         (ServerSettings, 'bind = "::" advertise = "fd00::5"', "Raft at [::]:8300"),
         (ServerSettings, f"{API} {RAFT}", "everything; Raft at"),

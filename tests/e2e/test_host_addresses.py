@@ -156,14 +156,14 @@ async def test_files_without_bind_addr_work_between_two_hosts(
     neighbour.start(
         "server",
         """server = true bootstrap = true client_addr = "::"
-        acl { enabled = true enforce = true tokens { master = "root" dns = "root" } }""",
+        acl { enabled = true open = true tokens { master = "root" dns = "root" } }""",
     )
     host.start(
         "agent",
         f"""retry_join = ["10.77.0.1"] node_id = "{node_id}" config_dir = "{tmp_path}"
         client_addr = "127.0.0.1 {{{{ GetInterfaceIP `docker0` }}}}"
         addresses {{ http = "unix://{api}" }}
-        auto_encrypt {{ tls = true }} ports {{ https = 8501 }}
+        auto_encrypt {{ tls = true }} ignored_settings = ["auto_encrypt"] ports {{ https = 8501 }}
         acl {{ tokens {{ agent = "root" dns = "root" config_file_service_registration = "root" }} }}
         """,
     )

@@ -41,7 +41,6 @@ from raftreg.server.machine import RegistryMachine
 REPORTS_MS = 600_000
 #: Absence of a host after which its tokens are dormant.
 DORMANT_AFTER_MS = 7 * 86_400_000
-_SECRET_CHARS_MIN = 32
 
 _log = structlog.get_logger("raftreg.server.access_upkeep")
 
@@ -179,20 +178,12 @@ _TURN_OFF = AclConfigure(mode=Mode.OFF, expected_mode=Mode.AUDIT)
 def _initial_token(settings: AccessSettings) -> str:
     """Return the secret of the initial management token; "" for none.
 
-    Agent files of Consul may have any text, such as "root". A short one is logged, since only a
-    random secret is safe to store as a plain hash.
+    Agent files of Consul may have any text; `raftreg.config.exposure` keeps a short one off the
+    network.
     """
     secret = settings.token("initial_management")
-    if not secret or is_uuid(secret):
-        return secret
-    if not settings.tokens.initial_management:
+    if secret and not (is_uuid(secret) or settings.tokens.initial_management):
         raise ConfigurationError(
             "the initial management token must be a UUID, such as uuidgen prints"
-        )
-    if len(secret) < _SECRET_CHARS_MIN:
-        _log.warning(
-            "initial_management_token_is_short",
-            consequence="it can be guessed, also from its hash on agents and in snapshots",
-            remedy="use a UUID, such as uuidgen prints",
         )
     return secret

@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from structlog.testing import capture_logs
 
 from raftreg.config import AccessSettings
 from raftreg.config.acl import AclTokens
@@ -141,10 +140,8 @@ def test_a_word_in_a_file_of_consul_is_the_management_token() -> None:
     settings = machine.state.acl.settings
     machine.state.acl.put_settings(type(settings)(mode=Mode.AUDIT))
     tokens = AclTokens(initial_management="the-one-ring")
-    with capture_logs() as logged:
-        command = upkeep(machine, enabled=True, tokens=tokens).next_command()
+    command = upkeep(machine, enabled=True, tokens=tokens).next_command()
     assert command.token.secret_hash == hash_secret("the-one-ring")
-    assert logged[0]["event"] == "initial_management_token_is_short"
 
 
 def test_a_written_deny_ends_a_default_of_allow() -> None:

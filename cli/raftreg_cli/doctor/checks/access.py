@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftreg.config import ServerSettings, is_loopback
+from raftreg.config.exposure import default_token_is_local
 from raftreg.wording import counted
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
 from raftreg_cli.doctor.facts import Access, Facts, Listener, SettingsFile, Skip, known
@@ -60,7 +61,7 @@ def _open_default_token(facts: Facts) -> Iterator[Finding]:
     if (
         listeners
         and (acl.default_token_file or acl.tokens.default)
-        and not (acl.default_token_local or acl.open)
+        and not (default_token_is_local(facts.settings.settings) or acl.open)
     ):
         yield Finding(
             what=f"{_list(listeners)} applies the default token to requests from other hosts.",
