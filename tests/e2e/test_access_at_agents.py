@@ -23,7 +23,7 @@ def give_tokens(cluster: Cluster) -> None:
         member.directory.mkdir(parents=True, exist_ok=True)
         settings = member.directory / "acl.toml"
         own = (
-            "enabled = true\n"
+            "enabled = true\nenforce = false\n"
             if member.kind == "server"
             else f'dns_token_file = "{settings}.dns"\n'
         )

@@ -24,11 +24,18 @@ OF_PROGRAMS = "6f1b6a0e-0a1e-4d5a-8c1a-555555555555"
 WITH_TOKENS = f"""
 [acl]
 enabled = true
+enforce = false
 [acl.tokens]
 initial_management = "{OPERATOR}"
 agent = "{OPERATOR}"
 """
-SETTINGS = "raft_snapshot_threshold = 50\nraft_trailing_logs = 10\n[acl]\nenabled = true\n"
+SETTINGS = """
+raft_snapshot_threshold = 50
+raft_trailing_logs = 10
+[acl]
+enabled = true
+enforce = false
+"""
 
 
 async def _ask(

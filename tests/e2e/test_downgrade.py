@@ -24,6 +24,7 @@ _SETTINGS = f"""
 raft_snapshot_threshold = {_SNAPSHOT_ENTRIES}
 raft_trailing_logs = 5
 acl.enabled = true
+acl.enforce = false
 acl.tokens.initial_management = "{_TOKEN}"
 """
 _TABLES = (

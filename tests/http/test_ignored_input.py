@@ -102,7 +102,8 @@ numbers = itertools.count()
 def dev(tmp_path_factory):
     folder = tmp_path_factory.mktemp("dev")
     (folder / "token").write_text(SECRET)
-    settings = f'[acl]\nenabled = true\ninitial_management_token_file = "{folder}/token"\n'
+    settings = "[acl]\nenabled = true\nenforce = false\n"
+    settings += f'initial_management_token_file = "{folder}/token"\n'
     (folder / "dev.toml").write_text(settings)
     with running_dev(folder, "--config", str(folder / "dev.toml")) as found:
         yield found
