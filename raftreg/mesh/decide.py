@@ -139,7 +139,10 @@ class Mesh:
             if (state := upstream.targets.get(target_id)) is not None
         ]
         for state in {id(each): each for each in states}.values():
-            state.update(state.target.members(instances), now_s, critical)
+            # A call that began before its target had rules was not checked by them.
+            is_unchecked = state.target.rules is None and states[-1].target.rules is not None
+            usable = [each for each in instances if each.secure] if is_unchecked else instances
+            state.update(state.target.members(usable), now_s, critical)
         if states:
             self._instances[target_id] = found
 

@@ -154,6 +154,27 @@ class Intentions:
         return self._default
 
 
+class CallerRules(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
+    """The intentions for one caller and one service, for the caller's own proxy to apply.
+
+    Attributes:
+        intentions: Those that cover the caller, the deciding one first.
+        needs_token: As in `Intentions`.
+    """
+
+    intentions: tuple[Intention, ...] = ()
+    needs_token: bool = False
+
+    @property
+    def restricts(self) -> bool:
+        """True unless all calls are allowed."""
+        return self.needs_token or any(each.action != "allow" for each in self.intentions[:1])
+
+    def access(self) -> Intentions:
+        """Compile the intentions. Raises `MeshConfigError` for an invalid one."""
+        return Intentions(self.intentions, needs_token=self.needs_token)
+
+
 _NO_TOKEN: Final = Verdict(False, "tokens are required, and not supported")
 _NOT_HTTP: Final = Verdict(False, "permissions need HTTP")
 _UNKNOWN: Final = Verdict(False, "the source has no identity")

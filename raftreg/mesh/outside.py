@@ -28,8 +28,7 @@ from raftreg.core.config.entries import TERMINATING_GATEWAY
 from raftreg.core.config.entries.gateway_effects import EXTERNAL
 from raftreg.core.config.entries.gateways import LinkedService, TerminatingGateway
 from raftreg.core.config.entry_table import CHAIN_KINDS, ConfigTable, reference_fields
-from raftreg.core.config.intentions import Intention
-from raftreg.mesh.intention import Intentions
+from raftreg.mesh.intention import CallerRules
 from raftreg.model import OUTSIDE_NODE_PREFIX
 
 #: Key in the metadata of an instance that may only be called with verified TLS.
@@ -60,24 +59,16 @@ class OutsideTls(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omi
     key_file: str = ""
 
 
-class Outside(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
+class Outside(CallerRules, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
     """How a proxy calls an outside service.
 
     Attributes:
         tls: Replaces the mesh's TLS; None: no TLS of the outside.
         keeps_host: Whether `Host` stays as the caller wrote it.
-        intentions: Intentions that cover the proxy's service, as in `InboundBody`.
-        needs_token: As in `InboundBody`.
     """
 
     tls: OutsideTls | None = None
     keeps_host: bool = False
-    intentions: tuple[Intention, ...] = ()
-    needs_token: bool = False
-
-    def access(self) -> Intentions:
-        """Compile the intentions. Raises `MeshConfigError` for an invalid one."""
-        return Intentions(self.intentions, needs_token=self.needs_token)
 
     def host(self, address: str, port: int) -> str:
         """Return `Host` for the instance at an address, without the scheme's default port."""

@@ -21,7 +21,7 @@ from raftreg.core.config.intentions import Intention
 from raftreg.core.datacenters.directory import callers_by_domain
 from raftreg.decoding import JsonDecoder
 from raftreg.mesh.edge import EdgeListener
-from raftreg.mesh.intention import Intentions
+from raftreg.mesh.intention import CallerRules, Intentions
 from raftreg.mesh.outside import Outside
 from raftreg.mesh.route import CONNECT_S, compile_routes, direct_routes, exposed_routes
 from raftreg.mesh.settings import ServiceSettings, for_customers
@@ -240,6 +240,8 @@ class ProxyConfig(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
         strict: Ids of the targets whose `MutualTLSMode` is strict, for the texts of errors.
         refusals: By target id, the reason why it takes no calls. It has no endpoints.
         outside: Targets that are outside services, by id.
+        plaintext: By target id, the intentions that the proxy applies itself, as the target has
+            instances without TLS.
         edge: Listeners of an edge; None for other proxies, and from an agent that knows no edges.
     """
 
@@ -260,6 +262,7 @@ class ProxyConfig(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
     strict: tuple[str, ...] = ()
     refusals: Mapping[str, str] = {}
     outside: Mapping[str, Outside] = {}
+    plaintext: Mapping[str, CallerRules] = {}
     edge: tuple[EdgeListener, ...] | None = None
 
     @property
@@ -309,11 +312,12 @@ def outbound_table(config: ProxyConfig) -> Generator[None, None, MeshTable]:
             strict=config.strict,
             refusals=config.refusals,
             outside=config.outside,
+            plaintext=config.plaintext,
         )
         intentions = {
-            id_: target.outside.access() for id_, target in routes.targets.items() if target.outside
+            id_: target.rules.access() for id_, target in routes.targets.items() if target.rules
         }
-        upstreams[name] = UpstreamConfig(routes=routes, outside_intentions=intentions)
+        upstreams[name] = UpstreamConfig(routes=routes, target_intentions=intentions)
         yield
     return MeshTable(
         upstreams=upstreams,

@@ -22,6 +22,7 @@ from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.balance.hashing import HashPolicy, check_policies, hash_call
 from raftreg.mesh.header_changes import HeaderChanges, Rewrite, header_changes
+from raftreg.mesh.intention import CallerRules
 from raftreg.mesh.match import Condition, all_of, always, from_sources, http_condition
 from raftreg.mesh.outside import Outside
 from raftreg.mesh.rollout.legs import STICKY_NUMBERS, Leg
@@ -54,6 +55,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
         strict: Whether instances without a sidecar are left out.
         refusal: Reason why it takes no calls; "": none.
         outside: How it is called, if it is an outside service.
+        rules: Intentions that the caller applies; None if it has none to apply.
     """
 
     id: str
@@ -70,6 +72,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     strict: bool = False
     refusal: str = ""
     outside: Outside | None = None
+    rules: CallerRules | None = None
 
     @property
     def name(self) -> str:
@@ -258,6 +261,7 @@ def compile_routes(
     strict: Sequence[str] = (),
     refusals: Mapping[str, str] | None = None,
     outside: Mapping[str, Outside] | None = None,
+    plaintext: Mapping[str, CallerRules] | None = None,
 ) -> RoutingTable:
     """Compile the routing table of a service.
 
@@ -269,6 +273,7 @@ def compile_routes(
         strict: See `ProxyConfig`.
         refusals: Likewise.
         outside: Likewise.
+        plaintext: Likewise.
 
     Raises:
         MeshConfigError: The chain is invalid; the text names the place.
@@ -280,8 +285,13 @@ def compile_routes(
     check_policies(sticky)
     targets = {key: _target(found, key, datacenter, down, strict) for key in found["Targets"]}
     for key, target in targets.items():
+        listed = (outside or {}).get(key)
+        rules = listed or (plaintext or {}).get(key)
         targets[key] = msgspec.structs.replace(
-            target, refusal=(refusals or {}).get(key, ""), outside=(outside or {}).get(key)
+            target,
+            refusal=(refusals or {}).get(key, ""),
+            outside=listed,
+            rules=rules if rules and rules.restricts else None,
         )
     return _Compiler(found, tuple(sticky), targets).compile()
 

@@ -41,13 +41,13 @@ class UpstreamConfig(msgspec.Struct, frozen=True, kw_only=True):
         routes: Routes to it.
         intentions: Access rules; None if the called side checks them.
         peer_timeouts: Time limits for callers with a verified identity; None: the same as for all.
-        outside_intentions: Access rules of the targets that are outside services, by id.
+        target_intentions: `Target.rules` in compiled form, by target id.
     """
 
     routes: RoutingTable
     intentions: Intentions | None = None
     peer_timeouts: TimeoutSettings | None = None
-    outside_intentions: Mapping[str, Intentions] = {}
+    target_intentions: Mapping[str, Intentions] = {}
 
     def tcp_idle_s(self, settings: ServiceSettings, *, is_peer: bool) -> float:
         """Return the idle timeout of a TCP connection; 0: no limit."""
@@ -211,7 +211,7 @@ class Upstream:
             id(routed): self._make_leg(routed, table, known, moment.now_s)
             for routed in config.routes.legs()
         }
-        only = None if config.outside_intentions else config.routes.only
+        only = None if config.target_intentions else config.routes.only
         self.only: Leg | None = self._legs[id(only)] if only is not None else None
 
     def _part(
@@ -237,16 +237,16 @@ class Upstream:
         return None if settings is None else make(settings)
 
     def allowed_part(self, leg: Leg, call: Call) -> Leg | str:
-        """Return a leg without the outside services whose intentions deny a call.
+        """Return a leg without the targets whose intentions deny a call.
 
         If that is the leg's first target, the result is the rule that denies the call.
         """
-        if not self.config.outside_intentions:
+        if not self.config.target_intentions:
             return leg
         request = call if is_http(self.config.routes.protocol) and call.method else None
         denied = {}
         for state in leg.states:
-            rules = self.config.outside_intentions.get(state.target.id)
+            rules = self.config.target_intentions.get(state.target.id)
             if rules and not (verdict := rules.decide(call.source, request)).allowed:
                 denied[state] = verdict.why
         if leg.states[0] in denied:

@@ -20,20 +20,27 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 async def test_instances_with_a_sidecar_and_without(
     caller: Sidecar, callee: Sidecar, env: Environment
 ) -> None:
-    """Both are called, nobody past a sidecar; and none in the clear where that is forbidden."""
+    """The intentions hold for both; none is called in the clear where that is forbidden."""
     service = callee.service
     plain = await env.instance(service, f"{service}-plain")
+    no_admin = [{"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}]
+
+    async def answers(path: str) -> set[tuple[int, bool]]:
+        found = [await caller.call(service, path) for _ in range(10)]
+        return {(each.status, each.by == plain.name) for each in found}
+
+    async def gets(path: str, *wanted: tuple[int, bool]) -> bool:
+        return await answers(path) == set(wanted)
+
     try:
         await env.configure("service-defaults", service, Protocol="http")
         await intend(env, callee, {"Name": caller.service, "Action": "deny"})
-
-        async def answers(*wanted: tuple[int, str]) -> bool:
-            found = [await caller.call(service) for _ in range(10)]
-            return {(each.status, each.by) for each in found} == set(wanted)
-
-        await eventually(lambda: answers((403, ""), (200, plain.name)))
+        await eventually(lambda: gets("/", (403, False)))
+        await intend(env, callee, {"Name": caller.service, "Permissions": no_admin})
+        await eventually(lambda: gets("/", (200, False), (200, True)))
+        assert await answers("/admin") == {(403, False)}
         await env.configure("service-defaults", service, Protocol="http", MutualTLSMode="strict")
-        await eventually(lambda: answers((403, "")))
+        await eventually(lambda: gets("/", (200, False)))
     finally:
         await env.ask("PUT", f"/v1/agent/service/deregister/{plain.name}")
         await env.configure("service-defaults", service, Protocol="http")

@@ -7,7 +7,7 @@ upstream are invalid, only that upstream is missing.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from typing import Any, Final, cast
 from weakref import WeakValueDictionary
 
@@ -26,6 +26,7 @@ from raftreg.core.datacenters.directory import directory_of
 from raftreg.errors import InvalidRequest
 from raftreg.mesh import outside
 from raftreg.mesh.edge import EdgeListener, listeners_of, port_owners
+from raftreg.mesh.intention import CallerRules
 from raftreg.mesh.proxy_config import (
     UPSTREAMS_MAX,
     ConfigRequest,
@@ -56,13 +57,13 @@ from raftreg.mesh.reach.upstreams import (
     upstream_named,
     without_datacenter,
 )
-from raftreg.mesh.route import compile_routes
+from raftreg.mesh.route import Routed, compile_routes
 from raftreg.mesh.settings_reader import service_settings, with_upstream_config
 from raftreg.model import Node, ServiceInstance
 from raftreg.runtime.slices import Steps
 from raftreg_agent.datacenters.remote_names import RemoteRows
+from raftreg_agent.mesh.caller_rules import guarded, outside_of, rules_of
 from raftreg_agent.mesh.inbound import inbound_of
-from raftreg_agent.mesh.outside import outside_of
 from raftreg_agent.mesh.parts import Made, Part, UsedParts, digest_of, encode, part_of
 from raftreg_agent.mesh.remote_endpoints import remote_endpoints
 from raftreg_agent.mesh.standby import with_standby
@@ -203,6 +204,9 @@ class _Compilation:
         self._strict: set[str] = set()
         self._refusals: dict[str, str] = {}
         self._outside: dict[str, outside.Outside] = {}
+        self._plaintext: dict[str, CallerRules] = {}
+        #: Services of the local targets other than outside services, by target id.
+        self._inside: dict[str, str] = {}
 
     def run(self) -> Steps[Compiled]:
         """Compile all parts. Equal content has the same revision at every agent."""
@@ -220,6 +224,7 @@ class _Compilation:
         edge = self._edge()
         served = {name: None for listener in edge or () for name in listener.hosts.values()}
         yield from self._add_all(Upstream(key=name, service=name) for name in served)
+        yield from self._guard_plaintext()
         inbound = self._inbound(self._edges())
         if inbound is not None:
             self._add_settings(inbound.value.service)
@@ -245,6 +250,7 @@ class _Compilation:
             strict=tuple(sorted(self._strict)),
             refusals=self._refusals,
             outside=self._outside,
+            plaintext=self._plaintext,
             edge=edge,
             **{
                 field: {key: part.value for key, part in own.items()}
@@ -387,6 +393,8 @@ class _Compilation:
         if not self._admits(target):
             return _NO_ENDPOINTS
         linked = self._listed.get(fold(target["Service"]))
+        if linked is None:
+            self._inside[target["ID"]] = target["Service"]
         wanted = instances_of(target, self._entries, blocks, linked)
         if wanted.strict and self._context.shows(wanted.service):
             self._strict.add(target["ID"])
@@ -397,6 +405,35 @@ class _Compilation:
         index = catalog.last_change(topics_endpoints(wanted.service))
         found = () if self._parts.has(wanted, index) else (yield from known.read(catalog))
         return self._parts.get(wanted, index, lambda: part_of(found))
+
+    # -- intentions that the caller applies ----------------------------------------------------
+
+    def _rules(self, service: str) -> CallerRules:
+        caller = self._request.service
+        key = ("rules", service, caller)
+        return self._parts.get(key, self._stamp, lambda: rules_of(service, caller, self._entries))
+
+    def _guard_plaintext(self) -> Steps[None]:
+        """Keep the calls that intentions deny from the instances without TLS."""
+        for id_, service in self._inside.items():
+            rules, part = self._rules(service), self._endpoints.get(id_, _NO_ENDPOINTS)
+            if rules.restricts and not all(each.secure for each in part.value):
+                caller, protocol = self._request.service, self._entries.protocol(service)
+                found = guarded(part.value, rules, caller, protocol, self._legs_to(id_))
+                if found.endpoints is not part.value:
+                    self._endpoints[id_] = part_of(found.endpoints)
+                if found.rules:
+                    self._plaintext[id_] = found.rules
+                if found.refusal:
+                    self._refusals[id_] = found.refusal
+            yield
+
+    def _legs_to(self, target_id: str) -> Iterator[Routed]:
+        for body in self._upstreams.values():
+            if target_id in body.value.chain["Targets"]:
+                for leg in compile_routes(body.value.chain).legs():
+                    if any(each.id == target_id for each in leg.destination.targets):
+                        yield leg
 
     # -- edges and outside services ------------------------------------------------------------
 
@@ -437,7 +474,7 @@ class _Compilation:
         if linked := self._listed.get(fold(service)):
             if not shows:
                 return False
-            found = self._outside[id_] = outside_of(linked, caller, self._entries)
+            found = self._outside[id_] = outside_of(linked, self._rules(service))
             if not refusal and found.access().shut_out(caller):
                 refusal = f"an intention denies calls from {caller} to {service}"
         if refusal and shows:

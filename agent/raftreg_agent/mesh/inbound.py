@@ -8,7 +8,6 @@ from typing import Any, Final
 import msgspec
 
 from raftreg.core.config import intentions
-from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.proxy_config import ExposedPath, InboundBody
@@ -50,7 +49,6 @@ def inbound_of(
     if not local_port:
         return None
     config: Mapping[str, Any] = proxy.get("Config") or {}
-    body = entries.body(SERVICE_INTENTIONS, service) or {}
     bind_port = config.get("bind_port")
     found = InboundBody(
         service=service,
@@ -63,7 +61,7 @@ def inbound_of(
             msgspec.structs.replace(each, peer=intentions.localised(entries, each.peer))
             for each in intentions.matching_destination(entries, service)
         ),
-        needs_token=bool(body.get("JWT")),
+        needs_token=intentions.needs_token(entries, service),
         plain=(proxy.get("MutualTLSMode") or entries.mutual_tls(service)) == PERMISSIVE,
     )
     return msgspec.structs.replace(

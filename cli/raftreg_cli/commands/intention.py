@@ -95,10 +95,7 @@ async def check(call: Call, source: str, destination: str, read: Read) -> None:
                     f"{source} may send only some requests to {destination}: `raftreg config "
                     f"read service-intentions {row['DestinationName']}` shows which"
                 )
-        from raftreg_cli.external.advice import unenforced  # noqa: PLC0415  # heavy
-
-        gap = await unenforced(call, destination, read)
-        raise Forbidden(f"{source} may not call {destination}{gap and '. '}{gap}")
+        raise Forbidden(f"{source} may not call {destination}")
     if destination != "*":  # a source needs no instance
         await call.warn_if_unregistered(destination, **read.params())
     call.show(found, "Allowed")

@@ -140,6 +140,12 @@ def needs_http(table: ConfigTable, service: str) -> bool:
     return body is not None and any(each.get("Permissions") for each in body.get("Sources", ()))
 
 
+def needs_token(table: ConfigTable, service: str) -> bool:
+    """Return True if the intentions of a service, in any letter case, require a JWT."""
+    names = table.spellings(SERVICE_INTENTIONS, service)
+    return any((table.body(SERVICE_INTENTIONS, name) or {}).get("JWT") for name in names)
+
+
 def of_destination(table: ConfigTable, destination: str) -> list[Intention]:
     """Return the intentions with exactly this destination, by precedence."""
     body: ServiceIntentions | None = table.body(SERVICE_INTENTIONS, destination)

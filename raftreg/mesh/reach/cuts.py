@@ -17,7 +17,7 @@ from raftreg.core.catalog.sidecars import is_sidecar
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.core.config import intentions
-from raftreg.core.config.entries import INGRESS_GATEWAY, SERVICE_INTENTIONS
+from raftreg.core.config.entries import INGRESS_GATEWAY
 from raftreg.core.datacenters.directory import is_granted
 from raftreg.core.mesh.reads import topics_health_connected
 from raftreg.core.state import State
@@ -235,8 +235,7 @@ class Reach:
                 gaps.append(Gap(place, supply.cause, supply.check))
             elif not is_served:
                 is_served = True
-                is_listed = fold(place.service) in self.routing.listed
-                if (supply.has_sidecar or is_listed) and not place.datacenter:
+                if not place.datacenter:
                     cause, denied = yield from self._denied(place.service, callers)
                     found += [Cut(upstream, path, (Gap(place, cause),), denied)] if denied else []
         cut = Cut(upstream, path, tuple(gaps), callers)
@@ -326,7 +325,7 @@ class Reach:
     ) -> Generator[None, None, tuple[Cause, tuple[Caller, ...]]]:
         """Return the callers whose calls to a service are all denied, and the cause."""
         entries = self.state.config
-        if (entries.body(SERVICE_INTENTIONS, service) or {}).get("JWT"):
+        if intentions.needs_token(entries, service):
             return Cause.JWT, callers
         denied = []
         for each in callers:

@@ -1,10 +1,10 @@
 """Endpoints of a service, as proxies call them. Pure.
 
-An instance with a sidecar, or with TLS of the mesh itself, is only called over TLS: a plain
-connection would bypass its intentions. Other instances are called without TLS, unless the service
-is strict. So the instances of a service can join the mesh one by one. If a sidecar was stopped in
-order and its service stays, that is called without TLS again, at first only if there are no other
-instances, as it may be about to stop, too.
+An instance with a sidecar, or with TLS of the mesh itself, is only called over TLS. Other instances
+are called without TLS, unless the service is strict; the caller then applies the intentions. So the
+instances of a service can join the mesh one by one. If a sidecar was stopped in order and its
+service stays, that is called without TLS again, at first only if there are no other instances, as
+it may be about to stop, too.
 
 A sidecar represents its instance: its health is the worst status of both, and metadata, tags and
 weights come from the instance unless the sidecar has its own.
@@ -297,7 +297,7 @@ def callable_instances(catalog: Catalog, wanted: Instances) -> Iterator[Pair | N
             plain.pop((row.node, row.id), None)
             continue
         represented = sidecars.represented(catalog, row, wanted.service, named)
-        if steps_aside(row) and not wanted.strict:
+        if steps_aside(row) and not wanted.strict and row.proxy.get("MutualTLSMode") != STRICT:
             stopped |= {(each.node, each.id): row for each in represented}
             yield None
             continue

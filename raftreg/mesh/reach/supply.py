@@ -47,12 +47,10 @@ class Supply(NamedTuple):
 
     Attributes:
         cause: None if an instance takes calls.
-        has_sidecar: Such an instance enforces intentions.
         check: For `UNHEALTHY`, a check that takes an instance out.
     """
 
     cause: Cause | None = None
-    has_sidecar: bool = False
     check: Check | None = None
 
 
@@ -70,7 +68,7 @@ def supply_of(
         if endpoint is not None and is_remote and remote_ip(endpoint.address) is None:
             found = Supply(Cause.NO_ADDRESS)
         elif endpoint is not None and endpoint.weight > 0:
-            return Supply(has_sidecar=endpoint.secure)
+            return Supply()
         # Without its checks, an instance is not withdrawn, and only the filter excludes it.
         elif endpoint is None and endpoints.endpoint(*rows[:3], ()) is None:
             found = found or Supply(Cause.FILTER)

@@ -290,12 +290,7 @@ async def test_missing_permissions_are_found_before_the_first_write(sh):
 
 
 async def test_other_commands_point_here(sh):
-    await sh.ok("intention", "create", "--deny", "*", "*")
-    await sh.register("db", "external-db", AGENTLESS)
-    denied = ("intention", "check", "web", "db")
-    assert "raftreg external add db URL" in await sh.refused(*denied)
     await sh.ok("external", "add", "db", "tcp://db:1")
-    assert await sh.refused(*denied) == "Error: web may not call db\n"
     advice = "`raftreg external remove db`"
     assert advice in await sh.refused("forget", "external-db")
     assert advice in (await sh.ok("services", "deregister", "--node", "external-db", "db")).out

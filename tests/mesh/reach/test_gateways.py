@@ -128,7 +128,6 @@ def test_strict_exempts_a_listed_service(outside):
 
 def test_intentions_count_for_a_listed_service(outside):
     outside.configure("service-intentions", "*", Sources=[{"Name": "*", "Action": "deny"}])
-    assert (outside.problems(), len(outside.db())) == ([], 1)
     outside.list_db()
     assert (outside.codes(), outside.db()) == ([("calls_denied", False)], ())
 

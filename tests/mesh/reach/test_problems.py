@@ -152,9 +152,9 @@ def test_a_name_that_only_routes_needs_no_instance(rig, path):
     assert rig.problems() == []
 
 
-def test_intentions_count_behind_a_sidecar_and_not_for_strangers(rig):
+def test_intentions_count_without_a_sidecar_too_and_not_for_strangers(rig):
     rig.deny("*")
-    assert rig.problems() == []
+    assert [each.code for each in rig.problems()] == ["calls_denied"]
     rig.host("n1", API, sidecar_of(API))
     (found,) = rig.problems(Called("job", "api", True), Called("stranger", "api", True, False))
     assert found.code == "calls_denied"

@@ -21,8 +21,7 @@ from raftreg.core.changes import fold
 from raftreg.core.config.entries.access import HTTPPermission, Permission
 from raftreg.core.config.entries.common import HeaderMatch
 from raftreg.core.config.intentions import WILDCARD, Intention, rank
-from raftreg.mesh.intention import SOURCE_DATACENTER_HEADER, SOURCE_HEADER
-from raftreg.mesh.outside import Outside
+from raftreg.mesh.intention import SOURCE_DATACENTER_HEADER, SOURCE_HEADER, CallerRules
 from raftreg.mesh.proxy_config import InboundBody, ProxyConfig, caller_datacenters
 from raftreg_agent.mesh.xds.resources.matching import one_of, path_matcher, value_matcher
 from raftreg_agent.mesh.xds.resources.messages import FILTERS, SPIFFE, Json, typed
@@ -60,7 +59,7 @@ def intentions_filters(*, inbound: bool) -> list[Json]:
 
     Their rules come with the routes (`intentions_of`), since Envoy closes connections when a
     listener changes. The routes also enable the two disabled filters, which only permissions need.
-    An outbound listener needs all three only for outside services.
+    An outbound listener needs all three only for `Target.rules`.
     """
     config = typed(f"{_LUA}.Lua", default_source_code={"inline_string": _CODE})
     rules = typed(f"{_HTTP}.RBAC")
@@ -95,15 +94,15 @@ def intentions_of(inbound: InboundBody, config: ProxyConfig) -> dict[str, Json]:
     return {_PATHS: on, NAME: rules(PATH_HEADER), _READ: rules(READ_HEADER), _PLAIN: plain}
 
 
-def outside_intentions_of(outside: Outside) -> dict[str, Json]:
-    """Return the rules for calls of the proxy's service to an outside service, by filter."""
-    covering = sorted((each for each in outside.intentions if not each.peer), key=rank)
+def caller_intentions_of(own: CallerRules) -> dict[str, Json]:
+    """Return the rules that the proxy applies to the calls of its own service, by filter."""
+    covering = sorted((each for each in own.intentions if not each.peer), key=rank)
 
     def rules(path: str) -> Json:
         ruling = _rulings(covering, _action(allow=True, name="default policy"), path)
         return typed(
             f"{_HTTP}.RBACPerRoute",
-            rbac={"matcher": _tree((), _no_token() if outside.needs_token else ruling)},
+            rbac={"matcher": _tree((), _no_token() if own.needs_token else ruling)},
         )
 
     if not any(each.permissions for each in covering):

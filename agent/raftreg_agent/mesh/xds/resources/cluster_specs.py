@@ -81,11 +81,14 @@ def outside_tls(target: Target) -> OutsideTls | None:
 def cluster_name(upstream: str, destination: Destination) -> str:
     """Return the name of a destination's cluster. Each upstream has clusters of its own.
 
-    The name changes with the TLS or refusal of an outside service. Envoy would go on using a
-    cluster of the same name until the new one is ready, and for good if it refuses that.
+    The name changes with the TLS or refusal of a target. Envoy would go on using a cluster of the
+    same name until the new one is ready, and for good if it refuses that. It also changes when a
+    target gets `rules`, so that plaintext instances can't arrive before the route that guards them.
     """
     name = f"{upstream}/{destination.targets[0].id}"
-    rules = [outside_tls(each) or each.refusal for each in destination.targets if not each.remote]
+    local = [each for each in destination.targets if not each.remote]
+    rules = [outside_tls(each) or each.refusal for each in local]
+    rules += [each.id for each in local if each.rules]
     return f"{name}/{digest(rules)}" if any(rules) else name
 
 
@@ -114,7 +117,7 @@ def cluster_specs(upstream: str, config: ProxyConfig, table: MeshTable) -> list[
             budget=own.budget,
             tcp_idle_s=own.tcp_idle_s,
             instances=tuple(
-                (each, () if each in denied else _members(each, config))
+                (each, _members(each, config, is_denied=each in denied))
                 for each in destination.targets
             ),
             protocol=routes.protocol,
@@ -123,12 +126,12 @@ def cluster_specs(upstream: str, config: ProxyConfig, table: MeshTable) -> list[
 
 
 def _denied(destination: Destination, upstream: UpstreamConfig, caller: str) -> list[Target]:
-    """Return the targets that get no endpoints, as intentions deny some or all of their calls.
+    """Return the targets whose `rules` deny some or all calls, and that no route guards.
 
     Routes apply the intentions of an HTTP destination's first target. Envoy can't do that for
     fallback targets. As in our sidecar, a call that the first target denies has no fallback.
     """
-    rules = upstream.outside_intentions
+    rules = upstream.target_intentions
     denied = [
         each
         for each in destination.targets
@@ -139,9 +142,11 @@ def _denied(destination: Destination, upstream: UpstreamConfig, caller: str) -> 
     return list(destination.targets) if upstream.routes.protocol == "tcp" else denied[1:]
 
 
-def _members(target: Target, config: ProxyConfig) -> tuple[Endpoint, ...]:
+def _members(target: Target, config: ProxyConfig, *, is_denied: bool) -> tuple[Endpoint, ...]:
+    """Return the instances of a target; if it is `_denied`, only those with a sidecar."""
     return tuple(
         each
         for each in config.endpoints.get(target.id, ())
         if each.health is Health.PASSING or not target.only_passing
+        if not is_denied or (each.secure and not target.outside)
     )

@@ -26,8 +26,8 @@ from raftreg_agent.mesh.xds.resources.access import (
     DATACENTER_HEADER,
     PATH_HEADER,
     READ_HEADER,
+    caller_intentions_of,
     intentions_of,
-    outside_intentions_of,
 )
 from raftreg_agent.mesh.xds.resources.breaker import breaker_of
 from raftreg_agent.mesh.xds.resources.cluster_specs import ClusterSpec
@@ -287,8 +287,8 @@ class _Rule:
             detail = _header("x-raftreg-detail", quote(spec.refusal, safe=" "), "ADD_IF_ABSENT")
             made.setdefault("response_headers_to_add", []).append(detail)
         filters = version_of(leg) if self._logs_versions else {}
-        if spec.target.outside is not None:
-            filters |= outside_intentions_of(spec.target.outside)
+        if spec.target.rules is not None:
+            filters |= caller_intentions_of(spec.target.rules)
         if spec.settings.breaker is not None and not spec.has_fallback:
             filters |= breaker_of(
                 spec.name,
