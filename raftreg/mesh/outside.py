@@ -1,12 +1,13 @@
-"""Outside services: those in the `terminating-gateway` entry named `external`. Pure.
+"""Calls to the outside services of `raftreg.core.config.outside_services`. Pure.
 
 There is no gateway process. The caller's proxy applies the entry and the intentions
 (docs/guides/external.md).
 
-Requests to an HTTPS API carry secrets, and four rules keep these from any other peer:
+Requests to an HTTPS API carry secrets, and these rules keep these from any other peer:
 
 * If the entry has `SNI`, each instance of the service must prove that name, whoever registered it.
-* The instance is marked, too. A marked service without `SNI` gets no calls.
+* The entry can't lose its TLS while the service has an instance.
+* The instance of `external add` is marked, too. Without `SNI`, it gets no calls.
 * The marked instance is registered as `Connect.Native`, and its endpoint is `secure`. So an agent
   or proxy that knows no outside services starts the mesh's handshake, which fails.
 * Routers, splitters, resolvers and fallbacks of the service can't lead to a service without these
@@ -23,11 +24,10 @@ import msgspec
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.core.config.chain import is_http
-from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entries import TERMINATING_GATEWAY
-from raftreg.core.config.entries.gateway_effects import EXTERNAL
-from raftreg.core.config.entries.gateways import LinkedService, TerminatingGateway
-from raftreg.core.config.entry_table import CHAIN_KINDS, ConfigTable, reference_fields
+from raftreg.core.config.entries.gateways import LinkedService
+from raftreg.core.config.entry_table import CHAIN_KINDS, ConfigTable
+from raftreg.core.config.outside_services import listed_services, wants_tls
 from raftreg.mesh.intention import CallerRules
 from raftreg.model import OUTSIDE_NODE_PREFIX
 
@@ -40,8 +40,6 @@ INNER_NAMES: Final = (
 )  # fmt: skip
 #: Older connections get no further request: the outside name may have a new address.
 CONNECTION_AGE_S: Final = 60.0
-_TLS_FIELDS: Final = ("SNI", "CAFile", "CertFile")
-_ELSEWHERE: Final = ("Datacenter", "Datacenters", "Peer", "SamenessGroup")
 
 
 class OutsideTls(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
@@ -89,26 +87,12 @@ def scheme_of(protocol: str, *, has_tls: bool) -> str:
     return "https" if has_tls else "http" if is_http(protocol) else "tcp"
 
 
-def listed_services(entries: ConfigTable) -> dict[str, LinkedService]:
-    """Return the outside services by their folded names. `*` lists nothing."""
-    entry: TerminatingGateway | None = entries.body(TERMINATING_GATEWAY, EXTERNAL)
-    services = entry.get("Services", ()) if entry else ()
-    # Of two spellings, one with TLS wins.
-    ordered = sorted(services, key=wants_tls)
-    return {fold(name): each for each in ordered if (name := each.get("Name", "")) != WILDCARD}
-
-
 def is_listed_instance(entries: ConfigTable, node: str, service_id: str) -> bool:
     """Return whether an instance is the one that `raftreg external add` registers.
 
     Servers run its checks even without `external_checks.enabled`: an operator has listed it.
     """
     return node == OUTSIDE_NODE_PREFIX + service_id and service_id in listed_services(entries)
-
-
-def wants_tls(linked: LinkedService) -> bool:
-    """Return whether the entry of a service has a setting of TLS."""
-    return any(linked.get(field) for field in _TLS_FIELDS)
 
 
 def tls_of(linked: LinkedService) -> OutsideTls | None:
@@ -138,20 +122,7 @@ def unverifiable(listed: Mapping[str, LinkedService], catalog: Catalog, service:
     """Return the reason why a service that needs TLS gets no calls; "" if it can be called."""
     if listed.get(fold(service), {}).get("SNI") or not needs_tls(listed, catalog, service):
         return ""
-    return f"{service} needs TLS, but the {TERMINATING_GATEWAY} entry {EXTERNAL} has no SNI for it"
-
-
-def diversions(entries: ConfigTable) -> dict[str, set[str]]:
-    """Return the other services to which the entries of a service lead; "" for a datacenter."""
-    found: dict[str, set[str]] = {}
-    for kind in CHAIN_KINDS:
-        for entry in entries.of_kind(kind):
-            for _, place in reference_fields(entry) if entries.body(kind, entry.name) else ():
-                if any(map(place.get, _ELSEWHERE)):
-                    found.setdefault(entry.name, set()).add("")
-                elif fold(place.get("Service") or entry.name) != fold(entry.name):
-                    found.setdefault(entry.name, set()).add(place["Service"])
-    return found
+    return f"{service} needs TLS, but has no SNI in a {TERMINATING_GATEWAY} entry"
 
 
 def leaking(diverted: Mapping[str, Iterable[str]], is_verified: Callable[[str], bool]) -> list[str]:

@@ -173,6 +173,16 @@ async def test_an_instance_without_the_mark_must_prove_the_name_too(tmp_path):
         assert shop.leaked.startswith(b"\x16\x03")
 
 
+async def test_sni_in_an_entry_of_any_name_demands_tls(tmp_path):
+    linked = {"Name": "other", "SNI": NAME, "CAFile": str(tmp_path / "ca.pem")}
+    async with shop_of(tmp_path) as shop:
+        shop.configure("terminating-gateway", "from-consul", Services=[linked])
+        shop.list(Name="other")
+        assert (await shop.call(upstream="other"))[0] == 502
+        shop.place("n1", "other", shop.port)
+        assert (await shop.call(upstream="other"))[0] == 200
+
+
 @pytest.mark.parametrize(
     ("kind", "body"),
     [

@@ -22,6 +22,7 @@ from raftreg.core.config.entries.routing import AccessLogs, UpstreamConfig
 from raftreg.core.config.entries.settings import MeshConfigError
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.intentions import without_peers
+from raftreg.core.config.outside_services import diversions, listed_services
 from raftreg.core.datacenters.directory import directory_of
 from raftreg.errors import InvalidRequest
 from raftreg.mesh import outside
@@ -180,8 +181,8 @@ class _Compilation:
         self._requested = {each.name for each in request.upstreams}
         self._sidecar = sidecar
         written = context.entries
-        self._listed = parts.get("listed", written.writes, lambda: outside.listed_services(written))
-        diverted = parts.get("diverted", written.writes, lambda: outside.diversions(written))
+        self._listed = parts.get("listed", written.writes, lambda: listed_services(written))
+        diverted = parts.get("diverted", written.writes, lambda: diversions(written))
         leaking = outside.leaking(diverted, self._needs_tls)
         self._stamp = (written.writes, context.datacenter, context.trust_domain, leaking)
         self._entries = written

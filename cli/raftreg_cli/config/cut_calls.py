@@ -28,14 +28,9 @@ async def warnings_of_write(call: Call, response: Response) -> list[str]:
 
 async def warn_of_trial(call: Call, operations: Sequence[Mapping[str, Any]]) -> None:
     """Print the warnings about a batch that is not written."""
-    warn(await warnings_of_trial(call, operations))
-
-
-async def warnings_of_trial(call: Call, operations: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Return the sentences of `warn_of_trial`."""
     params = {"dry-run": "", "warnings": ""}
     body = {"Operations": operations}
-    return await _asked(call, "PUT", "/v1/mesh/config", params=params, json=body)
+    warn(await _asked(call, "PUT", "/v1/mesh/config", params=params, json=body))
 
 
 def warn(lines: Sequence[str]) -> None:

@@ -84,7 +84,6 @@ class Draft:
         first = covering[0] if covering else None
         named = [each for each in covering if each.source != WILDCARD or caller == WILDCARD]
         own = next((each for each in named if {each.source, each.destination} != {WILDCARD}), None)
-        create = f"raftreg intention create {shlex.join([caller, service])}"
         if first and first.permissions:
             self.warnings.append(
                 f"The intention {first.caller} => {first.destination} decides which requests "
@@ -98,20 +97,42 @@ class Draft:
                     f"{shlex.join([own.caller, service])}` first"
                 )
         elif first is None or first is not own:
-            sources = self.body(SERVICE_INTENTIONS, service).setdefault("Sources", [])
-            if _have_ids(sources):
-                raise Conflict(
-                    f"intentions for {service} have ids, which a write of their entry would "
-                    f"remove: run `{create}` first"
-                )
-            sources.append({"Name": caller, "Action": "allow", "Description": mark})
-            self.done.append(f"Created the intention {caller} => {service}.")
+            self._create(caller, service, "allow", mark)
+
+    def deny_others(self, service: str, mark: str) -> None:
+        """Deny the callers of a service that no intention for it names, as `allow` allows one.
+
+        Raises:
+            Conflict: An intention for this service allows them, or the entry can't be written.
+        """
+        first = next(iter(self.covering(WILDCARD, service)), None)
+        if first is None or first.destination == WILDCARD:
+            self._create(WILDCARD, service, "deny", mark)
+        elif first.action == "allow":
+            raise Conflict(
+                f"the intention {first.caller} => {service} allows every service: first run "
+                f"`raftreg intention create --deny --replace {shlex.join([first.caller, service])}`"
+            )
+
+    def _create(self, caller: str, service: str, action: str, mark: str) -> None:
+        sources = self.body(SERVICE_INTENTIONS, service).setdefault("Sources", [])
+        denies = action == "deny"
+        if _have_ids(sources):
+            words = shlex.join([*(["--deny"] if denies else []), caller, service])
+            raise Conflict(
+                f"intentions for {service} have ids, which a write of their entry would "
+                f"remove: run `raftreg intention create {words}` first"
+            )
+        sources.append({"Name": caller, "Action": action, "Description": mark})
+        others = ", which denies all other callers" if denies else ""
+        self.done.append(f"Created the intention {caller} => {service}{others}.")
 
     def revoke(self, service: str, mark: str) -> None:
-        """Delete the intentions for a service that `allow` has created with a mark."""
+        """Delete the intentions for a service that were created with a mark, and are unchanged."""
         body = self.body(SERVICE_INTENTIONS, service)
         sources = body.get("Sources", [])
-        own = [s for s in sources if (s.get("Description"), s.get("Action")) == (mark, "allow")]
+        marked = [each for each in sources if each.get("Description") == mark]
+        own = [s for s in marked if s.get("Action") == "allow" or s["Name"] == WILDCARD]
         if own and _have_ids(sources):
             self.warnings.append(f"The intentions for {service} stay, as some of them have ids.")
         elif own:

@@ -10,8 +10,6 @@ from typing import Any
 import click
 
 from raftreg.client.options import Read, segment
-from raftreg.core.config.entries import TERMINATING_GATEWAY
-from raftreg.core.config.entries.gateway_effects import EXTERNAL
 from raftreg.errors import Conflict, RaftregError
 from raftreg.schema.config.files import FILE_BYTES_MAX, FiledEntry, entries_in, read_entries
 from raftreg.schema.config.warnings import config_warnings
@@ -19,9 +17,9 @@ from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.config import by_call
 from raftreg_cli.config.batch import change_lines, offer_restore, send
-from raftreg_cli.config.cut_calls import warn, warn_of_trial, warn_of_write, warnings_of_trial
+from raftreg_cli.config.cut_calls import warn_of_trial, warn_of_write
 from raftreg_cli.lazy import LazyGroup
-from raftreg_cli.output import columns, confirm, json_text, printable, yes_option
+from raftreg_cli.output import columns, json_text, printable
 
 STDIN = Path("-")
 
@@ -145,21 +143,13 @@ async def list_(call: Call, kind: str, read: Read) -> None:
 @click.option(
     "--cas", type=click.IntRange(min=0), help="Delete only if the entry's ModifyIndex is this."
 )
-@yes_option
+@click.option("--yes", "-y", is_flag=True, hidden=True, expose_value=False)  # scripts pass it
 @with_author
 @with_client
 async def delete(
-    call: Call, kind: str, name: str, cas: int | None, yes: bool, author_headers: Mapping[str, str]
+    call: Call, kind: str, name: str, cas: int | None, author_headers: Mapping[str, str]
 ) -> None:
-    """Delete an entry. Fails if other entries need it.
-
-    On a terminal, the command asks before it harms calls to outside services.
-    """
-    if (kind, name.lower()) == (TERMINATING_GATEWAY, EXTERNAL) and sys.stdin.isatty() and not yes:
-        # A rollback does not take back the secrets that were sent in plaintext.
-        lines = await warnings_of_trial(call, [{"Delete": {"Kind": kind, "Name": name}}])
-        warn(lines)
-        confirm("Delete the entry?", yes=not lines)
+    """Delete an entry. Fails if other entries need it, or if calls would lose their TLS."""
     await call.warn_if_missing(_path(kind, name), f"{kind} {name!r} to delete")
     params = {} if cas is None else {"cas": cas}
     response = await call.client.request(

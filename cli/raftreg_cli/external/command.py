@@ -10,7 +10,10 @@ import click
 from raftreg.client.options import Read, segment
 from raftreg.core.changes import fold
 from raftreg.core.config.common_rules import WILDCARD
+from raftreg.core.config.entries import TERMINATING_GATEWAY
+from raftreg.core.config.entries.gateways import LinkedService
 from raftreg.core.config.entry_table import CHAIN_KINDS
+from raftreg.core.config.outside_services import listed_services
 from raftreg.errors import Conflict, RaftregError
 from raftreg.mesh.outside import scheme_of
 from raftreg.model import OUTSIDE_NODE_PREFIX
@@ -41,7 +44,9 @@ def external() -> None:
 @external.command(epilog=_EXAMPLES)
 @click.argument("name")
 @click.argument("url")
-@click.option("--allow", multiple=True, metavar="SERVICE", help="Allow a caller. Repeatable.")
+@click.option(
+    "--allow", multiple=True, metavar="SERVICE", help="Allow a caller, and deny others. Repeatable."
+)
 @click.option(
     "--trust",
     "trust_file",
@@ -140,8 +145,7 @@ async def remove(call: Call, name: str, author_headers: Mapping[str, str]) -> No
 @with_client
 async def list_(call: Call, read: Read) -> None:
     """List the outside services, with their health and the services that may call them."""
-    entry = await editing.entry_of(call, *plan.ENTRY, read)
-    services = [each for each in entry.get("Services", ()) if each["Name"] != WILDCARD]
+    services = (await outside_services(call, read)).values()
     found = [await described(call, each, read) for each in services]
     rows = [
         (
@@ -157,7 +161,14 @@ async def list_(call: Call, read: Read) -> None:
     call.show(found, columns(("NAME", "URL", "STATUS", "CALLERS", "TRUST"), rows, empty))
 
 
-async def described(call: Call, linked: Json, read: Read) -> Json:
+async def outside_services(call: Call, read: Read) -> dict[str, LinkedService]:
+    """Return `listed_services` of the entries that the token may read."""
+    found = await call.get(f"/v1/config/{TERMINATING_GATEWAY}", **read.params())
+    draft = Draft({(TERMINATING_GATEWAY, each["Name"]): each for each in found})
+    return dict(sorted(listed_services(draft.table()).items()))
+
+
+async def described(call: Call, linked: LinkedService, read: Read) -> Json:
     """Return URLs, health and callers of a listed service."""
     name = linked["Name"]
     draft = Draft({key: await editing.entry_of(call, *key, read) for key in editing.keys_of(name)})

@@ -18,11 +18,10 @@ from raftreg.core.changes import fold
 from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entries import TERMINATING_GATEWAY
 from raftreg.core.config.entries.gateway_effects import EXTERNAL
-from raftreg.core.config.entry_table import CHAIN_KINDS, ConfigTable
 from raftreg.core.config.intentions import matching_destination
+from raftreg.core.config.outside_services import diverted_by, wants_tls
 from raftreg.errors import Conflict, InvalidRequest
-from raftreg.mesh.outside import TLS_MARK, diversions, scheme_of, wants_tls
-from raftreg.mesh.reach.upstreams import fallbacks, settings_blocks
+from raftreg.mesh.outside import TLS_MARK, scheme_of
 from raftreg.model import OUTSIDE_NODE_PREFIX
 from raftreg.schema.catalog.external_checks import NODE_META
 from raftreg_cli.config.draft import Draft, Json
@@ -122,7 +121,7 @@ def add(draft: Draft, wanted: Wanted, rows: Sequence[Json]) -> None:
         rows: Its health entries.
 
     Raises:
-        Conflict: The name is in use, or the service would lose its TLS.
+        Conflict: The name is in use, the service would lose its TLS, or an intention contradicts.
     """
     name, target = wanted.name, wanted.target
     for row in rows:
@@ -139,14 +138,18 @@ def add(draft: Draft, wanted: Wanted, rows: Sequence[Json]) -> None:
     protocol = target.scheme.removesuffix("s")
     if not own or scheme_of(own, has_tls=False) != protocol:
         draft.set_protocol(name, protocol)
+    _admit(draft, wanted)
+
+
+def _admit(draft: Draft, wanted: Wanted) -> None:
+    name = wanted.name
+    if wanted.callers and WILDCARD not in wanted.callers:
+        draft.deny_others(name, _MARK)
     for caller in wanted.callers:
         draft.allow(caller, name, _MARK)
     allowed = callers_of(draft, name)
-    if WILDCARD in allowed and WILDCARD not in wanted.callers:
-        draft.warnings.append(
-            f"Every service may call {name}. To admit only those of --allow: "
-            f"`raftreg intention create --deny --replace '*' {name}`."
-        )
+    if WILDCARD in allowed and not wanted.callers:
+        draft.warnings.append(f"Every service may call {name}. --allow admits only some.")
     elif not allowed:
         draft.warnings.append(f"No service may call {name} yet: repeat this with --allow SERVICE.")
 
@@ -232,8 +235,12 @@ def remove(draft: Draft, name: str, rows: Sequence[Json]) -> None:
     entry = draft.body(*ENTRY)
     own = [each for each in entry.get("Services", ()) if fold(each["Name"]) == name]
     has_tls = any(map(wants_tls, own))
-    if has_tls or any(TLS_MARK in (row["Service"].get("Meta") or {}) for row in rows):
-        _refuse_diversions(draft.table(), name)
+    is_marked = any(TLS_MARK in (row["Service"].get("Meta") or {}) for row in rows)
+    if (has_tls or is_marked) and (what := diverted_by(draft.table(), name)):
+        raise Conflict(
+            f"callers of {name} may still send secrets, and these would follow {what} to another "
+            "place: first change that entry, or remove it with `raftreg config delete KIND NAME`"
+        )
     for row in rows if own else ():
         if not is_own(name, row) and (has_tls or not has_agent(row["Node"])):
             node, id_ = row["Node"]["Node"], row["Service"]["ID"]
@@ -248,18 +255,3 @@ def remove(draft: Draft, name: str, rows: Sequence[Json]) -> None:
     if entry == {"Services": []}:
         entry.clear()
     draft.revoke(name, _MARK)
-
-
-def _refuse_diversions(entries: ConfigTable, name: str) -> None:
-    """Raise `Conflict` for entries that only the TLS of a service keeps from taking effect."""
-    if any(fold(service) == name for service in diversions(entries)):
-        kinds = (kind for kind in CHAIN_KINDS if entries.of_service(kind, name))
-        what = f"its {' or '.join(kinds)}"
-    elif fallbacks(settings_blocks(entries, name)):
-        what = "the Fallback in its service-defaults or in proxy-defaults"
-    else:
-        return
-    raise Conflict(
-        f"callers of {name} may still send secrets, and these would follow {what} to another "
-        "place: first change that entry, or remove it with `raftreg config delete KIND NAME`"
-    )

@@ -10,12 +10,12 @@ import msgspec
 from raftreg.client.options import Consistency, Read
 from raftreg.core.changes import fold
 from raftreg.core.config.common_rules import WILDCARD
-from raftreg.core.config.entries import INGRESS_GATEWAY, TERMINATING_GATEWAY
-from raftreg.core.config.entries.gateway_effects import EDGE_MARK, EXTERNAL
+from raftreg.core.config.entries import INGRESS_GATEWAY
+from raftreg.core.config.entries.gateway_effects import EDGE_MARK
 from raftreg.wording import listed
 from raftreg_cli.call import Call
 from raftreg_cli.edge.plan import Site, sites_of
-from raftreg_cli.external.command import described
+from raftreg_cli.external.command import described, outside_services
 
 #: `why` also works without a leader.
 _STALE: Final = Read(consistency=Consistency.STALE)
@@ -70,10 +70,8 @@ async def gateways_of(call: Call, service: str) -> Gateways:
         own = [s for s in sites_of(entry["Name"], entry) if name in (fold(s.edge), fold(s.service))]
         if own and await _is_in_use(call, entry):
             sites += own
-    for entry in await call.get(f"/v1/config/{TERMINATING_GATEWAY}", **_STALE.params()):
-        for linked in entry.get("Services", ()) if entry["Name"] == EXTERNAL else ():
-            if fold(linked["Name"]) == name != WILDCARD:
-                outside = await described(call, linked, _STALE)
+    if linked := (await outside_services(call, _STALE)).get(name):
+        outside = await described(call, linked, _STALE)
     return Gateways(tuple(sites), outside)
 
 

@@ -7,7 +7,7 @@ All changes are applied, then validated together, and reverted if a discovery ch
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
@@ -21,6 +21,7 @@ from raftreg.core.config.entry_graph import BrokenChain, TooManySteps, replace_r
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.config.entry_rules import entry_refusal
 from raftreg.core.config.entry_table import Key
+from raftreg.core.config.outside_services import lost_tls
 from raftreg.core.results import Refused, quoted
 from raftreg.core.state import State
 from raftreg.model import ConfigEntry
@@ -88,11 +89,11 @@ def dry_run(state: State, command: ConfigBatch) -> tuple[State, bool | Refused]:
     """Apply a batch to a copy.
 
     Returns:
-        A state with only the resulting entries and their history, and the result of the batch.
+        A state with the resulting entries and their history, and the result of the batch.
     """
     trial = State()
     trial.index, trial.level = state.index + 1, state.level
-    trial.config = state.config.fork()
+    trial.config, trial.catalog = state.config.fork(), state.catalog
     return trial, run_batch(trial, command, Changes())
 
 
@@ -165,15 +166,14 @@ def _write_one(state: State, planned: Change, stamp: Stamp, changes: Changes) ->
 def _write_all(
     state: State, planned: Sequence[Change], stamp: Stamp, changes: Changes
 ) -> bool | Refused | BrokenChain:
-    """Apply all changes, unless a chain would break or there would be too many entries.
+    """Apply all changes, unless there is a `_refusal` or a chain would break.
 
     Successful changes are recorded in the history and published.
     """
     table, index = state.config, state.index
-    added = sum(change.old is None for change in planned)
-    if added and len(table) + added > ENTRIES_MAX:
-        return Refused("too_many", f"there are {ENTRIES_MAX} configuration entries already", 413)
     rows = {change.key: _row(change, index) for change in planned}
+    if refused := _refusal(state, rows):
+        return refused
     try:
         broken_chain = replace_rows(table, rows, _steps_max(state))
     except TooManySteps:
@@ -194,6 +194,16 @@ def _write_all(
             action = action_of(change.old, row)
             changes.replaced.append(Note("config", action, f"{kind}/{name}", service=name))
     return True
+
+
+def _refusal(state: State, rows: Mapping[Key, ConfigEntry | None]) -> Refused | None:
+    """Refuse new entries if there would be too many, or if calls would lose their TLS."""
+    added = sum(key not in state.config for key in rows)
+    if added and len(state.config) + added > ENTRIES_MAX:
+        return Refused("too_many", f"there are {ENTRIES_MAX} configuration entries already", 413)
+    if state.level < levels.LASTING_TLS:
+        return None
+    return lost_tls(state.config, state.catalog, rows)
 
 
 def _steps_max(state: State) -> float:

@@ -14,6 +14,7 @@ from raftreg.core.changes import fold
 from raftreg.core.config.entries import SERVICE_DEFAULTS
 from raftreg.core.config.entries.chaos import ObjectiveSettings
 from raftreg.core.config.entries.settings import MeshConfigError
+from raftreg.core.config.outside_services import listed_services
 from raftreg.core.dates import DAY_MS, index_at
 from raftreg.core.mesh import reads as mesh_reads
 from raftreg.core.reads import ServiceEntry
@@ -21,7 +22,6 @@ from raftreg.core.state import State
 from raftreg.durations import format_duration
 from raftreg.mesh.by_call import passed_as_tcp
 from raftreg.mesh.chaos.gates import chaos_settings, service_of
-from raftreg.mesh.outside import listed_services
 from raftreg.mesh.remedies import command, write_command
 from raftreg.mesh.settings import DEFAULTS
 from raftreg.mesh.settings_reader import service_settings

@@ -18,6 +18,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.core.config import intentions
 from raftreg.core.config.entries import INGRESS_GATEWAY
+from raftreg.core.config.outside_services import diversions
 from raftreg.core.datacenters.directory import is_granted
 from raftreg.core.mesh.reads import topics_health_connected
 from raftreg.core.state import State
@@ -171,7 +172,7 @@ class Reach:
         if _DIVERTED not in of_entries:
             if not any(map(self.needs_tls, entries.chained())):
                 return ()
-            of_entries[_DIVERTED] = outside.diversions(entries)
+            of_entries[_DIVERTED] = diversions(entries)
         return tuple(outside.leaking(of_entries[_DIVERTED], self.needs_tls))
 
     def cuts(

@@ -36,7 +36,8 @@ from raftreg.core.changes import Topic, fold
 from raftreg.core.config.chain_graph import ChainTarget
 from raftreg.core.config.entries.gateways import LinkedService
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.mesh.outside import listed_services, needs_tls, wants_tls
+from raftreg.core.config.outside_services import listed_services, wants_tls
+from raftreg.mesh.outside import needs_tls
 from raftreg.mesh.proxy_config import Endpoint, Health
 from raftreg.mesh.settings_reader import merged
 from raftreg.model import (
@@ -104,7 +105,7 @@ def instances_of(
         target: The target.
         entries: All configuration entries.
         blocks: `settings_blocks` of its service.
-        linked: Its entry among `outside.listed_services`, which are never strict.
+        linked: Its entry among `listed_services`, which are never strict.
     """
     return Instances(
         service=target["Service"],

@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from raftreg.core.changes import fold
 from raftreg.core.config.chain import is_http
 from raftreg.core.config.entries import INGRESS_GATEWAY, SERVICE_DEFAULTS
 from raftreg.core.config.entries.gateway_effects import EDGE_MARK, EXTERNAL, closed_because
-from raftreg.core.config.entries.gateways import IngressGateway, LinkedService
+from raftreg.core.config.entries.gateways import IngressGateway
 from raftreg.core.config.entry_table import CHAIN_KINDS
 from raftreg.mesh import outside
 from raftreg.mesh.edge import EDGE
@@ -40,30 +39,20 @@ def gateway_problems(reach: Reach) -> Found:
         is_edge = row is not None and row.kind == INGRESS_GATEWAY
         yield _without_sites(reach, name) if is_edge else None
     for linked in reach.routing.listed.values():
-        yield _incomplete(reach, linked["Name"]) or _unmarked(reach, linked)
+        yield _incomplete(reach, linked["Name"])
     yield from _ignored(reach)
 
 
 def outside_warnings(
     before: Reach, after: Reach, shows: Callable[[Read], bool]
 ) -> Iterator[str | None]:
-    """Yield the entries that a write makes ineffective, and the services whose TLS it ends."""
+    """Yield the entries that a write makes ineffective."""
     known = set()
     for old in _ignored(before):
         known.add(old and old.fact)
         yield None
     for new in _ignored(after):
         yield new.fact if new and new.fact not in known and all(map(shows, new.reads)) else None
-    for linked in before.routing.listed.values():
-        service = linked["Name"]
-        is_shown = all(map(shows, (("service", service), _ENTRY, _ALL_NODES)))
-        if is_shown and _is_exposed(before, after, service):
-            yield (
-                f"{service} may be called in plaintext, with the secrets of its callers: it loses "
-                "its TLS, but instances or entries remain. "
-                f"`{command('external add', service, 'URL')}` restores the TLS."
-            )
-        yield None
 
 
 # -- edges -----------------------------------------------------------------------------------------
@@ -170,34 +159,6 @@ def _incomplete(reach: Reach, service: str) -> Problem | None:
         reads=(("service", service), _ENTRY, _ALL_NODES),
         after_s=SETTLE_S,
         effect_of="no_usable_instance",
-    )
-
-
-def _is_exposed(before: Reach, after: Reach, service: str) -> bool:
-    """Return whether a service loses its TLS while its calls still lead somewhere."""
-    loses_tls = before.needs_tls(service) and not after.needs_tls(service)
-    return loses_tls and bool(
-        next(after.state.catalog.iter_instances(service), None)
-        or fold(service) in map(fold, before.leaking)
-        or fallbacks(settings_blocks(after.state.config, service))
-    )
-
-
-def _unmarked(reach: Reach, linked: LinkedService) -> Problem | None:
-    service = linked["Name"]
-    if not linked.get("SNI") or outside.is_marked(reach.state.catalog, service):
-        return None
-    scheme = outside.scheme_of(reach.state.config.protocol(service), has_tls=True)
-    url = f"{scheme}://{linked['SNI']}"
-    return Problem(
-        "outside_unmarked",
-        f"The instance of {service} is not marked as needing TLS. If its entry loses SNI, callers "
-        "send their requests in plaintext.",
-        f"Run `{command('external add', service, url)}`, with its port unless that is 443.",
-        warning=True,
-        subject=f"service {service}",
-        reads=(("service", service), _ENTRY, _ALL_NODES),
-        after_s=SETTLE_S,
     )
 
 

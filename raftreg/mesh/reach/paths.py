@@ -14,8 +14,8 @@ from raftreg.core.config.chain import failover_places
 from raftreg.core.config.chain_graph import Chain, ChainError, ChainTarget
 from raftreg.core.config.entries.gateways import LinkedService
 from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.config.outside_services import listed_services
 from raftreg.core.datacenters.directory import directory_of
-from raftreg.mesh.outside import listed_services
 from raftreg.mesh.reach import upstreams
 from raftreg.mesh.reach.endpoints import Instances, instances_of
 from raftreg.mesh.reach.upstreams import Upstream

@@ -6,7 +6,7 @@ from typing import Final
 
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.mesh.outside import listed_services
+from raftreg.core.config.outside_services import listed_services
 from raftreg.mesh.remedies import command
 from raftreg.model import OUTSIDE_NODE_PREFIX, SERF_HEALTH, Check, Node
 from raftreg.problems import SETTLE_S, Found, Problem

@@ -12,9 +12,9 @@ from raftreg.core.config.entries.gateway_effects import EXTERNAL
 from raftreg.core.config.entries.gateways import LinkedService
 from raftreg.core.config.entries.mesh_settings import Bandwidth
 from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.config.outside_services import listed_services, wants_tls
 from raftreg.core.state import State
 from raftreg.mesh.chaos.gates import unfinished
-from raftreg.mesh.outside import listed_services, wants_tls
 from raftreg.mesh.settings_reader import stored_settings
 from raftreg.mesh.stats.failing_calls import Failing
 from raftreg.mesh.types import Cause

@@ -9,6 +9,7 @@ import pytest
 
 from raftreg.client.api import RegistryClient
 from raftreg.core.access.records import Mode
+from raftreg.core.config.outside_services import listed_services
 from raftreg.errors import InvalidRequest, NoLeader
 from raftreg.mesh import outside
 from raftreg.schema.view_frames import DECIDES, KNOWS_GATEWAYS
@@ -35,8 +36,14 @@ def check(sh):
     return sh.api.machine.state.catalog.check("external-pay", "service:pay")
 
 
+async def loses_tls(sh, *words, **options):
+    ran = await sh.run(*words, **options)
+    assert (ran.code, "would lose their TLS" in ran.err) == (5, True), ran.err
+    return ran.err
+
+
 def linked(sh):
-    return outside.listed_services(sh.api.machine.state.config).get("pay")
+    return listed_services(sh.api.machine.state.config).get("pay")
 
 
 @pytest.mark.parametrize(
@@ -94,13 +101,26 @@ async def test_an_https_api(sh):
 
 
 async def test_other_callers_are_named(sh):
-    assert "Every service may call pay" in (await sh.ok(*HTTPS)).err
+    assert "Every service may call pay" in (await sh.ok(*HTTPS[:4])).err
     await sh.ok("intention", "create", "--deny", "*", "*")
     assert "No service may call db" in (await sh.ok("external", "add", "db", "tcp://db:1")).err
     await sh.ok("external", "add", "db", "tcp://db:1", "--allow", "*")
     await sh.ok("intention", "check", "anybody", "db")
     await sh.ok("intention", "create", "--deny", "web", "pay")
     assert "web => pay denies" in await sh.refused(*HTTPS, "--allow", "web")
+
+
+async def test_allow_admits_only_the_named_callers(sh):
+    await sh.ok("intention", "create", "api", "*")
+    await sh.ok("intention", "create", "job", "*")
+    await sh.ok(*HTTPS)
+    await sh.ok(*HTTPS[:4], "--allow", "web")
+    for caller in ("api", "web"):
+        await sh.ok("intention", "check", caller, "pay")
+    for caller in ("job", "stranger"):
+        assert "may not call" in await sh.refused("intention", "check", caller, "pay")
+    await sh.ok("intention", "create", "--replace", "*", "pay")
+    assert "allows every service" in await sh.refused(*HTTPS)
 
 
 @pytest.mark.parametrize(("before", "words"), [((), HTTPS), (HTTP, HTTPS), (HTTPS, REMOVE)])
@@ -122,7 +142,10 @@ async def test_every_interruption_is_safe_and_repeating_completes(sh, monkeypatc
         ran = await sh.run(*words)
         left[0] = -1
         if row := instance(sh):
-            assert (linked(sh) is not None, sh.sources("pay")) == (True, {"api": "allow"})
+            assert (linked(sh) is not None, sh.sources("pay")) == (
+                True,
+                {"api": "allow", "*": "deny"},
+            )
             assert row.port == 80 or (linked(sh)["SNI"] and row.meta)
         await sh.ok(*words)
         if words == REMOVE:
@@ -138,8 +161,7 @@ async def test_tls_ends_only_by_remove(sh):
     await sh.ok(*HTTPS)
     assert "external remove pay" in await sh.refused(*HTTP)
     assert "external remove pay" in await sh.refused("external", "add", "pay", "tcp://pay:443")
-    assert "plaintext" not in (await sh.ok(*DELETE)).err
-    assert "external remove pay" in await sh.refused(*HTTP)
+    assert "external remove pay" in await loses_tls(sh, *DELETE)
     await sh.ok(*REMOVE)
     await sh.ok("external", "add", "pay", "tcp://pay:443")
     assert sh.api.machine.state.config.protocol("pay") == "tcp"
@@ -190,24 +212,32 @@ async def test_remove_wakes_no_entry_that_leads_elsewhere(sh, kind, fields):
 
 
 @DIVERSIONS
-async def test_writes_name_what_is_ignored_and_what_loses_its_tls(sh, kind, fields):
+async def test_writes_name_what_is_ignored_and_keep_the_tls(sh, kind, fields):
     await sh.write("proxy-defaults", "global", Config={"protocol": "http"})
     await sh.ok(*HTTPS)
     entry = json.dumps({"Kind": kind, "Name": "pay", **fields})
     assert "are ignored" in (await sh.run("config", "write", "-", stdin=entry)).err
     await sh.ok("services", "deregister", "--node", "external-pay", "pay")
-    assert "pay may be called in plaintext" in (await sh.ok(*DELETE)).err
+    assert kind in await loses_tls(sh, *DELETE)
 
 
-async def test_a_terminal_is_asked_before_an_instance_loses_its_tls(sh, monkeypatch):
-    await sh.ok(*HTTPS)
-    await sh.register("pay", "external-pay", AGENTLESS)
-    monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True, raising=False)
-    ran = await sh.run(*DELETE, stdin="n\n")
-    assert "pay may be called in plaintext" in ran.err
-    assert (ran.code != 0, linked(sh)["SNI"]) == (True, "api.pay.example")
-    await sh.ok(*DELETE, "--yes")
-    assert linked(sh) is None
+@pytest.mark.parametrize("name", ["external", "from-consul"])
+async def test_an_instance_without_the_mark_keeps_its_tls(sh, name):
+    gateway = {"Kind": "terminating-gateway", "Name": name}
+    await sh.write(gateway["Kind"], name, Services=[{"Name": "Pay", "SNI": "api.pay.example"}])
+    await sh.register("pay", "saas", AGENTLESS)
+    assert (await sh.row("external", "list"))[0]["Name"] == "Pay"
+    delete = ("config", "delete", gateway["Kind"], name, "--yes")
+    await loses_tls(sh, *delete)
+    for services in ([{"Name": "pay"}], [{"Name": "other", "SNI": "x"}]):
+        for more in ((), ("--check",)):
+            entry = json.dumps(gateway | {"Services": services})
+            await loses_tls(sh, "config", "write", "-", *more, stdin=entry)
+    await sh.write(gateway["Kind"], "next", Services=[{"Name": "pay", "SNI": "new.example"}])
+    await sh.ok(*delete)
+    assert linked(sh)["SNI"] == "new.example"
+    await sh.ok("services", "deregister", "--node", "saas", "pay")
+    await sh.ok("config", "delete", gateway["Kind"], "next")
 
 
 async def test_the_scheme_decides_protocol_and_tls(sh):

@@ -142,11 +142,6 @@ def test_a_marked_service_gets_no_calls_without_a_name_to_verify(outside):
     assert (outside.problems(), len(outside.db())) == ([], 1)
 
 
-def test_a_lost_mark_is_a_warning(outside):
-    outside.list_db(SNI="db.example")
-    assert outside.codes() == [("outside_unmarked", True)]
-
-
 def test_an_incomplete_outside_service_is_a_warning_without_callers(outside):
     outside.declare("api")
     outside.list_db(CAFile="/ca.pem")

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from raftreg.core.config.entries.gateways import IngressGateway, IngressListener
 
-#: Name of the terminating-gateway entry that lists the outside services. Others have no effect.
+#: Name of the terminating-gateway entry that `raftreg external add` writes.
 EXTERNAL: Final = "external"
 #: Key in the `Meta` of an entry that `edge add` wrote: it is a problem if its edge does not run.
 EDGE_MARK: Final = "raftreg-edge"
