@@ -193,7 +193,6 @@ def _import_everything(sides: tuple[Side, Side], run: Callable[..., Ran]) -> Non
     )
     assert re.search(r"not possible  token/\S* \(old\): it has rules of its own", shown.out)
     assert "default_policy" not in shown.out
-    assert "note          calls between services without an intention are denied" in shown.out
     assert not asked(raftreg, "GET", "/v1/query")
 
     done = run("--write")
@@ -213,7 +212,7 @@ def _import_everything(sides: tuple[Side, Side], run: Callable[..., Ran]) -> Non
         [(row["SourceName"], row["DestinationName"], row["Action"]) for row in rows]
         for rows in listed
     ]
-    assert pairs[0] == pairs[1]
+    assert pairs[1] == [*pairs[0], ("*", "*", "deny")]  # the default of this Consul
 
 
 def _token(path: str, side: Side) -> str:

@@ -15,6 +15,7 @@ from raftreg.core.state import State
 from raftreg.server.access.json import policy_json, role_json, token_json
 from raftreg.server.config.json import config_entry_json
 from raftreg.server.prepared_queries.json import query_json
+from raftreg_cli.migration.importing.denials import with_default_deny
 from raftreg_cli.migration.importing.objects import Kind, command, present, record_of, with_id_of
 from raftreg_cli.migration.importing.plan import Objects, Plan, plan
 
@@ -238,3 +239,30 @@ def test_an_object_that_was_created_again_in_consul_is_updated() -> None:
     after = raftreg.compared(again)
     assert not after.writes
     assert not after.gone
+
+
+def test_a_default_that_denies_becomes_intentions() -> None:
+    """A request that meets no permission must not get the `allow` of all other services."""
+    reads = {"Name": "web", "Permissions": [{"Action": "allow", "HTTP": {"Methods": ["GET"]}}]}
+    consul = [
+        entry("proxy-defaults", "global", Config={"protocol": "http"}),
+        entry("service-intentions", "db", Sources=[reads]),
+        entry("service-intentions", "api", Sources=[reads, {"Name": "*", "Action": "allow"}]),
+    ]
+    found = plan({Kind.ENTRY: with_default_deny(consul)}, {}, {}, now_ms=NOW_MS)
+    sources = {each.target: each.body.get("Sources") for each in found.writes}
+    assert (sources["*"], sources["db"]) == ([{"Name": "*", "Action": "deny"}], [reads])
+    assert [each["Action"] for each in sources["api"][0]["Permissions"]] == ["allow", "deny"]
+    assert with_default_deny(with_default_deny(consul[:2])) == with_default_deny(consul[:2])
+
+
+def test_intentions_that_cannot_be_imported_leave_their_service_closed() -> None:
+    sources = [{"Name": "web", "Namespace": "ops", "Action": "allow"}]
+    consul = [
+        entry("service-intentions", "db", Sources=[*sources, {"Name": "*", "Action": "deny"}]),
+        entry("service-intentions", "open", Sources=sources),
+    ]
+    found = plan({Kind.ENTRY: consul}, {}, {}, now_ms=NOW_MS)
+    (written,) = found.writes
+    assert (written.target, written.body["Sources"]) == ("db", [{"Name": "*", "Action": "deny"}])
+    assert ["denies all calls" in each.reason for each in found.impossible] == [True, False]

@@ -22,6 +22,7 @@ from raftreg.core.results import Refused
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.model import ConfigEntry
+from raftreg_cli.migration.importing.denials import stand_in
 from raftreg_cli.migration.importing.objects import (
     Kind,
     Record,
@@ -181,7 +182,12 @@ class _Planner:
                 break
             waiting = left
         for row in waiting:
-            self._refuse(Kind.ENTRY, row, refusals[key(Kind.ENTRY, row)])
+            reason, planned = refusals[key(Kind.ENTRY, row)], len(self._writes)
+            if closed := stand_in(row):
+                self._plan_one(Kind.ENTRY, closed)
+                if len(self._writes) > planned or key(Kind.ENTRY, row) in self._equal:
+                    reason += ". In its place, an intention denies all calls"
+            self._refuse(Kind.ENTRY, row, reason)
 
     def _plan_one(self, kind: Kind, row: Row) -> str:
         """Plan an object; return "", or why raftreg can't have it."""

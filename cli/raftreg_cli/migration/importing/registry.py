@@ -13,6 +13,7 @@ from raftreg.client.options import segment
 from raftreg.core.access.records import ANONYMOUS_ID
 from raftreg.core.config.entries import KINDS, SERVICE_INTENTIONS
 from raftreg.errors import Forbidden, RaftregError
+from raftreg_cli.migration.importing.denials import with_default_deny
 from raftreg_cli.migration.importing.objects import Kind, Row
 from raftreg_cli.migration.importing.plan import Objects, Write
 from raftreg_cli.migration.permissions import ACL_OFF, denied, listed
@@ -37,14 +38,11 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
         objects: By kind.
         has_access_control: Access control is on. Otherwise there are no tokens, policies and roles.
         allows: An object that no rule mentions is accessible; None if this is unknown.
-        allows_calls: A call between services that no intention covers is allowed; None if there is
-            no service mesh.
     """
 
     objects: Objects
     has_access_control: bool
     allows: bool | None = None
-    allows_calls: bool | None = True
 
 
 async def check_token(client: RegistryClient, side: Side) -> None:
@@ -86,7 +84,7 @@ async def check_complete(client: RegistryClient, gone: Iterable[Write]) -> None:
 
 
 async def read(client: RegistryClient, side: Side) -> Found:
-    """Read all objects of a registry; those of Consul with their secrets."""
+    """Read all objects of a registry; those of Consul with their secrets and its default deny."""
     response = await client.request("GET", "/v1/acl/policies", accept=(200, ACL_OFF))
     is_on = response.status == 200
     objects: dict[Kind, Sequence[Row]] = {
@@ -106,12 +104,13 @@ async def read(client: RegistryClient, side: Side) -> Found:
             tokens = await _each("token", "AccessorID", tokens, client)
         objects[Kind.TOKEN] = tokens
     checked = "/v1/connect/intentions/check?source=raftreg-bridge&destination=raftreg-bridge"
-    call = await _of_mesh(client, checked)
+    call = await _of_mesh(client, checked) if side is Side.CONSUL else None
+    if call is not None and not call["Allowed"]:
+        objects[Kind.ENTRY] = with_default_deny(objects[Kind.ENTRY])
     return Found(
         objects=objects,
         has_access_control=is_on,
         allows=await _allows(client, side) if is_on else None,
-        allows_calls=None if call is None else call["Allowed"],
     )
 
 

@@ -84,14 +84,6 @@ def _notes(consul: Found, raftreg: Found) -> Iterator[str]:
             f"what no rule mentions is {words[consul.allows]} in Consul and "
             f"{words[bool(raftreg.allows)]} in raftreg (default_policy in [acl])"
         )
-    has_intentions = any(
-        row["Kind"] == SERVICE_INTENTIONS for row in consul.objects[Kind.ENTRY]
-    )  # without one, no call would be allowed in Consul, so there is no mesh
-    if has_intentions and raftreg.allows_calls and consul.allows_calls is False:
-        yield (
-            "calls between services without an intention are denied in Consul and allowed in "
-            "raftreg: run `raftreg intention create --deny '*' '*'` after the import"
-        )
 
 
 def text(found: Report, plan: Plan) -> str:
