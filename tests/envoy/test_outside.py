@@ -97,7 +97,6 @@ class Outside:
         self.ca = trustme.CA()
         self.ca_file = str(folder / "ca.pem")
         self.ca.cert_pem.write_to_path(self.ca_file)
-        self.listed: dict[str, dict[str, Any]] = {}
 
     async def start(self, service: str, name: str = NAME, *, mutual: bool = False) -> Api:
         """Start a server with a certificate for a name; "": without TLS."""
@@ -128,10 +127,10 @@ class Outside:
 
     async def list(self, service: str, **fields: Any) -> None:
         """Write the entry of a service."""
-        self.listed[service] = {"Name": service, "SNI": NAME, "CAFile": self.ca_file, **fields}
-        await self.env.configure(
-            "terminating-gateway", "external", Services=[*self.listed.values()]
-        )
+        entries = await self.env.ask("GET", "/v1/config/terminating-gateway")
+        others = [it for each in entries for it in each["Services"] if it["Name"] != service]
+        own = {"Name": service, "SNI": NAME, "CAFile": self.ca_file, **fields}
+        await self.env.configure("terminating-gateway", "external", Services=[*others, own])
 
     async def add(self, service: str, name: str = NAME, **fields: Any) -> Api:
         """Start, list and register an HTTP service."""
@@ -249,10 +248,10 @@ async def test_file_from_windows(caller: Sidecar, out: Outside, api: str, tmp_pa
     await gets(caller, api, 200)
 
 
-async def test_deleted_entry(caller: Sidecar, out: Outside, api: str) -> None:
+async def test_entry_without_a_name_to_verify(caller: Sidecar, out: Outside, api: str) -> None:
     server = await out.add(api)
     await gets(caller, api, 200)
-    await out.env.ask("DELETE", "/v1/config/terminating-gateway/external")
+    await out.list(api, SNI="")
     await gets(caller, api, 503)
     server.heads.clear()
     assert (await caller.call(api)).reason == "no-healthy-instance"

@@ -64,6 +64,7 @@ def test_intentions_and_their_entry(raftreg_here, mend):
     cut, entry = "Calls from web to api fail: an intention denies", ("service-intentions", "api")
     assert raftreg_here("intention", "create", "--deny", "stranger", "api").err == ""
     revision = raftreg_here("config", "read", *entry).json()["ModifyIndex"]
+    raftreg_here("intention", "create", "web", "db")
     assert cut in raftreg_here("intention", "create", "--deny", "*", "*").err
     mend(cut)
     for command in (
