@@ -84,6 +84,7 @@ from raftreg.server.config.bootstrap_entries import BootstrapEntries
 from raftreg.server.config.chain import DiscoveryChains
 from raftreg.server.config.history import ConfigHistory
 from raftreg.server.config.intentions import Intentions
+from raftreg.server.config.problems import IgnoredRestrictions
 from raftreg.server.config.routes import ConfigEntries
 from raftreg.server.coordinates.routes import CoordinateRoutes
 from raftreg.server.coordinates.updates import CoordinateQueue, NearSorter
@@ -391,6 +392,7 @@ class RegistryServer:
             Rule("servers", lambda _: server_problems(members(), self.settings.node)),
             Rule("the number of servers", lambda _: without_a_spare(members())),
             Rule("calls", self.records.problems, from_memory=True),
+            Rule("entries", IgnoredRestrictions().problems),
             Rule("injected faults", injected_faults),
             Rule("rollouts", lambda _: self.rollouts.problems()),
             Rule(

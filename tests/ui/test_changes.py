@@ -22,7 +22,7 @@ async def write(api: Running, **fields: Any) -> None:
 async def settings(api: Running) -> Any:
     """Return the settings that the tests change; None without the entry."""
     status, entry, _ = await api.ask("GET", PATH)
-    return (entry["Protocol"], entry.get("ExternalSNI")) if status == 200 else None
+    return (entry["Protocol"], entry.get("Meta", {}).get("note")) if status == 200 else None
 
 
 async def undo(browser: Browser, change: int) -> None:
@@ -59,9 +59,9 @@ async def test_an_older_change_is_undone_alone(api: Running, browser: Browser) -
     """Later changes of other fields stay. Later ones of the same field must be undone first."""
     await write(api, Protocol="http")
     await write(api, Protocol="grpc")
-    await write(api, Protocol="grpc", ExternalSNI=MARKUP)
+    await write(api, Protocol="grpc", Meta={"note": MARKUP})
     await browser.open(f"{api.url}/ui/#/changes")
-    await browser.shows("ExternalSNI", "tbody tr")
+    await browser.shows("Meta", "tbody tr")
     await undo(browser, 2)
     assert await settings(api) == ("http", MARKUP)
     await browser.shows("changed Protocol", "tbody tr")

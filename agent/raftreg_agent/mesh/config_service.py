@@ -35,7 +35,7 @@ from raftreg.schema.catalog.proxies import CONNECT_PROXY
 from raftreg_agent.datacenters.remote_names import RemoteRows
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.compile import Compiled, Compiler, ProxyContext
-from raftreg_agent.mesh.ignored_settings import ignored_settings
+from raftreg_agent.mesh.ignored_settings import ignored_restrictions, ignored_settings
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
 from raftreg_agent.mesh.roster import TEXT_CHARS_MAX, KnownProxy, Roster
 
@@ -100,6 +100,9 @@ class ProxyConfigService:
         local.remote.on_change(lambda *name: registry.hub.publish([_remote_topic(*name)]))
         local.problems.add_source(
             lambda: local.reports.problems.present(self.proxies(), local.now())
+        )
+        local.problems.add_source(
+            lambda: ignored_restrictions(each.row for each in local.state.services.values())
         )
         local.on_change(self._check_sidecars)
         local.state.on_registered(self._log_ignored_settings)

@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import click
 
 from raftreg.client.options import Read, segment
-from raftreg.errors import Conflict, RaftregError
+from raftreg.errors import Conflict, InvalidRequest, RaftregError
+from raftreg.schema.config.body import config_entry
 from raftreg.schema.config.files import FILE_BYTES_MAX, FiledEntry, entries_in, read_entries
-from raftreg.schema.config.warnings import config_warnings
+from raftreg.schema.config.unapplied import named, warnings
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.config import by_call
 from raftreg_cli.config.batch import change_lines, offer_restore, send
-from raftreg_cli.config.cut_calls import warn_of_trial, warn_of_write
+from raftreg_cli.config.cut_calls import warn, warn_of_trial, warn_of_write
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns, json_text, printable
 
@@ -69,8 +71,9 @@ async def write(
     else:
         await _write_all(call, entries, cas, author_headers, check=check)
     for entry in entries:
-        for sentence in config_warnings(entry.body):
-            click.echo(printable(f"Warning: {entry.place}: {sentence}"), err=True)
+        with suppress(InvalidRequest):  # a newer server has accepted it
+            read = config_entry(entry.body, is_new=False)
+            warn([f"{entry.place}: {text}." for text in warnings(read.kind, named(read))])
     for line in await by_call.warnings(call, (entry.body for entry in entries)):
         click.echo(printable(line), err=True)
 
@@ -106,8 +109,8 @@ async def _write_one(
         raise type(error)(f"{entry.place}: {error.message}") from error
     if response.json() is not True:
         raise Conflict(f"{entry.place}: the entry's index is not {cas}: read it again")
-    named = {name.lower(): value for name, value in entry.body.items()}
-    kind, name = named.get("kind"), named.get("name") or ""
+    fields = {name.lower(): value for name, value in entry.body.items()}
+    kind, name = fields.get("kind"), fields.get("name") or ""
     call.show({"Kind": kind, "Name": name, "Written": True}, f"Wrote {kind} {name}".rstrip() + ".")
     await offer_restore(call, str(kind), name, response)
     await warn_of_write(call, response)

@@ -17,6 +17,7 @@ from raftreg.model import ServiceInstance
 from raftreg.schema.bodies import also_accepts, known_fields
 from raftreg.schema.catalog.checks import CheckBody, CheckDefinition, CheckKind, check_definition
 from raftreg.schema.catalog.proxies import (
+    CONNECT_PROXY,
     LOCAL_ADDRESS,
     SIDECAR_SUFFIX,
     as_sidecar,
@@ -27,6 +28,7 @@ from raftreg.schema.catalog.proxies import (
     sidecar_registration,
 )
 from raftreg.schema.catalog.zones import locality_zone, with_zone
+from raftreg.schema.config.unapplied import PROXY, refuse_restrictions
 from raftreg.schema.fields import (
     Fields,
     Host,
@@ -127,6 +129,9 @@ def service_definition(obj: object, *, node: str = "", strict: bool = True) -> S
     checks = _service_checks(fields, service, strict=strict)
     inner = sidecar_registration(fields)
     sidecar = None if inner is None else _sidecar(inner, service, strict=strict)
+    for row in (service, *([sidecar.service] if sidecar else ())):
+        if row.kind == CONNECT_PROXY:
+            refuse_restrictions(PROXY, row.proxy)
     return ServiceDefinition(service, checks, sidecar=sidecar)
 
 

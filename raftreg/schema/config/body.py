@@ -27,7 +27,7 @@ from raftreg.core.results import quoted
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.model import ConfigEntry
 from raftreg.schema.coerce import suggestion, typed
-from raftreg.schema.config.ignored_limits import in_entry, refuse_ignored
+from raftreg.schema.config.unapplied import refuse_restrictions
 from raftreg.schema.fields import fold
 from raftreg.schema.filter import Predicate, compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY, Struct, fields_of
@@ -61,15 +61,13 @@ def config_entry(obj: object, *, kind: str = "", is_new: bool = True) -> ConfigE
     name = str(named.get("name") or ONLY_NAMES.get(found, ""))
     if not name:
         raise InvalidRequest(f"Request decoding failed: {found}: Name is required")
-    if found in _WITH_STATUS:
-        obj = {key: value for key, value in obj.items() if fold(key) != "status"}
-    if found == "api-gateway":
-        obj = dict(_with_tls_names(obj, ("listeners", "tls")))
+    obj = _as_stored(found, obj)
     try:
         with pattern_budget(ENTRY_INSTRUCTIONS_MAX):
             body = typed(KINDS[found], {**obj, **({} if "kind" in named else {"Kind": found})})
             _normalize(found, body)
-        refuse_ignored(in_entry(found, body) if is_new else ())
+        if is_new:
+            refuse_restrictions(found, {**body, "Name": name})
     except InvalidRequest as error:
         raise InvalidRequest(f"{found} {quoted(name)}: {error.message}") from error
     if body.pop("Kind") != found:
@@ -115,6 +113,13 @@ def _kind(value: object) -> str:
             "Request decoding failed: Payload does not contain a Kind key at the top level"
         )
     return known_kind(value)
+
+
+def _as_stored(kind: str, obj: dict[str, Any]) -> dict[str, Any]:
+    """Return a body without `Status`, and with the names of TLS settings of the other kinds."""
+    if kind in _WITH_STATUS:
+        obj = {key: value for key, value in obj.items() if fold(key) != "status"}
+    return dict(_with_tls_names(obj, ("listeners", "tls"))) if kind == "api-gateway" else obj
 
 
 def _with_tls_names(value: Any, path: tuple[str, ...]) -> Any:

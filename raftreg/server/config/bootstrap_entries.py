@@ -11,13 +11,12 @@ from raftreg.core.commands import ConfigBatch, ConfigSet
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.config.entry_writes import entry_form_refusal
 from raftreg.core.results import Refused
-from raftreg.errors import ConfigurationError, InvalidRequest, RaftregError
+from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.model import ConfigEntry
 from raftreg.raft.api import ReplicaAPI
 from raftreg.runtime.clock import Clock
 from raftreg.schema.config.body import config_entry
 from raftreg.schema.config.files import FiledEntry, read_entries
-from raftreg.schema.config.ignored_limits import in_entry, refuse_ignored
 from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import propose_in_term
@@ -69,12 +68,6 @@ class BootstrapEntries:
         ]
         if not missing:
             return
-        try:
-            for each in missing:
-                refuse_ignored(in_entry(each.entry.kind, each.entry.body))
-        except InvalidRequest as error:
-            _log.error("first_entries_refused", reason=error.message)
-            return
         written_ms = int(self._clock.wall() * 1000)
         stamp = Stamp(
             author=BOOTSTRAP_AUTHOR, message=f"from {self._folder}", written_ms=written_ms
@@ -107,7 +100,7 @@ def _read(folder: str) -> tuple[ConfigEntry, ...]:
 def _parse(filed: FiledEntry) -> ConfigEntry:
     """Parse and validate an entry by itself. Errors name its place in the file."""
     try:
-        entry = config_entry(filed.body, is_new=False)  # it may be stored already
+        entry = config_entry(filed.body)
     except RaftregError as error:
         raise ConfigurationError(f"{filed.place}: {error.message}") from error
     refused = entry_form_refusal(entry)

@@ -24,8 +24,8 @@ from raftreg.runtime.slices import finish, listed
 from raftreg.schema import json
 from raftreg.schema.config.body import config_entry, entry_filter, known_kind
 from raftreg.schema.config.ignored_limits import in_entry, refuse_ignored
+from raftreg.schema.config.unapplied import named, warnings
 from raftreg.schema.config.versions import VERSIONS_PATH, Versions
-from raftreg.schema.config.warnings import config_warnings
 from raftreg.schema.filter import selected
 from raftreg.server.access.permissions import (
     entry_permission,
@@ -47,8 +47,10 @@ _ENTRY = AnyOf(tuple(KINDS.values()))
 
 def log_ineffective(entry: ConfigEntry) -> None:
     """Log the settings of an entry that have no effect. `raftreg config write` prints them."""
-    for sentence in config_warnings({**entry.body, "Kind": entry.kind, "Name": entry.name}):
-        _log.warning("config_entry_without_effect", name=entry.name, reason=sentence)
+    for sentence in warnings(entry.kind, named(entry)):
+        _log.warning(
+            "config_entry_without_effect", kind=entry.kind, name=entry.name, reason=sentence
+        )
 
 
 def require_entry_read(reading: ReadRequest, kind: str, name: str) -> None:
@@ -136,8 +138,7 @@ class ConfigEntries(Endpoints):
         require_entry(authorization_of(request), kind, name, Level.WRITE)
         cas = self._cas(request)
         stamp = stamp_of(request, self._context.clock.wall())
-        named = self._spelling(kind, name)
-        command = ConfigDelete(kind=kind, name=named, cas=cas, stamp=stamp)
+        command = ConfigDelete(kind=kind, name=self._spelling(kind, name), cas=cas, stamp=stamp)
         outcome = await self._context.writes.run(request, command)
         answer = b"{}" if cas is None else TRUE if outcome.result else FALSE
         return Reply(answer, head=write_head(outcome))

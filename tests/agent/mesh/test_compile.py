@@ -25,7 +25,7 @@ from raftreg.mesh.proxy_config import (
 from raftreg.model import ConfigEntry, Node, ServiceInstance
 from raftreg.runtime.slices import at_once
 from raftreg_agent.mesh.compile import Compiled, Compiler, ProxyContext
-from raftreg_agent.mesh.ignored_settings import ignored_settings
+from raftreg_agent.mesh.ignored_settings import ignored_restrictions, ignored_settings
 from raftreg_agent.mesh.xds.session import with_ports
 from tests.core.registry_rig import Registry
 
@@ -384,8 +384,8 @@ def test_exposed_paths(mesh: Mesh) -> None:
         ExposedPath(path="/live", port=21500, local_port=9090),
     )
     assert list(ignored_settings(sidecar, "dc1")) == [
-        "Expose.Paths[2]: only http is exposed",
-        "Expose.Paths[3]: needs ListenerPort and a Path that begins with /",
+        "Proxy.Expose.Paths[2].Protocol has no effect in raftreg: only http is exposed",
+        "Proxy.Expose.Paths[3] needs ListenerPort and a Path that begins with /",
     ]
     mesh.configure("service-defaults", "api", Expose={"Paths": paths[:1]})
     plain = {"DestinationServiceName": "api", "LocalServicePort": 80}
@@ -410,17 +410,19 @@ def test_settings_without_effect_are_named() -> None:
         ],
     }
     found = ignored_settings(sidecar_of(instance(), proxy=proxy), "dc1")
-    assert [each.partition(":")[0] for each in found] == [
+    assert {each.split()[0].removeprefix("Proxy.") for each in found} == {
         "Config.envoy_extra_static_clusters_json",
         "Mode",
         "MeshGateway",
         "EnvoyExtensions",
         "Expose.Checks",
         "Upstreams[0].Config.envoy_cluster_json",
-        "Upstreams[1]",
+        "Upstreams[1].DestinationType",
         "Upstreams[1].Datacenter",
         "Upstreams[2].LocalBindSocketPath",
-    ]
+    }
+    (problem,) = ignored_restrictions([instance(), sidecar_of(instance(), proxy=proxy)])
+    assert (problem.code, problem.warning) == ("restriction_ignored", False)
 
 
 # -- parts -----------------------------------------------------------------------------------------

@@ -81,7 +81,7 @@ def test_a_folder_is_written_as_a_whole(raftreg_here: Raftreg, tmp_path: Path) -
 
 
 def test_settings_without_effect_cause_warnings(raftreg_here: Raftreg) -> None:
-    """Consul's files are accepted. A warning names the setting that replaces an ineffective one."""
+    """Consul's files are accepted. A warning names each harmless setting without effect."""
 
     def warned(text: str) -> str:
         ran = raftreg_here("config", "write", "-", "--check", stdin=text.encode())
@@ -89,13 +89,11 @@ def test_settings_without_effect_cause_warnings(raftreg_here: Raftreg) -> None:
         return ran.err
 
     defaults = 'Kind = "service-defaults"\nName = "cli-limits"\n'
-    limits = "rate_limits { instance_level { requests_per_second = 5 } }"
-    assert "RateLimits has no effect; Raftreg.RateLimit does" in warned(defaults + limits)
     assert "there are no gateways" in warned('Kind = "api-gateway"\nName = "cli-edge"')
     envoys = 'Kind = "proxy-defaults"\nConfig { protocol = "http" envoy_x = "1" }'
     assert warned(envoys).count("Warning") == warned(envoys).count("Config.envoy_x") == 1
     assert warned(defaults) == ""
-    assert "the protocol udp is treated as tcp" in warned(defaults + 'Protocol = "udp"')
+    assert "udp is treated as tcp" in warned(defaults + 'Protocol = "udp"')
     resolver = 'Kind = "service-resolver"\nName = "cli-far"\n'
     for elsewhere in (
         'redirect { datacenter = "dc2" }',
@@ -106,7 +104,7 @@ def test_settings_without_effect_cause_warnings(raftreg_here: Raftreg) -> None:
         assert text.count("no datacenter dc2 is joined") == 1, text
     assert warned(resolver + 'failover "*" { datacenters = "dc1" }') == ""
     spaced = warned(resolver + 'redirect { service = "x" namespace = "eng" }')
-    assert "there is only one namespace and partition; eng is ignored" in spaced
+    assert "Redirect.Namespace has no effect in raftreg: there is only one namespace" in spaced
 
 
 def test_versions_are_listed_compared_and_restored(raftreg_here: Raftreg) -> None:

@@ -2,24 +2,18 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
-from structlog.testing import capture_logs
 
 from raftreg.client import RegistryClient
 from raftreg.core.commands import ConfigSet
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.model import ConfigEntry
-from raftreg.runtime.clock import SystemClock
 from raftreg.schema.config.ignored_limits import in_rules
 from raftreg_cli.doctor.wide_rules import wide_rules
 from raftreg_cli.migration.importing.objects import Kind, record_of
 from tests.server.access_rig import MANAGEMENT, by, put_policy, turn_on
 from tests.server.config.test_intentions import PATH, allow, allowed
-from tests.server.conftest import running
-from tests.support.waiting import eventually
 
 ALLOW = {"Action": "allow"}
 DENIES = 'namespace "default" { key_prefix "secret/" { policy = "deny" } }'
@@ -87,14 +81,6 @@ def test_the_import_refuses_such_an_intention():
 )
 def test_limits_in_policies_are_found(rules, count):
     assert len(list(in_rules(rules))) == count
-
-
-async def test_a_server_starts_with_such_a_first_entry_and_does_not_write_it(tmp_path):
-    (tmp_path / "db.json").write_text(json.dumps(entry(**ALLOW, Namespace="ops")))
-    with capture_logs() as logged:
-        async with running(SystemClock(), config_entries_dir=str(tmp_path)) as api:
-            await eventually(lambda: "first_entries_refused" in str(logged))
-            assert await api.json("GET", PATH) == []
 
 
 async def test_stored_rules_apply_and_doctor_lists_them(api):
