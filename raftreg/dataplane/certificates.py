@@ -1,14 +1,16 @@
 """Certificate of a service and roots of the mesh, kept up to date by the local agent.
 
-New connections use the newest certificate and roots; existing ones continue. While a root is being
-replaced, both are trusted. Private keys stay in memory and are never written to a disk.
+New connections use the newest certificate and roots; existing ones continue until their root is
+removed. While a root is being replaced, both are trusted. Private keys are never written to a disk.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
+import re
 import ssl
+from base64 import b64decode
 from collections.abc import Callable, Container, Mapping
 from datetime import datetime
 from random import Random
@@ -18,6 +20,7 @@ from raftreg.client.failures import BadAnswer
 from raftreg.client.http import Response
 from raftreg.client.options import segment
 from raftreg.client.retry import Backoff
+from raftreg.client.transport.dead_peers import Connected
 from raftreg.core.changes import fold
 from raftreg.core.mesh.spiffe import parse_service
 from raftreg.dataplane.agent_client import AgentClient
@@ -38,6 +41,7 @@ WAIT_S: Final = 60.0
 #: Time after which the same clock fault is logged again.
 AGAIN_S: Final = 60.0
 _SET_CLOCK: Final = "calls fail because of this: correct the clock, and check that NTP runs"
+_CERTIFICATE: Final = re.compile("-----BEGIN CERTIFICATE-----([^-]*)")
 BACKOFF: Final = Backoff(first_s=0.1, max_s=5.0)
 
 _log = get_logger(__name__)
@@ -67,11 +71,15 @@ class ServiceCertificates:
         service: Service that the certificate names.
         rng: Source of jitter.
         clock: Source of time; None for the system's clock.
+
+    Attributes:
+        removals: Number of roots that have left the trust so far.
     """
 
     def __init__(
         self, agent: AgentClient, service: str, rng: Random, clock: Clock | None = None
     ) -> None:
+        self.removals = 0
         self._service = service
         self._clock = clock or SystemClock()
         self._validity: Validity | None = None
@@ -80,6 +88,10 @@ class ServiceCertificates:
         self._roots: RootsJson | None = None
         self._peers: Mapping[str, PeerBody] = {}
         self._contexts: TlsContexts | None = None
+        #: Certificates in DER that are no longer trusted.
+        self._removed: set[bytes] = set()
+        #: Earlier anchors of other datacenters. Their connections stay until a root is removed.
+        self._former: dict[str, set[bytes]] = {}
         self._available = asyncio.Event()
         self._watches = (
             _Watch(agent, ROOTS_PATH, self._take_roots, rng),
@@ -103,6 +115,12 @@ class ServiceCertificates:
 
     def trust(self, peers: Mapping[str, PeerBody]) -> None:
         """Set the other datacenters, from the configuration of the proxy."""
+        for name in peers.keys() & self._peers.keys():
+            before, after = self._peers[name], peers[name]
+            if before.trusted != after.trusted:
+                self._former[name] = self._former.get(name, set()) | _in_der(before.trusted)
+            if after.lacks_root_of(before):
+                self._replace(self._former.pop(name), _in_der(after.trusted))
         self._peers = peers
         if self._contexts is not None:
             self._contexts.trust(peers)
@@ -169,6 +187,22 @@ class ServiceCertificates:
         """Return whether a caller has a certificate without a `source`. None: it has no TLS."""
         return certificate is not None and not self.source(certificate)
 
+    def distrusts(self, connection: Connected) -> bool:
+        """Return whether the peer of an open connection was verified by a root that is removed.
+
+        The root of a resumed session is unknown. That counts if a removal has happened since.
+        """
+        if not self._removed or (root := connection.get_extra_info("root")) is None:
+            return False
+        if root:
+            return root in self._removed
+        context: ssl.SSLContext = connection.get_extra_info("sslcontext")
+        return not self._removed.isdisjoint(context.get_ca_certs(binary_form=True))
+
+    def _replace(self, before: set[bytes], after: set[bytes]) -> None:
+        self._removed = (self._removed | before) - after
+        self.removals += len(before - after)
+
     def explain(self, error: Exception, target: Target | None = None) -> str:
         """Describe a failed connection. Name clocks that differ, or a grant that a target lacks.
 
@@ -224,6 +258,8 @@ class ServiceCertificates:
                 until=leaf["ValidBefore"],
                 roots=len(roots["Roots"]),
             )
+        if roots is not None and self._roots is not None:
+            self._replace(_of_roots(self._roots), _of_roots(roots))
         if leaf is not None and leaf != self._leaf:
             self._check_clock(leaf)
         self._leaf, self._roots = leaf, roots
@@ -331,6 +367,14 @@ def _uri(certificate: dict[str, Any] | None) -> str:
     uris = [name for kind, name in (certificate or {}).get("subjectAltName", ()) if kind == "URI"]
     # An X509-SVID has exactly one URI. With several it would be unclear which one counts.
     return uris[0] if len(uris) == 1 else ""
+
+
+def _of_roots(roots: RootsJson) -> set[bytes]:
+    return _in_der("".join(each["RootCert"] for each in roots["Roots"]))
+
+
+def _in_der(pem: str) -> set[bytes]:
+    return {b64decode(each) for each in _CERTIFICATE.findall(pem)}
 
 
 def _unix_s(text: str) -> float:

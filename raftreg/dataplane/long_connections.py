@@ -1,4 +1,4 @@
-"""Ends TCP connections, tunnels and WebSockets whose instance is withdrawn, or whose peer is dead.
+"""Ends TCP connections, tunnels and WebSockets that are denied, or whose peer is withdrawn or dead.
 
 They carry new requests for days, and the mesh chooses their instance only once. An instance with
 failing checks is still among the endpoints, so it keeps its connections.
@@ -35,6 +35,7 @@ class LongConnection(msgspec.Struct):
         abort: Resets the connection.
         close: Ends it at a good moment, within seconds; None: `abort` ends it.
         withdrawn_s: Time since which its instance is withdrawn.
+        revision: Configuration whose intentions have allowed it last.
         checked_s: Time of the last check of its peers.
     """
 
@@ -44,6 +45,7 @@ class LongConnection(msgspec.Struct):
     abort: Callable[[], None]
     close: Callable[[], None] | None = None
     withdrawn_s: float = math.inf
+    revision: str | None = None
     checked_s: float = -math.inf
 
 
@@ -62,6 +64,12 @@ class LongConnections:
         """Watch a connection."""
         self._open.append(connection)
 
+    def end_distrusted(self, distrusts: Callable[[Connected], bool]) -> None:
+        """End the connections with a peer whose root is removed."""
+        for each in self._open:
+            if each.machine.stage is not Stage.OVER and any(map(distrusts, each.ends)):
+                each.abort()
+
     def sweep(self, now_s: float) -> None:
         """End the connections that are due, and log them by instance."""
         places = cache(self._places)
@@ -75,7 +83,10 @@ class LongConnections:
             grace_s = upstream.settings.timeouts.drain_s if upstream is not None else 0.0
             stays = not grace_s or (instance.address, instance.port) in places(each.mesh, name)
             each.withdrawn_s = math.inf if stays else min(each.withdrawn_s, now_s)
-            if now_s >= each.withdrawn_s + grace_s:
+            if _is_denied(each):
+                each.abort()
+                ended[name, instance.key, "an intention denies the call"] += 1
+            elif now_s >= each.withdrawn_s + grace_s:
                 (each.close or each.abort)()
                 ended[name, instance.key, "the instance is withdrawn (Timeouts.Drain)"] += 1
             elif _has_dead_peer(each, now_s):
@@ -85,6 +96,12 @@ class LongConnections:
                 self._open.append(each)
         for (name, key, reason), count in ended.items():
             _log.info("connections_ended", upstream=name, instance=key, count=count, reason=reason)
+
+
+def _is_denied(connection: LongConnection) -> bool:
+    checked, connection.revision = connection.revision, connection.mesh.revision
+    upstreams = connection.mesh.upstreams
+    return checked != connection.revision and connection.machine.is_denied_by(upstreams)
 
 
 def _has_dead_peer(connection: LongConnection, now_s: float) -> bool:

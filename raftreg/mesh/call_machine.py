@@ -220,6 +220,13 @@ class CallMachine:
         fallback = self._upstream.fallback
         return fallback.last_good if fallback is not None else None
 
+    def is_denied_by(self, upstreams: Mapping[str, Upstream]) -> bool:
+        """Return whether the call is open, and a newer configuration denies it."""
+        upstream, state = upstreams.get(self._upstream.name), self._state
+        if upstream is None or upstream is self._upstream or state is None or self._stage is _OVER:
+            return False
+        return upstream.denies(self._call, state.target.id)
+
     # -- reports of the caller ------------------------------------------------------------------
 
     def resume(self, now_s: float) -> Step:

@@ -211,6 +211,11 @@ class PeerBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_
     trusted: str
     may_call: bool = False
 
+    def lacks_root_of(self, before: PeerBody) -> bool:
+        """Return whether a root may have left. Each change signs all certificates again."""
+        has_grown = self.trusted.count("-----BEGIN") > before.trusted.count("-----BEGIN")
+        return self.trusted != before.trusted and not has_grown
+
 
 def caller_datacenters(trust_domain: str, peers: Mapping[str, PeerBody]) -> dict[str, str]:
     """Return the datacenters that may call, this one included, by their trust domains."""

@@ -254,6 +254,14 @@ class Upstream:
         states = tuple(state for state in leg.states if state not in denied)
         return msgspec.structs.replace(leg, states=states) if denied else leg
 
+    def denies(self, call: Call, target_id: str) -> bool:
+        """Return whether these intentions deny a call that is open to a target."""
+        rules = self.config.intentions or self.config.target_intentions.get(target_id)
+        request = call if is_http(self.config.routes.protocol) and call.method else None
+        return bool(
+            rules and not rules.decide(call.source, request, call.source_datacenter).allowed
+        )
+
     def leg(self, routed: Routed) -> Leg:
         """Return the leg for a result of `RoutingTable.route`."""
         return self._legs[id(routed)]

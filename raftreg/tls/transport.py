@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Callable, Iterable
+from functools import cached_property
 from typing import Any, cast
 
 from raftreg.runtime.tracebacks import without_frames
@@ -46,6 +47,13 @@ class TlsChannel:
     def certificate(self) -> dict[str, Any] | None:
         """The peer's certificate, as `SSLObject.getpeercert` returns it; None without one."""
         return self._tls.getpeercert()
+
+    @cached_property
+    def root(self) -> bytes:
+        """The trusted certificate that verified the peer, in DER; empty for a resumed session."""
+        # `SSLObject.get_verified_chain` is public only from Python 3.13.
+        chain = cast(Any, self._tls)._sslobj.get_verified_chain()  # noqa: SLF001
+        return ssl.PEM_cert_to_DER_cert(chain[-1].public_bytes()) if chain else b""
 
     @property
     def pending(self) -> int:
@@ -269,9 +277,11 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         return self._raw.get_write_buffer_size()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """See `asyncio.BaseTransport`; `peercert` is the peer's verified certificate."""
+        """See `asyncio.BaseTransport`; `peercert` and `root` are those of `TlsChannel`."""
         if name == "peercert":
             return self._channel.certificate
+        if name == "root":
+            return self._channel.root
         if name == "sslcontext":
             return self._channel.context
         return self._raw.get_extra_info(name, default)

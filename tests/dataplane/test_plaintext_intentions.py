@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
+import asyncio
+from contextlib import asynccontextmanager, closing
 from random import Random
 
 import pytest
@@ -11,12 +12,14 @@ from msgspec.structs import replace
 from raftreg.core import levels
 from raftreg.core.commands import Register
 from raftreg.dataplane.engine import MeshEngine
+from raftreg.dataplane.http.proxy import LAST_REQUEST_S
 from raftreg.mesh.steps import Refusal, Send
 from raftreg.mesh.types import Call, Failure, Outcome, Reason
 from raftreg.model import Node
 from raftreg.runtime.clock import ManualClock
 from tests.agent.mesh.test_compile import API, Mesh, instance, sidecar_of
 from tests.dataplane.http.rig import Instance, echo, rig, status_of
+from tests.support.waiting import eventually
 
 DENY = {"Name": "web", "Action": "deny"}
 NO_ADMIN = {"Name": "web", "Permissions": [{"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}]}
@@ -55,8 +58,8 @@ class Shop(Mesh):
 
 
 @asynccontextmanager
-async def running():
-    shop, program = Shop(), await Instance(echo).start()
+async def running(serve=echo):
+    shop, program = Shop(), await Instance(serve).start()
     shop.api = instance(port=program.port)
     shop.place(shop.api)
     async with rig() as shop.proxy:
@@ -112,6 +115,30 @@ async def test_a_rewritten_path_does_not_bypass_a_permission():
         shop.intend(NO_ADMIN)
         status, body = await shop.call("/v1/admin")
         assert (status, b"needs a sidecar" in body) == (503, True)
+
+
+async def test_a_response_that_keeps_streaming_ends_after_a_deny():
+    async def stream(peer):
+        await peer.head()
+        peer.send(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n")
+        await peer.reader.read()
+
+    async with running(stream) as shop:
+        shop.proxy.apply(shop.of_web())
+        proxy = shop.proxy.proxy
+        port = shop.proxy.listen(proxy.upstream("api"))
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        with closing(writer):
+            writer.write(b"GET /admin HTTP/1.1\r\nHost: a\r\n\r\n")
+            await reader.readuntil(b"a\r\n")
+            shop.intend(NO_ADMIN)
+            shop.proxy.apply(shop.of_web())
+            proxy.sweep()
+            assert shop.proxy.engine.outbound.calls == 1
+            later_s = proxy.now() + LAST_REQUEST_S
+            proxy.now = lambda: later_s
+            proxy.sweep()
+            await eventually(lambda: shop.proxy.engine.outbound.calls == 0)
 
 
 def test_a_denied_caller_gets_no_plaintext_endpoint_and_no_tcp_connection():

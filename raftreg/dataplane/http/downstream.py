@@ -48,6 +48,11 @@ _EMPTY_LINES: Final = re.compile(rb"(?:\r\n)*+")
 class ActiveRequest(Protocol):
     """The request that a connection works on: first the request, then the relay of its response."""
 
+    @property
+    def machine(self) -> CallMachine | None:
+        """Decisions about the call; None while it waits for its upstream."""
+        ...
+
     def deadline_reached(self) -> None:
         """Handle the deadline that was set in `DownstreamConnection.timer`."""
         ...

@@ -33,10 +33,11 @@ from raftreg.dataplane.http.upload import Upload
 from raftreg.dataplane.observe import Observer
 from raftreg.http.date_line import DateLine
 from raftreg.mesh.proxy_config import caller_datacenters, local_instances
-from raftreg.mesh.upstream import Upstream
 
 #: An invalid request counts for this time: too short for a single one to become a problem.
 _REJECTED_S: Final = 8.0
+#: Time in which a request may finish after it was denied, or after its peer's root was removed.
+LAST_REQUEST_S: Final = 3.0
 
 
 class HttpProxy:
@@ -87,8 +88,11 @@ class HttpProxy:
         self._connections: set[DownstreamConnection] = set()
         #: Connections whose request waits for an upstream, with its name.
         self._waiting: dict[DownstreamConnection, str] = {}
+        #: Connections that are aborted at a time, unless they have closed by then.
+        self._ending: dict[DownstreamConnection, float] = {}
         self._connection_closed = asyncio.Event()
         self._draining = False
+        self._removals = 0
         self._callers: dict[str, str] = {}  # datacenters by their trust domains
 
     # -- listeners -----------------------------------------------------------------------------
@@ -137,7 +141,7 @@ class HttpProxy:
         """Apply a new configuration of the engine.
 
         This retires the connections of deregistered instances, continues requests that waited for
-        an upstream, and ends tunnels that an intention now denies, and all connections of a
+        an upstream, and ends calls that an intention now denies, and all connections of a
         datacenter that may no longer call.
         """
         config = self._engine.config
@@ -157,8 +161,7 @@ class HttpProxy:
         before, self._callers = self._callers, caller_datacenters(config.trust_domain, config.peers)
         if before.items() - self._callers.items():
             self._end_former_callers()
-        if config.inbound is not None:
-            self._end_denied_tunnels(self._engine.inbound.upstreams[config.inbound.service])
+        self._end_denied_calls()
 
     def _end_former_callers(self) -> None:
         """Abort the connections of datacenters that have lost their grant, or their name."""
@@ -170,14 +173,28 @@ class HttpProxy:
         certificate = connection.transport.get_extra_info("peercert")
         return self._identity is not None and self._identity.refuses(certificate)
 
-    def _end_denied_tunnels(self, service: Upstream) -> None:
-        """Abort tunnels of callers that are no longer allowed: a tunnel has no later requests."""
-        intentions = service.config.intentions
+    def _end_denied_calls(self) -> None:
+        """End the open calls that are no longer allowed: a stream may last for days."""
         for connection in list(self._connections):
-            inbound = connection.policy.mesh is self._engine.inbound
-            caller = connection.source, connection.datacenter
-            if connection.is_tunnel and inbound and intentions and intentions.shut_out(*caller):
-                connection.abort()
+            machine = connection.active and connection.active.machine
+            if machine and machine.is_denied_by(connection.policy.mesh.upstreams):
+                self._end_soon(connection)
+
+    def _end_distrusted(self, identity: ServiceCertificates) -> None:
+        """End the connections whose peer was verified by a root that is removed."""
+        if identity.removals != self._removals:
+            self._removals = identity.removals
+            self.pools.retain(())
+        for connection in list(self._connections):
+            if identity.distrusts(connection.transport):
+                self._end_soon(connection)
+
+    def _end_soon(self, connection: DownstreamConnection) -> None:
+        if connection.is_tunnel:
+            connection.abort()
+        else:
+            self._ending.setdefault(connection, self.now() + LAST_REQUEST_S)
+            connection.close_when_idle()
 
     def sweep(self) -> None:
         """Close expired connections to instances, and end what waits for a dead host.
@@ -185,6 +202,11 @@ class HttpProxy:
         `long_connections` checks the clients of tunnels.
         """
         self.pools.sweep(self.now())
+        if self._identity is not None and self._identity.removals:
+            self._end_distrusted(self._identity)
+        for connection in [it for it, due_s in self._ending.items() if self.now() >= due_s]:
+            del self._ending[connection]
+            connection.abort()
         for connection in list(self._connections):
             is_calling = connection.active is not None and not connection.is_tunnel
             if is_calling and is_dead(connection.transport):
@@ -251,6 +273,7 @@ class HttpProxy:
         """Remove a connection that has ended."""
         self._connections.discard(connection)
         self._waiting.pop(connection, None)
+        self._ending.pop(connection, None)
         self._connection_closed.set()
 
     def rejected(self, policy: ListenerPolicy) -> None:

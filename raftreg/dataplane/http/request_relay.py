@@ -254,6 +254,11 @@ class RequestRelay:
                 self._close_upstream()
                 self._fail_attempt(Failure.TIMEOUT)
 
+    @property
+    def machine(self) -> CallMachine | None:
+        """See `ActiveRequest`."""
+        return self._machine
+
     def sweep(self) -> None:
         """Fail an attempt that can be repeated if the host of its withdrawn instance is dead."""
         send, transport = self._send, self._upstream.transport if self._upstream else None

@@ -72,6 +72,11 @@ class ResponseRelay:
         self._on_ended = on_ended
         self._was_paused = False  # the client has read more slowly than the instance sent
 
+    @property
+    def machine(self) -> CallMachine:
+        """See `ActiveRequest`."""
+        return self._machine
+
     def begin(self, writer: ResponseWriter, trailers: bytes | None) -> None:
         """Start, after the head was written.
 

@@ -241,6 +241,7 @@ class ProxyProcess(abc.ABC):
     def _sweep(self) -> None:
         """Do the periodic work of the proxies."""
         self._engine.sweep()
+        self._engine.long_connections.end_distrusted(self._identity.distrusts)
         for each in self._http_proxies:
             each.sweep()
         self._tcp.sweep()

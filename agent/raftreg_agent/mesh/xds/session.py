@@ -27,6 +27,7 @@ from raftreg_agent.mesh.xds.resources.build import Resources, resources
 from raftreg_agent.mesh.xds.resources.messages import SOURCE
 from raftreg_agent.mesh.xds.resources.outside import FileVersions
 from raftreg_agent.mesh.xds.resources.secrets import Certificates
+from raftreg_agent.mesh.xds.revocations import Revocations
 from raftreg_agent.mesh.xds.update_order import DiscoveryRequest, DiscoveryResponse, UpdateOrder
 
 FOLLOW_S: Final = 60.0
@@ -94,6 +95,7 @@ class EnvoySession:
         self._files: FileVersions = {}
         self._resources: Resources | None = None
         self._order = UpdateOrder()
+        self._revocations = Revocations()
         self._building = asyncio.Lock()
         self._changed = asyncio.Event()
         self._config_wait: asyncio.Timeout | None = None
@@ -262,12 +264,18 @@ class EnvoySession:
         try:
             self._files = await file_versions(config)
             config = with_ports(config, self._upstreams)
-            wall_s = self._local.wall()
-            built = await finish(
-                resources(
-                    config, self._secrets(), SOURCE, wall_s, self._log_path, files=self._files
-                )
+            wall_s, secrets = self._local.wall(), self._secrets()
+            self._revocations.observe(config, secrets.roots if secrets else "")
+            steps = resources(
+                config,
+                secrets,
+                SOURCE,
+                wall_s,
+                self._log_path,
+                files=self._files,
+                revoked=self._revocations.last,
             )
+            built = await finish(steps)
             await finish(self._order.update(built, self._local.now()))
         except Exception as error:  # noqa: BLE001 - a fault in one configuration must not end the agent
             known = error.message if isinstance(error, RaftregError) else ""

@@ -14,6 +14,7 @@ from raftreg_agent.mesh.xds.resources.cluster_specs import cluster_specs
 from raftreg_agent.mesh.xds.resources.clusters import assignment, cluster, local_cluster
 from raftreg_agent.mesh.xds.resources.faults import next_end_s
 from raftreg_agent.mesh.xds.resources.listeners import (
+    drained_for,
     exposed_listener,
     inbound_listener,
     outbound_listener,
@@ -63,6 +64,7 @@ def resources(
     log_path: str = "",
     *,
     files: FileVersions | None = None,
+    revoked: str = "",
 ) -> Steps[Resources]:
     """Build the resources of a proxy, an upstream in each step.
 
@@ -73,6 +75,7 @@ def resources(
         unix_s: Seconds since the Unix epoch.
         log_path: File for the calls to services in a rollout; "": they are not logged.
         files: Versions of the files for the TLS of outside services.
+        revoked: `Revocations.last`; a new value drains the connections of all callers.
 
     Raises:
         MeshConfigError: The configuration contradicts itself; the text names the place.
@@ -82,7 +85,7 @@ def resources(
     for name in sorted(config.upstreams):
         builder.add_upstream(name, table, unix_s)
         yield
-    builder.add_inbound()
+    builder.add_inbound(revoked)
     yield
     if certificates is not None:
         builder.by_kind[Kind.SECRET] |= secrets(certificates, config)
@@ -140,9 +143,11 @@ class _Builder:
             self._add(Kind.ROUTES, routes, needs)
         if body.port:
             listener = outbound_listener(name, body, found, config, self._source, self._log_path)
-            self._add(Kind.LISTENER, listener, needs)
+            rules = table.upstreams[name].target_intentions.items()
+            denied = ",".join(id_ for id_, each in rules if each.shut_out(config.service))
+            self._add(Kind.LISTENER, drained_for(listener, denied), needs)
 
-    def add_inbound(self) -> None:
+    def add_inbound(self, revoked: str) -> None:
         """Add the resources of the proxy's own service and its exposed paths, if it has one."""
         config, inbound = self._config, self._config.inbound
         if inbound is None:
@@ -153,7 +158,7 @@ class _Builder:
         if inbound.protocol != "tcp":
             self._add(Kind.ROUTES, inbound_routes(config, table), needs)
         listener = inbound_listener(inbound, config, table, self._source, self._log_path)
-        self._add(Kind.LISTENER, listener, needs)
+        self._add(Kind.LISTENER, drained_for(listener, revoked), needs)
         for each in inbound.exposed:
             settings = table.settings[exposed_at(each.port)]
             self._add(Kind.CLUSTER, local_cluster(inbound, settings, each))

@@ -159,6 +159,15 @@ def inbound_listener(
     return {**made, "filter_chains": chains}
 
 
+def drained_for(listener: Json, cause: str) -> Json:
+    """Return a listener whose open connections Envoy ends whenever `cause` changes."""
+    if not cause:
+        return listener
+    chains = enumerate(listener["filter_chains"])
+    named = [{**each, "name": f"{each.get('name', at)}/{cause}"} for at, each in chains]
+    return {**listener, "filter_chains": named}
+
+
 def exposed_listener(inbound: InboundBody, port: int) -> Json:
     """Build the listener for paths of the service that are open to all, as for health checks."""
     name = exposed_at(port)
