@@ -93,7 +93,7 @@ async def test_the_list_shows_where_edges_run(sh):
 
 async def test_other_fields_and_default_hosts_stay(sh):
     await sh.write("service-defaults", "web", Protocol="http")
-    web = {"Name": "web", "MaxConnections": 5}
+    web = {"Name": "web", "Meta": {"owner": "a"}}
     await sh.write(GATEWAY, "edge", Listeners=[listener(web)], Meta={"team": "a"})
     await sh.ok(*ADD)
     assert hosts(sh) == {8480: {"web.ingress.*": "web", ADD[2]: "web"}}

@@ -41,9 +41,9 @@ async def test_an_outside_service_has_its_url_tls_check_and_callers(server, shel
     assert (await shell.run(*add)).code == 0
     out = (await shell.run("why", "pay")).out
     assert "It is an outside service at https://pay.invalid" in out
-    assert "against the system's roots.\nIt has no check.\nEvery service may" in out
-    await shell.run("intention", "create", "--deny", "*", "*")
-    assert "Only web may call it." in (await shell.run("why", "pay")).out
+    assert "against the system's roots.\nIt has no check.\nOnly web may call it." in out
+    await shell.run("intention", "delete", "*", "pay")
+    assert "Every service may call it" in (await shell.run("why", "pay")).out
     assert (await shell.row("why", "web"))["Outside"] is None
     await turn_on(server)
     secret = await token(

@@ -90,14 +90,14 @@ async def test_services_behind_gateways(api: Running) -> None:
     assert rows[2]["Hosts"] == ["w.example"]
     assert ids(await api.json("GET", "/v1/health/ingress/web")) == ["n3/in"]
     assert await api.json("GET", "/v1/health/ingress/db") == []
-    services = [{"Name": "*", "CAFile": "ca"}, {"Name": "db", "SNI": "db.example"}]
+    services = [{"Name": "*"}, {"Name": "db", "CAFile": "ca", "SNI": "db.example"}]
     gateway = {"Kind": "terminating-gateway", "Name": "out", "Services": services}
     await api.json("PUT", "/v1/config", json=gateway)
     rows = await api.json("GET", "/v1/catalog/gateway-services/out")
     assert {row["Service"]["Name"]: (row["CAFile"], row["SNI"]) for row in rows} == {
-        "api": ("ca", ""),
-        "web": ("ca", ""),
-        "db": ("", "db.example"),
+        "api": ("", ""),
+        "web": ("", ""),
+        "db": ("ca", "db.example"),
     }
 
 
