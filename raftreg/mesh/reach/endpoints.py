@@ -1,10 +1,10 @@
 """Endpoints of a service, as proxies call them. Pure.
 
-An instance with a sidecar, or with TLS of the mesh itself, is only called over TLS: a plain
-connection would bypass its intentions. Other instances are called without TLS, unless the service
-is strict. So the instances of a service can join the mesh one by one. If a sidecar was stopped in
-order and its service stays, that is called without TLS again, at first only if there are no other
-instances, as it may be about to stop, too.
+An instance with a sidecar, or with TLS of the mesh itself, is only called over TLS. Other instances
+are called without TLS, unless the service is strict; the caller then applies the intentions. So the
+instances of a service can join the mesh one by one. If a sidecar was stopped in order and its
+service stays, that is called without TLS again, at first only if there are no other instances, as
+it may be about to stop, too.
 
 A sidecar represents its instance: its health is the worst status of both, and metadata, tags and
 weights come from the instance unless the sidecar has its own.
@@ -36,7 +36,8 @@ from raftreg.core.changes import Topic, fold
 from raftreg.core.config.chain_graph import ChainTarget
 from raftreg.core.config.entries.gateways import LinkedService
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.mesh.outside import listed_services, needs_tls, wants_tls
+from raftreg.core.config.outside_services import listed_services, wants_tls
+from raftreg.mesh.outside import needs_tls
 from raftreg.mesh.proxy_config import Endpoint, Health
 from raftreg.mesh.settings_reader import merged
 from raftreg.model import (
@@ -104,7 +105,7 @@ def instances_of(
         target: The target.
         entries: All configuration entries.
         blocks: `settings_blocks` of its service.
-        linked: Its entry among `outside.listed_services`, which are never strict.
+        linked: Its entry among `listed_services`, which are never strict.
     """
     return Instances(
         service=target["Service"],
@@ -297,7 +298,7 @@ def callable_instances(catalog: Catalog, wanted: Instances) -> Iterator[Pair | N
             plain.pop((row.node, row.id), None)
             continue
         represented = sidecars.represented(catalog, row, wanted.service, named)
-        if steps_aside(row) and not wanted.strict:
+        if steps_aside(row) and not wanted.strict and row.proxy.get("MutualTLSMode") != STRICT:
             stopped |= {(each.node, each.id): row for each in represented}
             yield None
             continue

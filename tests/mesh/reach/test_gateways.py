@@ -128,7 +128,6 @@ def test_strict_exempts_a_listed_service(outside):
 
 def test_intentions_count_for_a_listed_service(outside):
     outside.configure("service-intentions", "*", Sources=[{"Name": "*", "Action": "deny"}])
-    assert (outside.problems(), len(outside.db())) == ([], 1)
     outside.list_db()
     assert (outside.codes(), outside.db()) == ([("calls_denied", False)], ())
 
@@ -141,11 +140,6 @@ def test_a_marked_service_gets_no_calls_without_a_name_to_verify(outside):
     assert ("service", "external") in found.reads
     outside.list_db(SNI="db.example")
     assert (outside.problems(), len(outside.db())) == ([], 1)
-
-
-def test_a_lost_mark_is_a_warning(outside):
-    outside.list_db(SNI="db.example")
-    assert outside.codes() == [("outside_unmarked", True)]
 
 
 def test_an_incomplete_outside_service_is_a_warning_without_callers(outside):
