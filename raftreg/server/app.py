@@ -53,6 +53,7 @@ from raftreg.server.access.invitations import Invitations
 from raftreg.server.access.joining import Joining
 from raftreg.server.access.policies import Policies, Roles
 from raftreg.server.access.problems import (
+    IgnoredRules,
     absent_hosts,
     ending_invitations,
     former_servers,
@@ -116,7 +117,7 @@ from raftreg.server.limits.quota import Quota
 from raftreg.server.limits.tables import full_tables
 from raftreg.server.login.issuers import Issuers
 from raftreg.server.login.method_routes import AuthMethods
-from raftreg.server.login.problems import expiring_methods, misread_selectors
+from raftreg.server.login.problems import expiring_methods, ignored_restrictions
 from raftreg.server.login.routes import Logins
 from raftreg.server.login.uses import TokenUses
 from raftreg.server.machine import RegistryMachine
@@ -410,7 +411,8 @@ class RegistryServer:
             Rule("mesh root", lambda now: [ending_root(now.state, now.wall_s)]),
             Rule("invitations", partial(ending_invitations, self._context.replica.status)),
             Rule("auth methods", expiring_methods),
-            Rule("binding rules", misread_selectors),
+            Rule("binding rules", ignored_restrictions),
+            Rule("policies", IgnoredRules().problems),
             Rule("anchors", expiring_anchors),
             Rule(
                 "datacenters",

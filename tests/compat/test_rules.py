@@ -30,8 +30,8 @@ def sides(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Side, Side
 def rule(rng: Random, levels: tuple[str, ...]) -> str:
     kind = rng.choice(("key", "Key", "service", "service", "operator"))
     if kind == "operator":
-        return f'operator = "{rng.choice(("", *levels))}"'
-    more = rng.choice(("", 'note = "x"', f'intentions = "{rng.choice(levels)}"'))
+        return f'operator = "{rng.choice([each for each in ("", *levels) if each != "READ"])}"'
+    more = rng.choice(("", f'intentions = "{rng.choice(levels)}"')) if kind == "service" else ""
     policy = f'{rng.choice(("policy", "Policy"))} = "{rng.choice(levels)}"'
     return f'{kind}{rng.choice(("", "_prefix"))} "a" {{ {policy} {more} }}'
 

@@ -109,15 +109,13 @@ def templated_policies(given: Iterable[str]) -> list[Row]:
 def rules_of(given: str) -> str:
     """Return rules that are given as text, as `@FILE`, or as `-` for stdin.
 
-    Rules that are valid but grant nothing are reported on stderr.
-
     Raises:
         ConfigurationError: The file can't be read.
         InvalidRequest: The rules are invalid, or too long.
     """
     text, place = given_text(given)
     try:
-        warnings = parse_rules(text).warnings
+        parse_rules(text, is_new=True)
     except InvalidRequest as error:
         if place:
             raise InvalidRequest(f"{place}: {error.message}") from None
@@ -125,8 +123,6 @@ def rules_of(given: str) -> str:
             advice = f"to read a file, write --rules @{given}"
             raise InvalidRequest(f"--rules takes the rules themselves; {advice}") from None
         raise
-    for warning in warnings:
-        click.echo(f"Warning: {printable(warning)}", err=True)
     return text
 
 

@@ -4,8 +4,9 @@ key_prefix "config/" { policy = "read" }
 service "web" { policy = "write" intentions = "read" }
 operator = "read"
 
-As in Consul, names of resources and fields match in any letter case, and unknown ones are ignored.
-A name that is close to a known one is refused: a misspelled rule may be meant to deny something.
+As in Consul, names of resources and fields match in any letter case. A new text must have no part
+that may be meant to restrict and has no effect, such as an unknown name. In a stored text such a
+part is skipped.
 
 Consul takes a level with capitals, such as "READ", but does not know it when it merges rules. The
 rule loses against others for its name, implies no access to intentions, and has no effect for a
@@ -14,9 +15,8 @@ resource without names. The same holds here, except that "DENY" always denies.
 
 from __future__ import annotations
 
-import difflib
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final, NoReturn
 
 import msgspec
@@ -26,8 +26,6 @@ from raftreg.core.access.rights import UNNAMED, Level, Resource, Rule
 from raftreg.errors import InvalidRequest
 
 RULES_BYTES_MAX: Final = 64 * 1024
-#: Each unknown name costs a search for a similar one.
-_WARNINGS_MAX: Final = 64
 _LEVELS: Final = {"deny": Level.DENY, "read": Level.READ, "write": Level.WRITE}
 #: `list` is a level of keys between read and write that Consul has. Here, reading includes it.
 _KEY_LEVELS: Final = {**_LEVELS, "list": Level.READ}
@@ -37,26 +35,17 @@ _NAMED: Final = {
     if resource not in UNNAMED and resource is not Resource.INTENTION
 }
 _WHOLE: Final = {resource.value: resource for resource in UNNAMED}
-#: Resources of Consul that this registry does not have. Their rules have no effect.
-_WITHOUT_EFFECT: Final = frozenset(
-    {
-        "identity",
-        "identity_prefix",
-        "namespace",
-        "namespace_prefix",
-        "partition",
-        "partition_prefix",
-        "peering",
-        "sentinel",
-    }
-)
+#: Resources of Consul of which this registry has no objects, so their rules have nothing to deny.
+ABSENT_RESOURCES: Final = frozenset({"identity", "identity_prefix", "peering"})
+#: Blocks of Consul Enterprise with further rules, which have no effect here.
+_TENANTS: Final = frozenset({"namespace", "namespace_prefix", "partition", "partition_prefix"})
 #: A rule as nearly all texts have it: `key "a" { policy = "read" }` or `operator = "read"`.
 _PLAIN: Final = re.compile(
     r"""\s*(?:([a-z]+)(_prefix)?\s+"([^"\\\n]*)"\s*\{\s*policy[ ]*=[ ]*"([a-z]+)"\s*\}
     |([a-z]+)[ ]*=[ ]*"([a-z]+)")""",
     re.VERBOSE,
 )
-_KNOWN: Final = (*_NAMED, *(f"{name}_prefix" for name in _NAMED), *_WHOLE)
+_KNOWN: Final = f"{', '.join(_NAMED)} (each also with _prefix), {', '.join(sorted(_WHOLE))}"
 
 
 class ParsedRules(msgspec.Struct, frozen=True):
@@ -64,17 +53,19 @@ class ParsedRules(msgspec.Struct, frozen=True):
 
     Attributes:
         rules: The rules, in the order of the text.
-        warnings: Sentences about rules that are valid but grant nothing.
         is_strict: Servers of every version read the text. Older ones deny everything otherwise.
     """
 
     rules: tuple[Rule, ...]
-    warnings: tuple[str, ...] = ()
     is_strict: bool = True
 
 
-def parse_rules(text: str) -> ParsedRules:
+def parse_rules(text: str, *, is_new: bool = False) -> ParsedRules:
     """Read rules in HCL or JSON. Blocks may repeat; an empty text has no rules.
+
+    Args:
+        text: The rules.
+        is_new: A restriction without effect makes the text invalid.
 
     Raises:
         InvalidRequest: The text is too long or not valid. The message names the line.
@@ -89,11 +80,11 @@ def parse_rules(text: str) -> ParsedRules:
     except ValueError as error:
         line, colon, why = str(error).partition(": ")
         raise InvalidRequest(f"Invalid rules, {line}{colon}{why}") from error
-    reader = _Reader(text)
+    reader = _Reader(text, is_new=is_new)
     rules = tuple(
         rule for name, value in reader.folded(fields) for rule in reader.rules(name, value)
     )
-    return ParsedRules(rules, tuple(reader.warnings), reader.is_strict)
+    return ParsedRules(rules, reader.is_strict)
 
 
 def _plain_rules(text: str) -> tuple[Rule, ...] | None:
@@ -113,7 +104,7 @@ def _plain_rules(text: str) -> tuple[Rule, ...] | None:
             return None
         if unnamed in _WHOLE:
             whole[unnamed] = Rule(_WHOLE[unnamed], "", False, level)
-        elif kind in _NAMED and (name or prefix):  # otherwise there is a warning
+        elif kind in _NAMED and (name or prefix):  # the complete reader checks the name ""
             rules.append(Rule(_NAMED[kind], name, prefix is not None, level))
             if kind == "service":
                 intentions = min(level, Level.READ)
@@ -127,12 +118,12 @@ class _Reader:
     """Converts decoded fields into rules.
 
     Attributes:
-        warnings, is_strict: See `ParsedRules`.
+        is_strict: See `ParsedRules`.
     """
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, *, is_new: bool) -> None:
         self._text = text
-        self.warnings: list[str] = []
+        self._is_new = is_new
         self.is_strict = True
         self._spellings: dict[str, str] = {}
 
@@ -157,18 +148,19 @@ class _Reader:
         """Return the rules of one top-level field.
 
         Raises:
-            InvalidRequest: The field is misspelled, or its value is invalid.
+            InvalidRequest: The field or its value is invalid.
         """
         if kind in _WHOLE:
             yield from self._whole(kind, value)
         elif (resource := _NAMED.get(kind.removesuffix("_prefix"))) is not None:
             for name, block in self._blocks(kind, value):
                 is_prefix = kind.endswith("_prefix")
-                if not name and not is_prefix:
-                    self.warnings.append(f'{kind} "" grants nothing: use {kind}_prefix ""')
                 yield from self._named(resource, name, is_prefix, dict(self.folded(block)))
-        elif kind not in _WITHOUT_EFFECT:
-            self._ignore(kind, _KNOWN, f'unknown resource "{kind[:64]}"')
+        elif kind in _TENANTS:
+            if _narrows(value):
+                self._skip(kind, f"a {kind} block has no effect: move its rules out of it")
+        elif kind not in ABSENT_RESOURCES:
+            self._skip(kind, f'unknown resource "{kind[:64]}": use {_KNOWN}')
 
     def _whole(self, kind: str, value: Any) -> Iterator[Rule]:
         """Return the rules for a resource without names."""
@@ -179,24 +171,26 @@ class _Reader:
             level, is_weak = self._level(kind, word, _LEVELS)
             if is_weak and isinstance(value, list):
                 self._fail(word, f'"{kind}" is set twice')
-            if is_weak:
-                self.warnings.append(f'{kind} = "{word}" has no effect: write "{word.lower()}"')
-            else:
+            if not is_weak:
                 yield Rule(_WHOLE[kind], "", False, level)
+            elif level is Level.READ:
+                self._skip(word, f'{kind} = "{word}" has no effect: write "read"')
 
     def _named(
         self, resource: Resource, name: str, is_prefix: bool, block: Mapping[str, Any]
     ) -> Iterator[Rule]:
         """Return the rules of one block with a name."""
         levels = _KEY_LEVELS if resource is Resource.KEY else _LEVELS
-        allowed = {"policy", "sentinel"} if resource is Resource.KEY else {"policy"}
-        if resource is Resource.SERVICE:
-            allowed = {"policy", "intentions"}
-        for field in block:
-            if field not in allowed:
-                where = f'in {resource.value} "{name[:64]}"'
-                self._ignore(field, allowed, f'unknown field "{field[:64]}" {where}')
+        kind = resource.value
+        known = ("policy", "intentions") if resource is Resource.SERVICE else ("policy",)
+        for field, value in block.items():
+            if field not in known and (field != "sentinel" or any(v for _, v in _leaves(value))):
+                where = f'in {kind} "{name[:64]}"'
+                self._skip(field, f'unknown field "{field[:64]}" {where}: use {", ".join(known)}')
         level, is_weak = self._level(name, block.get("policy"), levels)
+        # Only a prepared query can have the name "".
+        if level is Level.DENY and not (name or is_prefix or resource is Resource.QUERY):
+            self._skip(kind, f'{kind} "" denies nothing: use {kind}_prefix ""')
         yield Rule(resource, name, is_prefix, level, is_weak)
         if resource is not Resource.SERVICE:
             return
@@ -206,18 +200,10 @@ class _Reader:
             implied = Level.DENY if is_weak else min(level, Level.READ)
             yield Rule(Resource.INTENTION, name, is_prefix, implied, True)
 
-    def _ignore(self, name: str, known: Collection[str], unknown: str) -> None:
-        """Warn of an unknown name with a text.
-
-        Raises:
-            InvalidRequest: It is close to a known one.
-        """
-        if near := difflib.get_close_matches(name[:64], known, 1):
-            self._fail(name, f'{unknown}; did you mean "{near[0]}"?')
-        self.is_strict = False
-        self.warnings.append(f"{unknown} is ignored")
-        if len(self.warnings) > _WARNINGS_MAX:
-            self._fail(name, unknown)
+    def _skip(self, near: str, why: str) -> None:
+        """Pass over a part that may be meant to restrict. Raises `InvalidRequest` in a new text."""
+        if self._is_new:
+            self._fail(near, why)
 
     def _blocks(self, kind: str, value: Any) -> Iterator[tuple[str, Mapping[str, Any]]]:
         """Return the names and bodies of labelled blocks, also of repeated ones."""
@@ -251,3 +237,26 @@ class _Reader:
     def _fail(self, near: str, why: str) -> NoReturn:
         line = hcl.line_of(self._text, self._spellings.get(near, near))
         raise InvalidRequest(f"Invalid rules, line {line}: {why}")
+
+
+def _narrows(tenants: Any) -> bool:
+    """Return whether the blocks of namespaces or partitions could take a right away.
+
+    `read` for the name or prefix "" loses against every other rule.
+    """
+    return any(
+        word not in ("", "write") and (word != "read" or path[-2:-1] != ("",))
+        for path, word in _leaves(tenants)
+    )
+
+
+def _leaves(value: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
+    """Iterate over the values in nested blocks, with the names above them."""
+    if isinstance(value, Mapping):
+        for name, inner in value.items():
+            yield from _leaves(inner, (*path, name))
+    elif isinstance(value, list):
+        for inner in value:
+            yield from _leaves(inner, path)
+    else:
+        yield path, value

@@ -26,10 +26,10 @@ from raftreg.core.access.writes import missing
 from raftreg.core.results import quoted
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest, NotFound
-from raftreg.schema.bodies import known_fields
-from raftreg.schema.config.ignored_limits import in_fields, in_rules, refuse_ignored
+from raftreg.schema.bodies import known_fields, unknown_fields
+from raftreg.schema.config.ignored_limits import in_fields, refuse_ignored
 from raftreg.schema.fields import Fields
-from raftreg.server.access.json import LinkJson, PolicyBody, RoleBody, TokenBody
+from raftreg.server.access.json import PolicyBody, RoleBody, TokenBody
 
 BODY_BYTES_MAX: Final = 512 * 1024
 LINKS_MAX: Final = 256
@@ -45,10 +45,23 @@ _POLICY_NAME: Final = re.compile(
 _ROLE_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,256}\Z")
 #: Names of nodes and services may have dots here.
 IDENTITY: Final = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.-]{0,254}[A-Za-z0-9_])?\Z")
-_TOKEN_FIELDS: Final = known_fields(TokenBody)
-_POLICY_FIELDS: Final = known_fields(PolicyBody)
-_ROLE_FIELDS: Final = known_fields(RoleBody)
-_LINK_FIELDS: Final = known_fields(LinkJson)
+
+
+def check_fields(fields: Fields, kind: Any) -> None:
+    """Raise `InvalidRequest` for a field that would be ignored: it may be meant to restrict.
+
+    Args:
+        fields: A body that writes an object of access control.
+        kind: Its declared type. The objects within it are checked too.
+    """
+    fields.refuse_unknown(known_fields(kind))
+    refuse_ignored(in_fields(fields))
+    given = {name: fields.get(name) for name in kind.__annotations__}
+    for where, name, known, _ in unknown_fields(kind, given):
+        raise InvalidRequest(
+            f"Request decode failed: json: unknown field {quoted(name[:64])} in {where[:-1]}: "
+            f"use {', '.join(known)}"
+        )
 
 
 def token_of(fields: Fields, table: AclTable, accessor: str, secret_hash: bytes) -> AclToken:
@@ -63,8 +76,7 @@ def token_of(fields: Fields, table: AclTable, accessor: str, secret_hash: bytes)
     Raises:
         InvalidRequest: The token is invalid, or links to something that does not exist.
     """
-    fields.refuse_unknown(_TOKEN_FIELDS)
-    refuse_ignored(in_fields(fields))
+    check_fields(fields, TokenBody)
     if fields.text("Rules"):
         raise InvalidRequest("Rules cannot be specified for this token: link to a policy")
     local = fields.boolean("Local")
@@ -89,15 +101,13 @@ def policy_of(fields: Fields, policy_id: str, level: int = levels.NEWEST) -> Acl
     Raises:
         InvalidRequest: The policy is invalid.
     """
-    fields.refuse_unknown(_POLICY_FIELDS)
-    refuse_ignored(in_fields(fields))
+    check_fields(fields, PolicyBody)
     rules = fields.text("Rules")
-    if not parse_rules(rules).is_strict and level < levels.LENIENT_RULES:
+    if not parse_rules(rules, is_new=True).is_strict and level < levels.LENIENT_RULES:
         raise InvalidRequest(
-            "Invalid rules: until all servers are upgraded, they must have no capitals, no empty "
-            "levels and no unknown names"
+            "Invalid rules: until all servers are upgraded, they must have no capitals and no "
+            "empty levels"
         )
-    refuse_ignored(in_rules(rules))
     return AclPolicy(
         id=policy_id,
         name=_name(fields, "Policy", _POLICY_NAME),
@@ -113,8 +123,7 @@ def role_of(fields: Fields, table: AclTable, role_id: str) -> AclRole:
     Raises:
         InvalidRequest: The role is invalid, or links to something that does not exist.
     """
-    fields.refuse_unknown(_ROLE_FIELDS)
-    refuse_ignored(in_fields(fields))
+    check_fields(fields, RoleBody)
     return AclRole(
         id=role_id,
         name=_name(fields, "Role", _ROLE_NAME),
@@ -145,6 +154,11 @@ def template_of(fields: Fields, template: str) -> TemplatedPolicy:
 def has_variable(template: str) -> bool:
     """Return whether a template is for a named object."""
     return any("${name}" in rule.name for rule in TEMPLATES[template])
+
+
+def no_variable(template: str) -> str:
+    """Return the error text for a name with a template that is not for a named object."""
+    return f"no name limits the templated policy {quoted(template)}: leave it out, or use a policy"
 
 
 def is_uuid(text: str) -> bool:
@@ -231,7 +245,6 @@ def _links(fields: Fields, name: str, kind: str, table: AclTable) -> tuple[str, 
     find = table.policy_named if kind == "policy" else table.role_named
     found = []
     for item in _items(fields, name):
-        item.refuse_unknown(_LINK_FIELDS)
         row_id, row_name = item.text("ID"), item.text("Name")
         row = rows.get(row_id) if row_id else find(row_name)
         if row is None:
@@ -274,6 +287,8 @@ def _node_identity(fields: Fields, owner: str) -> NodeIdentity:
 def _templated_policy(fields: Fields) -> TemplatedPolicy:
     variables = fields.fields("TemplateVariables") or Fields({})
     found = template_of(variables, fields.text("TemplateName"))
+    if variables.text("Name") != found.variable:
+        raise InvalidRequest(no_variable(found.template))
     return msgspec.structs.replace(found, datacenters=_datacenters(fields))
 
 

@@ -53,6 +53,7 @@ class TemplateVariablesJson(TypedDict, total=False):
     Name: str
 
 
+@also_accepts("TemplateID")
 class TemplatedPolicyJson(TypedDict):
     """A policy made from a template."""
 

@@ -1,4 +1,4 @@
-"""Problems of joined hosts, and of invitations, whose texts have the servers' addresses. Pure."""
+"""Problems of policies, of joined hosts, and of invitations. Pure."""
 
 from __future__ import annotations
 
@@ -9,10 +9,12 @@ from typing import Final
 
 from raftreg.core.access.host_tokens import accessors_of, person_accessor, server_of
 from raftreg.core.access.invitations import Invitation, Standing
+from raftreg.core.access.rules import parse_rules
 from raftreg.core.access.writes import TOKENS_MAX, token_room
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.core.dates import DAY_MS
+from raftreg.errors import InvalidRequest
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.problems import SETTLE_S, Found, Problem
 from raftreg.problems.thresholds import expiry, is_near, notice_for
@@ -29,6 +31,38 @@ _ABSENCES_MS: Final = {"30d": 30 * DAY_MS, "7d": 7 * DAY_MS, "1d": DAY_MS, "1h":
 #: Time for a server that has joined to start.
 START_S: Final = 600.0
 _ACL: Final = (("acl", ""),)
+
+
+class IgnoredRules:
+    """Finds the stored policies that a write would refuse. It reads each text once."""
+
+    def __init__(self) -> None:
+        #: Result of `_fault_of` for the texts of the last run.
+        self._faults: dict[str, str] = {}
+
+    def problems(self, now: Moment) -> Found:
+        """Yield a problem for each such policy."""
+        known, self._faults = self._faults, {}
+        for row in now.state.acl.written_policies():
+            yield None
+            fault = known[row.rules] if row.rules in known else _fault_of(row.rules)
+            self._faults[row.rules] = fault
+            if fault:
+                yield Problem(
+                    "restriction_ignored",
+                    f"The policy {row.name} may allow more than it names. {fault}.",
+                    f"Correct it: `sudo raftreg acl policy update {row.name} --rules @FILE`.",
+                    subject=f"policy {row.name}",
+                    reads=_ACL,
+                )
+
+
+def _fault_of(rules: str) -> str:
+    try:
+        parse_rules(rules, is_new=True)
+    except InvalidRequest as error:
+        return error.message
+    return ""
 
 
 def lost_tokens(now: Moment) -> Found:

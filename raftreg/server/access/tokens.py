@@ -43,7 +43,14 @@ from raftreg.server.access.base import (
     id_of,
     rendered,
 )
-from raftreg.server.access.bodies import expires_ms_of, not_found, time_ms_of, token_of, uuid_of
+from raftreg.server.access.bodies import (
+    check_fields,
+    expires_ms_of,
+    not_found,
+    time_ms_of,
+    token_of,
+    uuid_of,
+)
 from raftreg.server.access.bootstrap_reset import BootstrapReset
 from raftreg.server.access.json import (
     HIDDEN,
@@ -66,6 +73,7 @@ _FILTERS = (
     Param("authmethod", "only tokens of this auth method"),
     Param("unused", "only tokens of logins whose last recorded use is this old", Duration),
 )
+_CLONED = sorted(TokenBody.__annotations__.keys() - {"Description", "AccessorID", "SecretID"})
 
 
 class Tokens(AclEndpoints):
@@ -144,7 +152,12 @@ class Tokens(AclEndpoints):
     async def clone(self, request: web.Request) -> Reply:
         """Creates a token with the permissions of another one."""
         fields = await self._fields(request)
+        check_fields(fields, TokenBody)
+        if name := next(filter(fields.get, _CLONED), ""):
+            raise InvalidRequest(f"a clone has the {name} of its original: create a token instead")
         old = self._existing(request)
+        if old.origin.parent:
+            raise InvalidRequest("a clone of a grant would lack its host's limits: create a token")
         if old.origin.method:
             raise InvalidRequest(
                 "Cannot clone a token created from an auth method: log in again, or create a token"

@@ -23,7 +23,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.model import SERVER_SERVICE
 from raftreg.schema.filter import Predicate, compile_filter, stored_filter, unquoted_values
 from raftreg.schema.filter_fields import Field, Struct, Text, TextMap, Texts
-from raftreg.server.access.bodies import IDENTITY, has_variable
+from raftreg.server.access.bodies import IDENTITY, has_variable, no_variable
 from raftreg.server.login.configs import Config, JwtConfig
 
 BIND_TYPES: Final = ("service", "node", "role", "policy", "templated-policy")
@@ -68,17 +68,19 @@ class _Group(Struct, frozen=True):
 
 
 def check_rule(rule: BindingRule, config: Config) -> None:
-    """Raise `InvalidRequest` if a rule can never bind anything, as for a misspelt claim."""
+    """Raise `InvalidRequest` if a rule can never bind anything, or ignores a restriction."""
     if rule.bind_type not in BIND_TYPES:
         raise _invalid(f"BindType must be one of {', '.join(BIND_TYPES)}")
     if rule.bind_type == "templated-policy" and rule.bind_name not in TEMPLATES:
         raise _invalid(f"BindName must be one of {', '.join(TEMPLATES)}")
+    if fault := ignored_variable(rule):
+        raise _invalid(fault)
     groups = _groups(config)
     try:
         compile_filter(rule.selector, Struct(tuple(groups.items())))
     except InvalidRequest as error:
         raise _invalid(f"Selector is invalid: {error.message}") from None
-    if fault := misread(rule.selector):
+    if fault := _misread(rule.selector):
         raise _invalid(f"Selector {fault}; compare each claim with a fixed text in quotes")
     example = {
         group: {name: "a" for name, field in claims.fields if isinstance(field, Text)}
@@ -91,8 +93,14 @@ def check_rule(rule: BindingRule, config: Config) -> None:
         raise _invalid(f"invalid {field}: {error}") from None
 
 
-@memo("filters", MIB)
-def misread(selector: str) -> str:
+def ignored_variable(rule: BindingRule) -> str:
+    """Describe a variable that does not limit the template of a rule; "" if there is none."""
+    is_template = rule.bind_type == "templated-policy" and rule.bind_name in TEMPLATES
+    is_ignored = is_template and rule.variable and not has_variable(rule.bind_name)
+    return no_variable(rule.bind_name) if is_ignored else ""
+
+
+def _misread(selector: str) -> str:
     """Describe how a valid selector tries to compare two claims; "" if it does not."""
     names = [*unquoted_values(selector), *map(".".join, _CLAIM.findall(selector))]
     name = next(filter(_CLAIM_NAME.fullmatch, names), "")
@@ -136,7 +144,9 @@ def bind(rule: BindingRule, identity: Identity, table: AclTable, datacenter: str
 
 @memo("filters", 4 * MIB, lambda given, _: 1000 + 40 * len(given[0]))
 def _selector(text: str) -> Predicate:
-    return stored_filter(text, _ANY_CLAIMS, strict=True)
+    """Compile a stored selector. It matches nothing if it tries to compare two claims."""
+    matches = stored_filter(text, _ANY_CLAIMS, strict=True)
+    return (lambda _: False) if _misread(text) else matches
 
 
 def _name(rule: BindingRule, claims: dict[str, dict[str, Any]]) -> str:

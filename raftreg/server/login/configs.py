@@ -80,6 +80,12 @@ def config_of(method: AuthMethod) -> Config:
     return _jwt(fields) if method.type == "jwt" else _kubernetes(fields)
 
 
+def ignored_ca(config: Config) -> str:
+    """Describe a CA that verifies nothing, as the issuer is called in plaintext; else return ""."""
+    is_ignored = config.ca and URL(config.url).scheme == "http"
+    return "its CA has no effect with plain HTTP: use a URL with https://" if is_ignored else ""
+
+
 def _jwt(fields: Fields) -> JwtConfig:
     fields.refuse_unknown(_JWT_FIELDS)
     sources = [name for name in _SOURCES if name in fields]

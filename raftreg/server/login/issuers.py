@@ -12,11 +12,12 @@ import aiohttp
 
 from raftreg.client.transport.aiohttp_connector import tcp_connector
 from raftreg.core.login.records import AuthMethod
+from raftreg.errors import InvalidRequest
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
 from raftreg.runtime.background import logged_errors
 from raftreg.runtime.clock import Clock
-from raftreg.server.login.configs import JwtConfig, config_of
+from raftreg.server.login.configs import JwtConfig, config_of, ignored_ca
 from raftreg.server.login.issuer_client import IssuerClient
 from raftreg.server.login.key_sets import KeySet
 from raftreg.server.login.proxies import Proxies
@@ -48,10 +49,12 @@ class Issuers:
         return self._verifiers.get(key) or self._verifiers.setdefault(key, self._new(method))
 
     async def check(self, method: AuthMethod) -> None:
-        """Try a new configuration. Raises `InvalidRequest` if no login could use it."""
+        """Try a new configuration. Raises `InvalidRequest` if it can't work as it says."""
+        if fault := ignored_ca(config_of(method)):
+            raise InvalidRequest(f"Invalid Auth Method: {fault}")
         verifier = self._new(method)
         await verifier.check()
-        self._verifiers.setdefault((method.name, method.config), verifier)
+        self._verifiers[method.name, method.config] = verifier
 
     async def run(self) -> None:
         """Refresh keys until cancelled, so that each server has them when their issuer fails."""

@@ -16,10 +16,9 @@ from raftreg.core.results import quoted
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.schema import json
-from raftreg.schema.bodies import also_accepts, known_fields
-from raftreg.schema.config.ignored_limits import in_fields, refuse_ignored
+from raftreg.schema.bodies import also_accepts
 from raftreg.schema.fields import Fields, fold
-from raftreg.server.access.bodies import EXPIRES_S_MAX, EXPIRES_S_MIN, short_text
+from raftreg.server.access.bodies import EXPIRES_S_MAX, EXPIRES_S_MIN, check_fields, short_text
 from raftreg.server.access.json import HIDDEN, TemplateVariablesJson
 from raftreg.server.login.binding import check_rule
 from raftreg.server.login.configs import REVIEWER, config_of
@@ -59,6 +58,7 @@ class BindingRuleJson(TypedDict, total=False):
     ModifyIndex: int
 
 
+@also_accepts("Namespace Partition")
 class LoginBody(TypedDict, total=False):
     """A login. `Meta` becomes a part of the token's description."""
 
@@ -89,18 +89,13 @@ class DryRunJson(TypedDict):
     Rules: list[RuleResultJson]
 
 
-_METHOD_FIELDS: Final = known_fields(AuthMethodJson)
-_RULE_FIELDS: Final = known_fields(BindingRuleJson)
-
-
 def method_of(fields: Fields, old: AuthMethod | None = None) -> AuthMethod:
     """Read an auth method. Name, type and a hidden secret default to those of the `old` one.
 
     Raises:
         InvalidRequest: The method is invalid.
     """
-    fields.refuse_unknown(_METHOD_FIELDS)
-    refuse_ignored(in_fields(fields))
+    check_fields(fields, AuthMethodJson)
     name, ttl_s = old.name if old else fields.text("Name"), fields.duration_s("MaxTokenTTL")
     faults = {
         "Name must be 1 to 128 letters, digits, '-' and '_'": not _METHOD_NAME.fullmatch(name),
@@ -129,8 +124,7 @@ def method_of(fields: Fields, old: AuthMethod | None = None) -> AuthMethod:
 
 def rule_of(fields: Fields, rule_id: str) -> BindingRule:
     """Read a binding rule; see also `checked_rule`. Raises `InvalidRequest` for wrong fields."""
-    fields.refuse_unknown(_RULE_FIELDS)
-    refuse_ignored(in_fields(fields))
+    check_fields(fields, BindingRuleJson)
     return BindingRule(
         id=rule_id,
         method=fields.text("AuthMethod"),

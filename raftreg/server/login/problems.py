@@ -1,9 +1,10 @@
-"""Problems of auth methods: JWTs and CAs that expire, and selectors that mislead. Pure."""
+"""Problems of auth methods: JWTs and CAs that expire, and ignored restrictions. Pure."""
 
 from __future__ import annotations
 
 import base64
 import shlex
+from contextlib import suppress
 
 import msgspec
 
@@ -13,8 +14,8 @@ from raftreg.decoding import JsonDecoder
 from raftreg.errors import InvalidRequest
 from raftreg.problems import Found, Problem
 from raftreg.problems.thresholds import expiry
-from raftreg.server.login.binding import misread
-from raftreg.server.login.configs import REVIEWER, KubernetesConfig, config_of
+from raftreg.server.login.binding import ignored_variable
+from raftreg.server.login.configs import REVIEWER, KubernetesConfig, config_of, ignored_ca
 from raftreg.server.problems.rule import Moment
 
 
@@ -41,23 +42,27 @@ def expiring_methods(now: Moment) -> Found:
         )
 
 
-def misread_selectors(now: Moment) -> Found:
-    """Find the binding rules that try to compare two claims. Version 0.4 has accepted them."""
-    for rule in list(now.state.logins.rules.values()):
-        if not (fault := misread(rule.selector)):
-            yield None
-            continue
-        yield Problem(
-            "selector_misread",
-            f"A binding rule of the auth method {rule.method} may give its right to the wrong "
-            f"logins: its selector {fault}.",
-            f"Compare each claim with a fixed text: `sudo raftreg acl binding-rule update "
-            f"{rule.id} --selector …`. Then check `sudo raftreg acl token list --method "
-            f"{shlex.quote(rule.method)}`.",
-            subject=f"auth-method {rule.method}",
-            part=rule.id,
+def ignored_restrictions(now: Moment) -> Found:
+    """Find the stored auth methods and binding rules that allow more than they name."""
+
+    def problem(method: str, fault: str, update: str) -> Problem:
+        return Problem(
+            "restriction_ignored",
+            f"The auth method {method} allows more than it names: {fault}.",
+            f"Correct it with `sudo raftreg acl {update}`. Then check `sudo raftreg acl token list "
+            f"--method {method}`.",
+            subject=f"auth-method {method}",
+            part=update,
             reads=(("acl", ""),),
         )
+
+    for row in list(now.state.logins.methods.values()):
+        with suppress(InvalidRequest):
+            fault = ignored_ca(config_of(row))
+            yield problem(row.name, fault, f"auth-method update {row.name}") if fault else None
+    for rule in list(now.state.logins.rules.values()):
+        fault = ignored_variable(rule)
+        yield problem(rule.method, fault, f"binding-rule update {rule.id}") if fault else None
 
 
 def _ends(method: AuthMethod) -> list[tuple[float, str]]:

@@ -90,8 +90,8 @@ async def test_errors_say_what_to_do(shell):
     )
     again = await shell.run("acl", "bootstrap")
     assert (again.code, "`raftreg acl reset`" in again.err) == (3, True)
-    ran = await shell.run("acl", "policy", "create", "x", '--rules=session "" { policy = "read" }')
-    assert (ran.code, "grants nothing: use session_prefix" in ran.err) == (0, True)
+    ran = await shell.run("acl", "policy", "create", "x", '--rules=session "" { policy = "deny" }')
+    assert (ran.code, "denies nothing: use session_prefix" in ran.err) == (2, True)
     shell.env["CONSUL_HTTP_TOKEN"] = ""
     ran = await shell.run("acl", "token", "list")
     assert (ran.code, "anonymous token lacks permission 'acl:read'" in ran.err) == (3, True)

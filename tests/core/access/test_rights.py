@@ -39,6 +39,7 @@ PARTS = st.sampled_from(
         'operator = "write"',
         'operator="read"',
         'node "" { policy = "read" }',
+        'node "" { policy = "deny" }',
         'key "a" { policy = "list" }',
         'mesh "x" { policy = "read" }',
         'session = "read"',
@@ -54,8 +55,7 @@ def test_plain_rules_are_read_as_by_the_complete_reader(parts, space):
     found = []
     for each in (text, f"{text} # complete"):
         try:
-            parsed = parse_rules(each)
-            found.append((set(parsed.rules), sorted(parsed.warnings)))
+            found.append(set(parse_rules(each, is_new=True).rules))
         except InvalidRequest as error:
             found.append(error.message)
     assert found[0] == found[1]
@@ -114,7 +114,7 @@ def test_the_operator_rule_covers_the_mesh_unless_it_has_its_own():
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ('\n\nservce "a" { policy = "read" }', 'line 3: unknown resource "servce"; did you mean'),
+        ('\n\nservce "a" { policy = "read" }', 'line 3: unknown resource "servce": use agent'),
         ('key "a" {\n  policy = "wirte"\n}', "line 2: unknown policy 'wirte': deny, read, write"),
         ('key "a" { }', "line 1: missing policy"),
         ('service "a" { policy = "list" }', "unknown policy 'list'"),
@@ -126,14 +126,13 @@ def test_the_operator_rule_covers_the_mesh_unless_it_has_its_own():
 )
 def test_invalid_rules_name_the_line(text, message):
     with pytest.raises(InvalidRequest) as caught:
-        parse_rules(text)
+        parse_rules(text, is_new=True)
     assert message in caught.value.message
 
 
-def test_rules_of_other_products_have_no_effect_and_empty_names_are_warned_of():
+def test_rules_of_other_products_have_no_effect():
     found = parse_rules('peering = "read"\nsession "" { policy = "write" }')
     assert [rule.resource for rule in found.rules] == [Resource.SESSION]
-    assert found.warnings == ('session "" grants nothing: use session_prefix ""',)
 
 
 _names = st.text("ab/", max_size=3)

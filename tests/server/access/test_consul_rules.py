@@ -24,7 +24,6 @@ LENIENT = {
     'service "a" { policy = "READ" }': "service:read",
     'operator = "write" operator = ""': "",
     'acl = "WRITE"': "",
-    'key "a" { policy = "read" note = "x" } team "a" { policy = "write" }': "key:read",
 }
 
 
@@ -47,21 +46,11 @@ def test_lenient_rules_are_taken_once_all_servers_read_them(text: str, expected:
         policy_of(Fields({"Name": "p", "Rules": text}), "id", 1)
 
 
-def test_what_is_ignored_is_warned_of() -> None:
-    assert parse_rules('key "a" { policy = "read" note = "x" } team = 1 acl = "READ"').warnings == (
-        'unknown field "note" in key "a" is ignored',
-        'unknown resource "team" is ignored',
-        'acl = "READ" has no effect: write "read"',
-    )
-
-
 @pytest.mark.parametrize(
     ("text", "message"),
     [
         ('acl = "write" ACL = "deny"', '"acl" is set twice'),
         ('key "a" { policy = "write" Policy = "deny" }', '"policy" is set twice'),
-        ('\nServices "a" { policy = "deny" }', 'line 2: unknown resource "services"; did you'),
-        (" ".join(f"x{number} = 1" for number in range(100)), "unknown resource"),
     ],
 )
 def test_rules_that_may_allow_more_than_was_meant_are_refused(text: str, message: str) -> None:

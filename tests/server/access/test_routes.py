@@ -257,7 +257,7 @@ async def test_rules_are_checked(acl: Acl) -> None:
     rules = 'key "a" { policy = "read" }\n\nservce "web" { policy = "read" }'
     status, text = await acl.ask("PUT policy", {"Name": "x", "Rules": rules})
     assert status == 400
-    assert text == 'Invalid rules, line 3: unknown resource "servce"; did you mean "service"?'
+    assert text.startswith('Invalid rules, line 3: unknown resource "servce": use agent, event')
 
 
 async def test_templates(acl: Acl) -> None:

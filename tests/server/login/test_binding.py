@@ -1,10 +1,13 @@
 """Claims, selectors and the names that rules bind."""
 
+import json
+
 import pytest
+from msgspec.structs import replace
 
 from bench.issuer import RULE
-from raftreg.core.login.records import BindingRule
-from raftreg.server.login.problems import misread_selectors
+from raftreg.core.login.records import AuthMethod, BindingRule
+from raftreg.server.login.problems import ignored_restrictions
 from raftreg.server.problems.rule import Moment
 from tests.server.login.conftest import log_in, set_up, signed
 
@@ -83,18 +86,49 @@ async def test_a_rule_that_can_never_bind_is_refused(acl):
     assert await acl.get("GET binding-rules?authmethod=ci") == [rule]
 
 
-async def test_a_stored_rule_that_compares_two_claims_is_reported(acl):
+@pytest.mark.parametrize("selector", ["value.job != value.ref", 'value.job != "${value.ref}"'])
+async def test_a_stored_rule_that_compares_two_claims_matches_nothing(acl, selector):
     rule, state = await set_up(acl, **CONFIG), acl.api.machine.state
-    assert not any(misread_selectors(Moment(state, 0)))
-    selector = "value.job != value.ref"
     state.logins.put_rule(
         BindingRule(id=rule["ID"], method="ci", bind_type="node", bind_name="a", selector=selector)
     )
-    (found,) = misread_selectors(Moment(state, 0))
-    assert (found.warning, rule["ID"] in found.remedy) == (False, True)
+    assert (await log_in(acl, signed(ref="web")))[0] == 403
     login = {"AuthMethod": "ci", "BearerToken": signed(ref="main")}
     (shown,) = (await acl.get("POST login/dry-run", login))["Rules"]
-    assert (shown["Binds"], "value.ref as plain text" in shown["Warning"]) == (True, True)
+    assert (shown["Binds"], "value.ref as plain text" in shown["Warning"]) == (False, True)
+
+
+async def test_a_name_that_limits_no_template_is_refused_and_a_stored_one_is_a_problem(acl):
+    rule, state = await set_up(acl), acl.api.machine.state
+    wide = {"BindType": "templated-policy", "BindName": "builtin/nomad-client"}
+    for wrong in (wide | {"BindVars": {"Name": "web"}}, wide | {"BindVars": {"Service": "web"}}):
+        assert (await acl.ask("PUT binding-rule", RULE | wrong))[0] == 400
+    assert not any(ignored_restrictions(Moment(state, 0)))
+    row = replace(state.logins.rules[rule["ID"]], bind_type="templated-policy", variable="web")
+    state.logins.put_rule(replace(row, bind_name="builtin/nomad-client"))
+    (found,) = filter(None, ignored_restrictions(Moment(state, 0)))
+    assert (found.warning, rule["ID"] in found.remedy) == (False, True)
+
+
+async def test_a_ca_for_plain_http_is_refused_and_a_stored_one_is_a_problem(platform, acl):
+    url, state = f"{platform.url}/keys", acl.api.machine.state
+    reviews = {"Host": url, "CACert": "a", "ServiceAccountJWT": "a.b.c"}
+    for kind, config in (("jwt", {"JWKSURL": url, "JWKSCACert": "a"}), ("kubernetes", reviews)):
+        status, said = await acl.ask(
+            "PUT auth-method", {"Name": "a", "Type": kind, "Config": config}
+        )
+        assert (status, "https://" in said) == (400, True)
+        state.logins.put_method(AuthMethod(name="a", type=kind, config=json.dumps(config).encode()))
+        (found,) = filter(None, ignored_restrictions(Moment(state, 0)))
+        assert found.subject == "auth-method a"
+        state.logins.remove_method("a")
+
+
+async def test_a_login_takes_no_limit_that_it_would_ignore(acl):
+    await set_up(acl)
+    body = {"AuthMethod": "ci", "BearerToken": signed(), "Meta": None}
+    assert (await acl.ask("POST login", body | {"ExpirationTTL": "5m"}))[0] == 400
+    await acl.get("POST login", body | {"Namespace": "default", "Partition": ""})
 
 
 async def test_a_dry_run_says_what_was_expected_and_found(acl):

@@ -1,0 +1,136 @@
+"""A restriction in a policy, role, token or login is applied, or the write is refused."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftreg.core.access.rights import Level, Resource, Rights
+from raftreg.core.access.rules import ABSENT_RESOURCES, parse_rules
+from raftreg.core.state import State
+from raftreg.errors import InvalidRequest
+from raftreg.schema.bodies import known_fields
+from raftreg.server.access.json import PolicyBody, RoleBody, TokenBody
+from raftreg.server.access.problems import IgnoredRules
+from raftreg.server.login.json import AuthMethodJson, BindingRuleJson, LoginBody
+from raftreg.server.problems.rule import Moment
+from raftreg_cli.migration.importing.objects import Kind, record_of
+from tests.server.access.test_routes import Acl, acl
+from tests.server.access_rig import put_policy
+
+__all__ = ["acl"]  # a fixture
+
+ALL_KEYS = 'key_prefix "" { policy = "write" }\n'
+#: Each follows `ALL_KEYS`, and is meant to take something away. The values are parts of the errors.
+IGNORED = {
+    'kv "secret/" { policy = "deny" }': 'line 2: unknown resource "kv"',
+    'path "secret/*" { capabilities = ["deny"] }': 'unknown resource "path"',
+    'Services "a" { policy = "deny" }': 'line 2: unknown resource "services"',
+    "deny = true": 'unknown resource "deny"',
+    'key_prefix "secret/" { policy = "write" deny = true }': 'unknown field "deny"',
+    'key_prefix "secret/" { policy = "write" read = false }': 'unknown field "read"',
+    'key "a" { policy = "write" intentions = "deny" }': 'unknown field "intentions"',
+    'key "a" { policy = "write" sentinel { code = "main = false" } }': "sentinel",
+    'sentinel { code = "main = false" }': 'unknown resource "sentinel"',
+    'namespace "default" { key_prefix "secret/" { policy = "deny" } }': "namespace",
+    'namespace_prefix "" { key_prefix "secret/" { policy = "read" } }': "namespace",
+    'Partition_prefix "" { namespace "a" { key_prefix "" { policy = "DENY" } } }': "partition",
+    'key "" { policy = "deny" }': 'use key_prefix ""',
+    'operator = "write" mesh = "READ"': 'write "read"',
+}
+#: These have no effect either, but could only have granted something.
+HARMLESS = (
+    'namespace_prefix "" { acl = "write" node_prefix "" { policy = "read" } }',
+    'key "a" { policy = "write" sentinel { code = "" } }',
+    'key "namespace" { policy = "deny" }\nkey "sentinel" { policy = "read" }',
+    'session "" { policy = "write" }',
+    'query "" { policy = "deny" }',
+    'acl = "WRITE"',
+    'peering = "deny"\nidentity "a" { policy = "deny" }\nidentity_prefix "" { policy = "read" }',
+)
+
+
+@pytest.mark.parametrize(("rule", "message"), IGNORED.items())
+async def test_an_ignored_rule_is_refused_and_a_stored_one_is_a_problem(acl, rule, message):
+    text, state, find = ALL_KEYS + rule, acl.api.machine.state, IgnoredRules().problems
+    status, said = await acl.ask("PUT policy", {"Name": "p", "Rules": text})
+    assert (status, message in said) == (400, True), said
+    with pytest.raises(InvalidRequest, match=message):
+        record_of(Kind.POLICY, {"ID": "a", "Name": "p", "Rules": text}, State())
+    assert Rights(parse_rules(text).rules, Level.DENY).allows(Resource.KEY, "secret/a", Level.WRITE)
+    await put_policy(acl.api, text)
+    (found,) = filter(None, find(Moment(state, 0)))
+    assert (found.subject, found.warning, message in found.fact) == ("policy test", False, True)
+    await put_policy(acl.api, ALL_KEYS)
+    assert not any(find(Moment(state, 0)))
+
+
+@pytest.mark.parametrize("rule", HARMLESS)
+async def test_rules_that_lose_no_restriction_are_accepted(acl, rule):
+    await acl.get("PUT policy", {"Name": "p", "Rules": rule})
+    assert not any(IgnoredRules().problems(Moment(acl.api.machine.state, 0)))
+
+
+def test_ignored_resources_have_no_objects_here():
+    """A rule for another resource must be applied, or refused."""
+    assert {"identity", "identity_prefix", "peering"} == ABSENT_RESOURCES
+
+
+@pytest.mark.parametrize(
+    "grants",
+    [
+        {"ServiceIdentities": [{"ServiceName": "web", "Datacenter": "east"}]},
+        {"ServiceIdentities": [{"ServiceName": "web", "Namespace": "ops"}]},
+        {"NodeIdentities": [{"NodeName": "n", "Datacenter": "dc1", "Datacenters": ["east"]}]},
+        {"TemplatedPolicies": [{"TemplateName": "builtin/dns", "Datacenter": "east"}]},
+        {
+            "TemplatedPolicies": [
+                {"TemplateName": "builtin/dns", "TemplateVariables": {"Name": "a"}}
+            ]
+        },
+        {"TemplatedPolicies": [{"TemplateName": "builtin/dns", "TemplateVariables": {"Tag": "a"}}]},
+        {"Policies": [{"Name": "global-management", "Datacenters": ["east"]}]},
+        {"Datacenters": ["east"]},
+        {"ExpirationTTl_s": "1h"},
+        {"Expires": "1h"},
+        {"Partition": "ops"},
+    ],
+    ids=str,
+)
+async def test_an_ignored_field_of_a_token_or_role_is_refused(acl: Acl, grants):
+    assert (await acl.ask("PUT token", grants))[0] == 400
+    assert (await acl.ask("PUT role", {"Name": "r", **grants}))[0] == 400
+
+
+async def test_empty_fields_of_go_clients_are_accepted(acl: Acl):
+    template = {"TemplateID": "4", "TemplateName": "builtin/dns", "TemplateVariables": {"Name": ""}}
+    identity = {"ServiceName": "web", "Datacenters": None, "Namespace": "default"}
+    body = {"ServiceIdentities": [identity], "TemplatedPolicies": [template]}
+    made = await acl.get("PUT token", body)
+    empty = {"AccessorID": "", "Local": False, "CreateTime": "0001-01-01T00:00:00Z", "Hash": None}
+    await acl.get(f"PUT token/{made['AccessorID']}/clone", empty | {"Description": "a"})
+
+
+@pytest.mark.parametrize(
+    "limit",
+    [
+        {"ExpirationTTL": "1h"},
+        {"Local": True},
+        {"Policies": [{"Name": "builtin/global-read-only"}]},
+        {"Namespace": "ops"},
+        {"Expires": "1h"},
+    ],
+    ids=str,
+)
+async def test_a_clone_takes_no_limit_that_it_would_ignore(acl: Acl, limit):
+    made = await acl.get("PUT token", {"Policies": [{"Name": "global-management"}]})
+    assert (await acl.ask(f"PUT token/{made['AccessorID']}/clone", limit))[0] == 400
+
+
+def test_fields_without_effect_restrict_nothing():
+    """A new entry of `also_accepts` needs its reason here."""
+    of_responses = "AuthMethod AuthMethodNamespace CreateIndex CreateTime Hash ModifyIndex Subject"
+    of_old_versions = "ID Legacy Syntax Type"
+    refused_if_set = "Namespace NamespaceRules Partition Rules"
+    reasons = set(f"{of_responses} {of_old_versions} {refused_if_set}".split())
+    for kind in (TokenBody, PolicyBody, RoleBody, AuthMethodJson, BindingRuleJson, LoginBody):
+        assert set(known_fields(kind).values()) - set(kind.__annotations__) <= reasons
