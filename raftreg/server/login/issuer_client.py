@@ -25,7 +25,7 @@ RESPONSE_BYTES_MAX: Final = 1024 * 1024
 #: Logins that wait for one issuer. Each holds a connection of its agent.
 WAITING_MAX: Final = 256
 
-#: Anybody can send a login, so it gets these texts, and never that of a library's exception.
+_UNAVAILABLE: Final = "the issuer of this auth method is not available"
 _CAUSES: Final = (
     (ssl.SSLCertVerificationError, "its certificate can't be verified"),
     (ssl.SSLError, "no TLS connection"),
@@ -38,7 +38,7 @@ _T = TypeVar("_T")
 
 
 class Unusable(ValueError):
-    """An issuer can't be used. Everybody may read the text."""
+    """An issuer can't be used."""
 
 
 class Missing(Unusable):
@@ -46,15 +46,15 @@ class Missing(Unusable):
 
 
 class Unavailable(IssuerDown):
-    """A login can't be verified now. Everybody may read `cause`, but not `details`."""
+    """A login can't be verified now. Anybody can send a login, so the text has no cause."""
 
-    def __init__(self, cause: str, details: str = "") -> None:
-        super().__init__(f"the issuer of this auth method is not available: {cause}; try again")
-        self._details = details or cause
+    def __init__(self, cause: str) -> None:
+        super().__init__(f"{_UNAVAILABLE}; try again")
+        self._cause = cause
 
-    def in_full(self) -> Unavailable:
-        """Return the error with its details, for the log and for operators."""
-        return Unavailable(self._details)
+    def in_full(self) -> IssuerDown:
+        """Return the error with its cause, for the log and for operators."""
+        return IssuerDown(f"{_UNAVAILABLE}: {self._cause}; try again")
 
 
 class Outage(NamedTuple):
@@ -81,7 +81,7 @@ class IssuerClient:
     def __init__(
         self, session: Callable[[], aiohttp.ClientSession], proxies: Proxies, ca: str
     ) -> None:
-        self.failure = self._cause = self._route = ""
+        self.failure = self._route = ""
         self.has_refused = False
         self._proxies = proxies
         self._session = session
@@ -92,7 +92,7 @@ class IssuerClient:
 
     def error(self) -> IssuerDown:
         """Return the error of a login that can't be verified now."""
-        return Unavailable(self._cause, self.failure)
+        return Unavailable(self.failure)
 
     @asynccontextmanager
     async def waiting(self) -> AsyncIterator[None]:
@@ -112,11 +112,11 @@ class IssuerClient:
         try:
             yield
         except (aiohttp.ClientError, OSError, ValueError, msgspec.DecodeError) as error:
-            self.failure = self._cause = cause_of(error) + self._route
-            if (details := str(getattr(error, "os_error", "") or error)[:256]) not in self._cause:
+            self.failure = cause_of(error) + self._route
+            if (details := str(getattr(error, "os_error", "") or error)[:256]) not in self.failure:
                 self.failure += f": {details}"
             raise self.error() from None
-        self.failure = self._cause = ""
+        self.failure = ""
         self.has_refused = False
 
     async def tls(self) -> ssl.SSLContext:
@@ -190,7 +190,7 @@ def _redirected(url: URL, location: str) -> URL:
 
 
 def cause_of(error: Exception) -> str:
-    """Describe a failure for callers without a token."""
+    """Describe a failure in a few words."""
     if isinstance(error, Unusable):
         return str(error)[:256]
     if isinstance(error, TimeoutError):

@@ -38,7 +38,7 @@ class _Discovery(msgspec.Struct):
 
 
 class _Keys(msgspec.Struct):
-    keys: Annotated[list[jwts.Claims], msgspec.Meta(max_length=4096)]
+    keys: Annotated[list[jwts.Claims], msgspec.Meta(max_length=4096)] | None  # Go writes null
 
 
 class KeySet:
@@ -64,7 +64,7 @@ class KeySet:
         """Load the keys of a new configuration. Raises `InvalidRequest` if no JWT could pass."""
         with suppress(IssuerDown):
             await self._load()
-        config, fault = self._config, self._client.failure
+        config, fault = self._config, self._fault()
         named = self._discovery and self._discovery.issuer
         if named and not config.has_bound_issuer and named not in config.issuers:
             fault = (  # OpenID Connect Discovery 1.0, section 4.3
@@ -75,15 +75,19 @@ class KeySet:
             raise InvalidRequest(f"Invalid Auth Method: error checking {config.source}: {fault}")
 
     def refresh(self) -> None:
-        """Start a fetch if the keys are old, or if the last one has failed."""
-        if self._client.failure or self._clock.monotonic() - self._refreshed_s >= REFRESH_S:
+        """Start a fetch if the keys are old, or if the last one has brought none."""
+        if self._fault() or self._clock.monotonic() - self._refreshed_s >= REFRESH_S:
             self._fetching(0.0)
 
     def outage(self) -> Outage:
         """Return the state of the issuer."""
-        has_keys = self._clock.monotonic() - self._fetched_s <= KEPT_S
-        client = self._client
-        return Outage(self._config.url, client.failure, client.has_refused or not has_keys)
+        has_keys = self._keys and self._clock.monotonic() - self._fetched_s <= KEPT_S
+        return Outage(self._config.url, self._fault(), self._client.has_refused or not has_keys)
+
+    def _fault(self) -> str:
+        """Return why the last fetch has brought no key; "" if it has, or if there was none."""
+        is_empty = not self._keys and self._fetched_s > -math.inf
+        return self._client.failure or ("it has no usable public key" if is_empty else "")
 
     async def identify(self, jwt: str) -> Identity:
         """Verify a JWT. Only a JWT that no known key has signed waits for the issuer.
@@ -94,7 +98,7 @@ class KeySet:
         """
         config = self._config
         if self._clock.monotonic() - self._fetched_s > KEPT_S:
-            self._keys = []
+            self._keys, self._fetched_s = [], -math.inf
         kid = jwts.key_id(jwt, config)
         claims = jwts.signed_claims(jwt, kid, self._keys, config)
         if claims is None and (config.url or not self._keys):  # a new key may have an old kid
@@ -118,7 +122,7 @@ class KeySet:
                     await asyncio.wait([self._fetching(pause_s, is_asked=True)])
             except TimeoutError as error:
                 client.has_refused = True
-                raise Unavailable(cause_of(error), client.failure) from None
+                raise Unavailable(client.failure or cause_of(error)) from None
             self._asked_for.add(kid)
         if client.failure:
             client.has_refused = True
@@ -143,16 +147,14 @@ class KeySet:
         return self._fetch
 
     async def _load(self, known: _Discovery | None = None) -> None:
-        """Replace the keys. After an error or an empty response the known ones stay."""
+        """Replace the keys, also by an empty set. After an error the known ones stay."""
         with self._client.exchange():
             if self._config.url:
                 url = known.jwks_uri if known else await self._url()
                 found = await self._client.request("GET", url, _Keys)
-                keys = await asyncio.to_thread(jwts.keys_of_set, found.keys)
+                keys = await asyncio.to_thread(jwts.keys_of_set, found.keys or ())
             else:
                 keys = [jwts.key_of_pem(each) for each in self._config.public_keys]
-            if not keys:
-                raise Unusable("it has no usable public key")
         self._keys, self._fetched_s = keys, self._clock.monotonic()
         if known is None:
             self._refreshed_s = self._fetched_s

@@ -92,7 +92,7 @@ class TokenReviews:
                     pause_s = REFUSED_S if isinstance(found, str) else 0.0
                     asyncio.get_running_loop().call_later(pause_s, self._running.release)
         if isinstance(found, str):
-            raise BadJwt(f"is refused by Kubernetes: {found.replace(jwt, '')[:256]}")
+            raise BadJwt("is refused by Kubernetes", found.replace(jwt, "")[:256])
         return found
 
     async def _review(self, jwt: str) -> Identity | str:

@@ -5,6 +5,7 @@ import asyncio
 import jwt
 import pytest
 from aiohttp import web
+from structlog.testing import capture_logs
 
 from bench.issuer import RULE
 from raftreg.server.login import issuer_client, key_sets
@@ -44,6 +45,19 @@ async def test_a_key_is_replaced_under_its_id_and_wrong_signatures_fetch_once(ru
         assert {status for status, _ in await burst(acl)} == {403}
         assert platform.requests == requests
         acl.api.advance(key_sets.REFETCH_S)
+
+
+@pytest.mark.parametrize("left", [[], None, [{"kty": "oct", "k": "YQ"}]])
+async def test_a_fetched_set_without_keys_ends_the_known_ones(rule, platform, acl, left):
+    assert (await log_in(acl))[0] == 200
+    platform.pages["/keys"] = {"keys": left}
+    for jwt_ in (signed("next"), signed()):  # the first one causes a fetch
+        assert (await log_in(acl, jwt_))[0] == 403
+        acl.api.advance(key_sets.REFETCH_S)
+    said = (await acl.ask("PUT auth-method", issuer().method(JWKSURL=f"{platform.url}/keys?a")))[1]
+    assert "no usable public key" in said
+    platform.pages["/keys"] = {"keys": [issuer().jwk]}
+    assert (await log_in(acl))[0] == 200
 
 
 def burst(acl, by=""):
@@ -111,8 +125,9 @@ async def test_known_keys_serve_for_a_day(rule, platform, acl, monkeypatch):
     monkeypatch.setattr(issuer_client, "FETCH_S", 0.05)
     platform.answers.clear()
     acl.api.advance(key_sets.KEPT_S - 0.5)
-    status, said = await log_in(acl, signed("next"))
-    assert (status, "no response within" in said) == (500, True)
+    with capture_logs() as logs:
+        assert (await log_in(acl, signed("next")))[0] == 500
+    assert "no response within" in str(logs)
     (keys,) = acl.api.server._issuers._verifiers.values()
     await eventually(keys._fetch.done)
     monkeypatch.setattr(issuer_client, "FETCH_S", 600.0)
@@ -127,7 +142,7 @@ async def test_known_keys_serve_for_a_day(rule, platform, acl, monkeypatch):
 @pytest.mark.parametrize(
     "response",
     [
-        {"text": '{"keys": []}'},
+        {"text": '{"error": "busy"}'},
         {"text": ""},
         {"text": '{"keys": [{"a":' + "[" * 100_000},
         {"text": " " * 2**21},
@@ -217,7 +232,9 @@ async def test_few_logins_wait_for_a_hanging_api_server(kubernetes, acl, monkeyp
     monkeypatch.setattr(issuer_client, "WAITING_MAX", 20)
     kubernetes.answers.clear()
     logins = asyncio.as_completed([log_in(acl) for _ in range(21)])
-    assert "20 logins wait" in (await next(logins))[1]
+    with capture_logs() as logs:
+        assert (await next(logins))[0] == 500
+    assert "20 logins wait" in str(logs)
     await eventually(lambda: kubernetes.requests == REVIEWS_MAX)
     kubernetes.answers.set()
     assert {(await each)[0] for each in logins} == {200}

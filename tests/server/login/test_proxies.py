@@ -73,15 +73,15 @@ async def test_keys_come_through_the_proxy_except_from_loopback(proxy, platform,
     assert (proxy, platform.requests) == ([("GET", BASIC)], 1)
 
 
-async def test_an_error_names_the_proxy_without_its_password(proxy, acl):
+async def test_only_the_log_and_a_dry_run_name_the_proxy(proxy, acl):
     config = {"Host": "issuer.invalid", "ServiceAccountJWT": "a.b.c"}
     await acl.get("PUT auth-method", {"Name": "ci", "Type": "kubernetes", "Config": config})
     with capture_logs() as logs:
         status, said = await log_in(acl, "a.b.c")
     assert (status, proxy) == (500, [("CONNECT", BASIC)])
-    assert "status 407 for CONNECT (through the proxy http://127.0.0.1:" in said
-    assert "hunter" not in f"{said}{logs}"
-    assert "private" not in said
+    assert said == "the issuer of this auth method is not available; try again"
+    assert "status 407 for CONNECT (through the proxy http://127.0.0.1:" in str(logs)
+    assert "hunter" not in str(logs)
     assert "private" in str(logs)
     body = {"AuthMethod": "ci", "BearerToken": "a.b.c"}
     assert "private" in (await acl.ask("POST login/dry-run", body))[1]
