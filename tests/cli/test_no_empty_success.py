@@ -33,7 +33,7 @@ acl auth-method delete ghost
 acl auth-method list
 acl auth-method read ghost
 acl auth-method update ghost --description x
-acl binding-rule create --method ghost --bind-type service --bind-name web
+acl binding-rule create --method ghost --all-jwts --bind-type service --bind-name web
 acl binding-rule delete {GHOST_ID}
 acl binding-rule list
 acl binding-rule list --method ghost
@@ -229,7 +229,7 @@ acl token delete {TOKEN}
 acl role delete ops
 acl policy delete keys
 acl auth-method create ci --type jwt --config @method.json
-acl binding-rule create --method ci --bind-type service --bind-name web
+acl binding-rule create --method ci --all-jwts --bind-type service --bind-name web
 acl auth-method delete ci
 acl denials --clear
 acl enforce --off

@@ -6,7 +6,7 @@ import click
 
 from raftreg.client.options import Read
 from raftreg_cli import output
-from raftreg_cli.access.rows import find, holders, policy_text, rules_of
+from raftreg_cli.access.rows import find, holders, not_blank, policy_text, rules_of
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
@@ -15,6 +15,7 @@ _datacenters = click.option(
     "--datacenter",
     "--valid-datacenter",
     "datacenters",
+    type=not_blank,
     multiple=True,
     metavar="NAME",
     help="Datacenter in which it is valid; a new policy is valid in all. Repeatable.",
@@ -29,18 +30,18 @@ def policy() -> None:
 
 @policy.command("create")
 @click.argument("name")
-@click.option("--rules", default="", metavar="RULES", help=_RULES)
+@click.option("--rules", type=not_blank, metavar="RULES", help=_RULES)
 @click.option("--description", default="", help="Purpose of the policy.")
 @_datacenters
 @with_client
 async def create(
-    call: Call, name: str, rules: str, description: str, datacenters: tuple[str, ...]
+    call: Call, name: str, rules: str | None, description: str, datacenters: tuple[str, ...]
 ) -> None:
     """Create a policy."""
     body = {
         "Name": name,
         "Description": description,
-        "Rules": rules_of(rules),
+        "Rules": rules_of(rules or ""),
         "Datacenters": datacenters,
     }
     made = await call.client.acl.create_policy(body)
@@ -70,7 +71,7 @@ async def read(call: Call, policy: str) -> None:
 @policy.command("update")
 @click.argument("policy")
 @click.option("--name", help="New name.")
-@click.option("--rules", metavar="RULES", help=_RULES)
+@click.option("--rules", type=not_blank, metavar="RULES", help=_RULES)
 @click.option("--description", help="New description.")
 @_datacenters
 @with_client

@@ -72,6 +72,13 @@ def _id_of(row: Row) -> str:
     return str(row.get("AccessorID") or row["ID"])
 
 
+def not_blank(text: str) -> str:
+    """Check the value of an option that restricts: without one, the command would allow more."""
+    if not text.strip():
+        raise click.BadParameter("it is empty, as if a variable were not set")
+    return text
+
+
 def links(given: Iterable[str]) -> list[Row]:
     """Return links to policies or roles that are named by id or name."""
     return [
@@ -83,8 +90,10 @@ def service_identities(given: Iterable[str]) -> list[Row]:
     """Return identities from NAME or NAME:DATACENTER,DATACENTER."""
     found = []
     for each in given:
-        name, _, datacenters = each.partition(":")
-        more = {"Datacenters": datacenters.split(",")} if datacenters else {}
+        name, colon, datacenters = each.partition(":")
+        if colon and not all(map(str.strip, datacenters.split(","))):
+            raise click.UsageError(f"--service-identity {each!r} has an empty datacenter")
+        more = {"Datacenters": datacenters.split(",")} if colon else {}
         found.append({"ServiceName": name, **more})
     return found
 

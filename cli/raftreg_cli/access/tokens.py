@@ -13,6 +13,7 @@ from raftreg_cli.access.rows import (
     Row,
     find,
     links,
+    not_blank,
     report_removed,
     summary,
     templated_policies,
@@ -45,7 +46,12 @@ def token() -> None:
 @click.option("--description", default="", help="Purpose of the token, for lists and denials.")
 @with_grants
 @_roles
-@click.option("--expires-ttl", metavar="DURATION", help="Time after which it expires, as in 24h.")
+@click.option(
+    "--expires-ttl",
+    type=not_blank,
+    metavar="DURATION",
+    help="Time after which it expires, as in 24h.",
+)
 @click.option("--local", is_flag=True, help="Mark it as a token of this datacenter.")
 @click.option("--accessor", default="", metavar="UUID", help="AccessorID; default: a random one.")
 @click.option("--lookups", is_flag=True, help="Also allow reading all services, nodes and queries.")
@@ -102,7 +108,9 @@ def _show_new(call: Call, made: Row) -> None:
 
 
 @token.command("list")
-@click.option("--method", help="Only the tokens of this auth method, with their subjects.")
+@click.option(
+    "--method", type=not_blank, help="Only the tokens of this auth method, with their subjects."
+)
 @click.option(
     "--unused",
     "unused_s",

@@ -29,6 +29,7 @@ from raftreg.schema.datacenters import (
 )
 from raftreg.server.datacenters.outages import outage, remedy
 from raftreg.wording import listed
+from raftreg_cli.access.rows import not_blank
 from raftreg_cli.call import Call, F, with_client
 from raftreg_cli.datacenters import text
 from raftreg_cli.lazy import LazyGroup
@@ -119,6 +120,7 @@ def _fields(options: dict[str, Any]) -> dict[str, Any]:
 @_terms
 @click.option(
     "--replaces",
+    type=not_blank,
     metavar="NAME",
     help="As --replace, but only for this datacenter.  [default: the only one that is joined]",
 )
@@ -139,8 +141,9 @@ async def invite(call: Call, /, **terms: Any) -> None:
                 "invite again with --as NAME, such as --as east.",
                 err=True,
             )
-        if made.may_replace:
-            click.echo(printable(_whom_it_replaces(made.replaces)), err=True)
+        if made.replaces:
+            kept = "which keeps the grants that were not given here"
+            click.echo(printable(f"Its holder may replace {made.replaces}, {kept}."), err=True)
         if body.services:
             click.echo(
                 "Every service of the other datacenter may call the granted services, unless an "
@@ -157,15 +160,6 @@ async def invite(call: Call, /, **terms: Any) -> None:
         is_shown = sys.stdout.isatty()
         click.echo(line if is_shown else f"{line}INVITATION", err=True, nl=not is_shown)
     call.show(made, made.invitation)
-
-
-def _whom_it_replaces(name: str) -> str:
-    if name:
-        return f"Its holder may replace {name}, which keeps the grants that were not given here."
-    return (
-        "Warning: its holder may replace any joined datacenter, which then loses its grants. "
-        "`--replaces NAME` prevents both."
-    )
 
 
 @datacenter.command()

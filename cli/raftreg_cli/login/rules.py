@@ -8,16 +8,12 @@ from typing import Any, Final
 import click
 
 from raftreg.client.options import Read
-from raftreg_cli.access.rows import Row, fields_text, find, templated_policies
+from raftreg_cli.access.rows import Row, fields_text, find, not_blank, templated_policies
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
 
 _PATH: Final = "/v1/acl/binding-rule"
-_NO_SELECTOR: Final = (
-    "Warning: without a selector, this rule matches every JWT of the issuer. The issuer of a "
-    "public CI service signs for all its users."
-)
 _Command = Callable[..., None]
 
 
@@ -37,10 +33,16 @@ def _with_fields(*, required: bool) -> Callable[[_Command], _Command]:
         help="Its name, which may have claims, as in ${value.job}. For a template: TEMPLATE:NAME.",
     )
     selector = click.option(
-        "--selector", "Selector", help='Condition for the claims, as in value.job == "web".'
+        "--selector",
+        "Selector",
+        type=not_blank,
+        help='Condition for the claims, as in value.job == "web".',
+    )
+    everybody = click.option(
+        "--all-jwts", is_flag=True, help="Have no selector: match every JWT of the issuer."
     )
     description = click.option("--description", "Description", help="Purpose of the rule.")
-    return lambda command: kind(name(selector(description(command))))
+    return lambda command: kind(name(selector(everybody(description(command)))))
 
 
 @click.group("binding-rule", cls=LazyGroup)
@@ -54,6 +56,11 @@ def binding_rule() -> None:
 @with_client
 async def create(call: Call, /, **given: Any) -> None:
     """Create a binding rule. A login gets the rights of all rules that match."""
+    if given["Selector"] is None and not given["all_jwts"]:
+        raise click.UsageError(
+            "without a selector, every JWT of the issuer gets this right, also a stranger's.\n"
+            "Add --selector CONDITION, or --all-jwts if the issuer signs only for you"
+        )
     await _write(call, _PATH, {}, given)
 
 
@@ -68,7 +75,7 @@ async def update(call: Call, /, rule: str, **given: Any) -> None:
 
 
 @binding_rule.command("list")
-@click.option("--method", help="Only the rules of this auth method.")
+@click.option("--method", type=not_blank, help="Only the rules of this auth method.")
 @reads
 @with_client
 async def list_(call: Call, method: str | None, read: Read) -> None:
@@ -101,6 +108,10 @@ async def _find(call: Call, rule: str) -> Row:
 
 
 async def _write(call: Call, path: str, old: Row, given: Row) -> None:
+    if given.pop("all_jwts"):
+        if given["Selector"]:
+            raise click.UsageError("--selector and --all-jwts exclude each other")
+        given["Selector"] = ""
     body = old | {name: value for name, value in given.items() if value is not None}
     if body["BindType"] != "templated-policy":
         body.pop("BindVars", None)
@@ -108,8 +119,6 @@ async def _write(call: Call, path: str, old: Row, given: Row) -> None:
         (named,) = templated_policies([given["BindName"]])
         body |= {"BindName": named["TemplateName"], "BindVars": named.get("TemplateVariables")}
     _show(call, (await call.client.request("PUT", path, json=body)).json())
-    if not body.get("Selector"):
-        click.echo(_NO_SELECTOR, err=True)
 
 
 def _name(row: Row) -> str:

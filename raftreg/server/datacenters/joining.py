@@ -206,7 +206,9 @@ class DatacenterJoins(AclEndpoints):
             services=body.services or (),
             policies=policy_ids(self.table, body.policies or ()),
             addresses=body.addresses,
-            replaces=body.replace or bool(body.replaces),
+            replaces=bool(
+                (body.replace or body.replaces) and self._context.machine.state.datacenters
+            ),
             insecure=body.insecure,
         )
         if not own.addresses(terms):
@@ -214,10 +216,19 @@ class DatacenterJoins(AclEndpoints):
         return terms
 
     def _replaced(self, body: DatacenterInviteBody) -> str:
-        """Return whom an invitation may replace; "" for any. Raises `Conflict` or `NotFound`."""
+        """Return whom an invitation may replace; "" if that can't be stored, or is nobody.
+
+        Raises:
+            Conflict, NotFound: The body does not name one joined datacenter.
+        """
         state, name = self._context.machine.state, fold(body.replaces)
         if name and name not in state.datacenters:
             raise NotFound(f"no datacenter {quoted(name)}: see `raftreg datacenter list`")
+        if body.replace and not name and len(state.datacenters) > 1:
+            raise Conflict(
+                "with --replace alone, the holder could take the place of any joined datacenter: "
+                "use --replaces NAME"
+            )
         if state.level < levels.NAMED_REPLACEMENTS:
             if name:
                 raise Conflict(_UPGRADE)

@@ -30,10 +30,9 @@ async def _method(shell, tmp_path, monkeypatch):
     for name, text in (("key", issuer().pem), ("config", config), ("jwt", issuer().sign())):
         (tmp_path / name).write_text(f"{text}\n", "utf-16", newline="\r\n")
     await shell.row("acl", "auth-method", "create", "ci", "--config=@config")
-    rule = "--method ci --bind-type templated-policy --bind-name service:${value.job}"
+    rule = "--method ci --all-jwts --bind-type templated-policy --bind-name service:${value.job}"
     ran = await shell.run("acl", "binding-rule", "create", *rule.split())
     assert "builtin/service:${value.job}" in ran.out
-    assert "without a selector" in ran.err
 
 
 async def tokens(shell):

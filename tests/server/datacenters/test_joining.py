@@ -214,3 +214,13 @@ async def test_changes_need_the_right_to_write_acl(pair, mode):
     for line in ("PUT s/invite", "PUT s/join", "PUT /east", "DELETE /east"):
         method, rest = line.split()
         assert (await west.ask(method, f"/v1/datacenter{rest}", **caller))[0] == 403
+
+
+async def test_no_invitation_may_replace_any_datacenter(site):
+    east, west, north = await site("east"), await site("west"), await site("north")
+    early = await east.invite(Replace=True)
+    await west.join(east)
+    assert (await north.use(early, Name="west"))[0] == 409
+    await north.join(east)
+    status, said, _ = await east.ask("PUT", "/v1/datacenters/invite", json=east.terms(Replace=True))
+    assert (status, "--replaces" in said) == (409, True)
