@@ -16,7 +16,6 @@ import msgspec
 
 from raftreg.caches import KIB, memo
 from raftreg.config import DnsSettings
-from raftreg.core.access.visible import visible_like
 from raftreg.core.catalog.addresses import canonical
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.datacenters.records import NAME_PATTERN
@@ -53,6 +52,7 @@ from raftreg.dns.question import (
     VirtualName,
     read_name,
 )
+from raftreg.dns.visible_view import visible_in
 from raftreg.model import SERVER_SERVICE, Node
 from raftreg.runtime.slices import Steps, listed
 
@@ -210,7 +210,7 @@ class Collector:
         if rows is None:
             draft.failed = True
             return
-        view = visible_like(question.own_view, rows.catalog)
+        view = visible_in(question.own_view, datacenter, rows.catalog)
         self._look_up(draft, msgspec.structs.replace(question, view=view), lookup)
         draft.usage, draft.topics = rows.usage, draft.topics and ()
 

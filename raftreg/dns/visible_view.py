@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import msgspec
 
+from raftreg.core.access.principals import Principal
 from raftreg.core.access.rights import Resource, Rights
-from raftreg.core.access.visible import forbidden, visible
+from raftreg.core.access.visible import VisibleCatalog, forbidden
 from raftreg.core.catalog.table import Catalog
 
 
@@ -17,10 +18,48 @@ class DnsRights(msgspec.Struct, frozen=True):
     Attributes:
         rights: Rights of its identity. Equal rights are the same object.
         enforced: Hide what they do not allow. Otherwise it is only noted.
+        principal: Has the rights in other datacenters; None: they are the same.
     """
 
     rights: Rights
     enforced: bool
+    principal: Principal | None = None
+
+    @property
+    def reads_all_catalogs(self) -> bool:
+        """True if nothing is hidden in any datacenter."""
+        return self.rights.reads_catalog and not (self.principal and self.principal.is_scoped)
+
+
+class _DnsCatalog(VisibleCatalog):
+    """A `VisibleCatalog` that also knows the rights in other datacenters."""
+
+    def __init__(self, catalog: Catalog, found: DnsRights) -> None:
+        super().__init__(catalog, found.rights, only_notes=not found.enforced)
+        self._principal = found.principal
+        self._others: dict[str, VisibleCatalog] = {}
+
+    def in_datacenter(self, name: str, rows: Catalog) -> Catalog:
+        """See `visible_in`."""
+        if name not in self._others:
+            rights = self._principal.in_datacenter(name).rights if self._principal else self._rights
+            self._others[name] = VisibleCatalog(Catalog(), rights, self._only_notes)
+        return self._others[name].over(rows)
+
+    def anew(self) -> VisibleCatalog:
+        """See `VisibleCatalog.anew`."""
+        return VisibleCatalog(self._complete, self._rights, self._only_notes)
+
+    def forbidden(self) -> Iterator[tuple[Resource, str]]:
+        """See `VisibleCatalog.forbidden`."""
+        yield from super().forbidden()
+        for each in self._others.values():
+            yield from each.forbidden()
+
+
+def visible_in(view: Catalog, datacenter: str, rows: Catalog) -> Catalog:
+    """Return the part of another datacenter's rows that DNS may show beside a `VisibleView`."""
+    return view.in_datacenter(datacenter, rows) if isinstance(view, _DnsCatalog) else rows
 
 
 class VisibleView:
@@ -57,8 +96,8 @@ class VisibleView:
             return catalog
         if catalog is not self._complete:
             self._complete = catalog
-            only_notes = not self._rights.enforced
-            self._visible = visible(catalog, self._rights.rights, only_notes=only_notes)
+            hides = not self._rights.reads_all_catalogs
+            self._visible = _DnsCatalog(catalog, self._rights) if hides else catalog
             self._told.clear()
         if self._visible is not catalog:
             self._visible.index = catalog.index

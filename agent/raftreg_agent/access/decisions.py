@@ -164,7 +164,8 @@ class DnsIdentity:
         mode = self._authorizer.mode
         if mode is Mode.OFF:
             return None
-        return DnsRights(self._principal().rights, enforced=mode is Mode.ENFORCE)
+        principal = self._principal()
+        return DnsRights(principal.rights, mode is Mode.ENFORCE, principal)
 
     def _principal(self) -> Principal:
         principals, now_ms = self._authorizer.principals, self._now_ms()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from operator import itemgetter
 from typing import Any
 
 from aiohttp import web
@@ -97,14 +98,15 @@ class IdentityRoutes:
         """Lists the hosts whose agent has a lease."""
         if query_of(request).get("segment", "") not in {"", "_all"}:
             raise Rejected("Network segments are not supported in this version of Consul")
-        shows = authorization_of(request).shows
-        listed = await self._all_members()
+        access = authorization_of(request)
+        listed = access.only(Resource.NODE, await self._all_members(), itemgetter("Name"))
         if "wan" in query_of(request):
             others = sorted(self._local.remote.directory().peers)
-            for servers in await asyncio.gather(*map(self._servers_of, others)):
-                listed += servers
-        listed = [row for row in listed if shows(Resource.NODE, str(row["Name"]))]
-        if "wan" in query_of(request):
+            found = await asyncio.gather(*map(self._servers_of, others))
+            for name, servers in zip(others, found, strict=True):
+                there = access.in_datacenter(name)
+                listed += there.only(Resource.NODE, servers, itemgetter("Name"))
+                access.adopt(there.hidden())
             listed = [
                 row | {"Name": f"{row['Name']}.{row['Tags']['dc']}"}
                 for row in listed

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 from weakref import WeakValueDictionary
 
 import msgspec
+from msgspec.structs import replace
 
 from raftreg.caches import BY_CLIENTS, KIB, MIB, Cache
 from raftreg.core.access.builtin import expanded, is_valid_in
@@ -57,6 +59,9 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
         create_index: Registry index at which the token was created.
         is_dormant: The token or its parent is dormant; see `AclToken`.
         only_own_sessions: The token is a grant, and no policy lets it write sessions.
+        is_scoped: One of its policies, identities or templates is only for certain datacenters.
+        is_node: It has a node identity of this datacenter.
+        find_rights: Returns its rights in another datacenter; None: they are the same.
     """
 
     accessor: str
@@ -69,11 +74,27 @@ class Principal(msgspec.Struct, frozen=True, eq=False):
     create_index: int = 0
     is_dormant: bool = False
     only_own_sessions: bool = False
+    is_scoped: bool = False
+    is_node: bool = False
+    find_rights: Callable[[str], Rights] | None = None
+    _elsewhere: dict[str, Principal] = {}
 
     @property
     def is_anonymous(self) -> bool:
         """True for the anonymous token."""
         return self.accessor == ANONYMOUS_ID
+
+    def in_datacenter(self, name: str) -> Principal:
+        """Return the token with its rights to the data of a joined datacenter, by its public name.
+
+        Each call with that name returns the same object.
+        """
+        if self.find_rights is None:
+            return self
+        if name not in self._elsewhere:
+            rights = self.find_rights(name)
+            self._elsewhere[name] = replace(self, rights=rights, find_rights=None, _elsewhere={})
+        return self._elsewhere[name]
 
 
 class _Known(msgspec.Struct):
@@ -97,20 +118,16 @@ class Principals:
 
     Args:
         table: Returns the current tables. A restore may replace the object.
-        datacenter: Grants for other datacenters have no effect.
-        is_own: It is that of the tables, so its public name counts too.
+        datacenter: The setting `datacenter`. Grants may name this one by it, or by its public name.
 
     Attributes:
         used: Accessors of the tokens of logins that were found by their secret.
         accepted: Accessors of the last valid tokens that were new here, by the hash of the secret.
     """
 
-    def __init__(
-        self, table: Callable[[], AclTable], datacenter: str, *, is_own: bool = True
-    ) -> None:
+    def __init__(self, table: Callable[[], AclTable], datacenter: str) -> None:
         self.used: set[str] = set()
         self.accepted: dict[bytes, str] = {}
-        self._is_own = is_own
         self._find_table = table
         self._datacenter = datacenter
         self._known: Cache[str, _Known] = Cache("tokens", BY_CLIENTS.limit(384 * KIB, 256 * MIB))
@@ -164,6 +181,7 @@ class Principals:
         return known.principal
 
     def _made(self, table: AclTable, token: AclToken, rows: _Rows) -> Principal:
+        nodes = (it.datacenter for each in _grants_of(table, token) for it in each.node_identities)
         return Principal(
             accessor=token.accessor,
             description=token.label,
@@ -176,7 +194,13 @@ class Principals:
             create_index=token.create_index,
             is_dormant=any(isinstance(row, AclToken) and row.dormant for row in rows),
             only_own_sessions=bool(token.origin.parent) and not self._writes_sessions(table, token),
+            is_scoped=any(map(_is_scoped, rows)),
+            is_node=any(is_valid_in((each,), *self._names()) for each in nodes),
+            find_rights=partial(self._rights_elsewhere, token),
         )
+
+    def _rights_elsewhere(self, token: AclToken, other: str) -> Rights:
+        return self._rights_of(self._find_table(), token, other)
 
     def _writes_sessions(self, table: AclTable, token: AclToken) -> bool:
         policies = filter(None, map(table.policies.get, _policy_ids(table, token)))
@@ -185,8 +209,10 @@ class Principals:
             each.resource is Resource.SESSION and each.level is Level.WRITE for each in rules
         )
 
-    def _rights_of(self, table: AclTable, token: AclToken) -> Rights:
-        parts = [rules for each in _grants_of(table, token) for rules in self._granted(table, each)]
+    def _rights_of(self, table: AclTable, token: AclToken, other: str = "") -> Rights:
+        """Return the rights of a token in the datacenter `other`; "" is this one."""
+        grants = _grants_of(table, token)
+        parts = [rules for each in grants for rules in self._granted(table, each, other)]
         # The set of a single policy keeps its hash, so a change of a long policy that thousands of
         # tokens link to costs little.
         rules = parts[0] if len(parts) == 1 else frozenset[Rule]().union(*parts)
@@ -194,7 +220,9 @@ class Principals:
         if token.origin.parent:
             parent = table.tokens.get(token.origin.parent)
             most = (
-                Rights(NOTHING_RULES, default) if parent is None else self._rights_of(table, parent)
+                Rights(NOTHING_RULES, default)
+                if parent is None
+                else self._rights_of(table, parent, other)
             )
             rules = frozenset(Rights(rules, default).common_rules(most))
         found = self._rights.get((rules, default))
@@ -202,21 +230,21 @@ class Principals:
             found = self._rights[rules, default] = Rights(rules, default)
         return found
 
-    def _granted(self, table: AclTable, grants: Grants) -> Iterator[frozenset[Rule]]:
+    def _granted(self, table: AclTable, grants: Grants, other: str) -> Iterator[frozenset[Rule]]:
         """Return the rules of grants, those of each policy apart."""
-        if own := frozenset(expanded(grants, *self._names(), is_own=self._is_own)):
+        if own := frozenset(expanded(grants, *self._names(other), is_own=not other)):
             yield own
         for policy_id in grants.policies:
             policy = table.policies.get(policy_id)
             if policy is not None:
-                yield self.rules_of(policy)
+                yield self.rules_of(policy, other)
 
-    def _names(self) -> tuple[str, str]:
-        return self._datacenter, self._find_table().settings.datacenter if self._is_own else ""
+    def _names(self, other: str = "") -> tuple[str, ...]:
+        return (other,) if other else (self._datacenter, self._find_table().settings.datacenter)
 
-    def rules_of(self, policy: AclPolicy) -> frozenset[Rule]:
-        """Return the rules of a policy; none if it is only for other datacenters."""
-        if not is_valid_in(policy.datacenters, *self._names()):
+    def rules_of(self, policy: AclPolicy, other: str = "") -> frozenset[Rule]:
+        """Return the rules of a policy if it is valid in the datacenter `other`; "" is this one."""
+        if not is_valid_in(policy.datacenters, *self._names(other)):
             return frozenset()
         text, rules = self._rules.get(policy.id) or (None, NOTHING_RULES)
         if text == policy.rules:
@@ -234,6 +262,18 @@ def _grants_of(table: AclTable, token: AclToken) -> list[Grants]:
     """Return the grants of a token and of its roles."""
     roles = (table.roles.get(id_) for id_ in token.roles)
     return [token.grants, *(role.grants for role in roles if role is not None)]
+
+
+def _is_scoped(row: AclSettings | AclToken | AclRole | AclPolicy | None) -> bool:
+    """Return whether a row names the datacenters in which it, or a part of it, is valid."""
+    if not isinstance(row, AclToken | AclRole):
+        return isinstance(row, AclPolicy) and bool(row.datacenters)
+    grants = row.grants
+    return (
+        bool(grants.node_identities)
+        or any(each.datacenters for each in grants.service_identities)
+        or any(each.datacenters for each in grants.templated_policies)
+    )
 
 
 def _policy_ids(table: AclTable, token: AclToken) -> tuple[str, ...]:

@@ -51,11 +51,6 @@ def without_headers(row: Check) -> Check:
     return replace(row, definition={k: v for k, v in row.definition.items() if k != "Header"})
 
 
-def visible_like(model: Catalog, catalog: Catalog) -> Catalog:
-    """Return a catalog by the rights of a `visible` one, which also remembers what is hidden."""
-    return model.over(catalog) if isinstance(model, VisibleCatalog) else catalog
-
-
 def unnoted(catalog: Catalog) -> Catalog:
     """Return the same rows for reads that no client has asked for: they are not `forbidden`."""
     return catalog.anew() if isinstance(catalog, VisibleCatalog) else catalog
@@ -105,7 +100,7 @@ class VisibleCatalog(Catalog):
         self.nodes = _Nodes(self)  # type: ignore[assignment] # readers need no more than a Mapping
 
     def over(self, catalog: Catalog) -> VisibleCatalog:
-        """See the function `visible_like`."""
+        """Return another catalog by the same rights. This one remembers what that one hides."""
         found = copy(self)
         found._complete = catalog  # noqa: SLF001 - a copy of this object
         found.nodes = _Nodes(found)  # type: ignore[assignment] # as above

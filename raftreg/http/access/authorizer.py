@@ -61,8 +61,9 @@ class Token(NamedTuple):
 NO_TOKEN: Final = Token("", "none")
 #: Token that a handler found in the body of a request; see `admit_by`.
 TOKEN: Final = web.RequestKey("TOKEN", Token)
-#: Marks a read of another datacenter's copy, whose indexes are not those of the tables.
-REMOTE_INDEXES: Final = web.RequestKey("REMOTE_INDEXES", bool)
+#: Name of the other datacenter whose copy a request reads. The caller's rights in that datacenter
+#: count, and the indexes are not those of the tables.
+READS_COPY: Final = web.RequestKey("READS_COPY", str)
 
 
 def token_of(request: web.BaseRequest, default: str = "") -> Token:
@@ -294,7 +295,7 @@ class Authorizer:
                     if request.path != "/v1/agent/leave":
                         raise
             found = await self.authorize(token, strict=strict)
-            self._check(request, found, needs)
+            self._check(request, _for_data_of(request, found), needs)
         elif self.awaits_tables() and _is_strict(request):
             await self._confirm()  # else the route would say that access control is disabled
 
@@ -333,6 +334,7 @@ class Authorizer:
         if needs is not PUBLIC:
             known: Authorization | None = request.get(AUTHORIZATION)
             found = self.authorization(self.token_of(request), strict=_is_strict(request))
+            found = _for_data_of(request, found)
             if known is not None and known.principal is found.principal:
                 known.forget_hidden()  # the same object: none of its rows has changed
             else:
@@ -413,7 +415,7 @@ class WaitingCaller:
             newest: Index of the whole state.
         """
         access = authorization_of(self._request)
-        if access.rights is self._rights and REMOTE_INDEXES in self._request:
+        if access.rights is self._rights and READS_COPY in self._request:
             return found
         return max(found, index_min(access, self._rights, newest))
 
@@ -427,6 +429,11 @@ def index_min(access: Authorization, before: Rights, newest: int) -> int:
         newest: Index of the whole state.
     """
     return access.changed_index if access.rights is before else newest
+
+
+def _for_data_of(request: web.Request, found: Authorization) -> Authorization:
+    other = request.get(READS_COPY)
+    return found.in_datacenter(other) if other else found
 
 
 def _may_change(request: web.Request) -> bool:

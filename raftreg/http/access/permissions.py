@@ -161,6 +161,13 @@ class Authorization:
         mode = Mode.ENFORCE if self._enforces else Mode.AUDIT
         return Authorization(self.principal, mode, self.source, self._denials)
 
+    def in_datacenter(self, name: str) -> Authorization:
+        """Return the caller's authorization for the data of a joined datacenter."""
+        if self.principal is None:
+            return self
+        mode = Mode.ENFORCE if self._enforces else Mode.AUDIT
+        return Authorization(self.principal.in_datacenter(name), mode, self.source, self._denials)
+
     # -- one object ----------------------------------------------------------------------------
 
     def has(self, resource: Resource, name: str, level: Level) -> bool:

@@ -9,12 +9,14 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from raftreg.core.access.rights import Level, Resource
+from raftreg.caches import MIB, memo
+from raftreg.core.access.rights import Level, Resource, Rights, Rule
+from raftreg.core.changes import fold
 from raftreg.core.datacenters.directory import DOWN_S
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.authorizer import WaitingCaller
-from raftreg.http.access.permissions import BY_HANDLER
+from raftreg.http.access.permissions import BY_HANDLER, Authorization
 from raftreg.http.error_responses import NoPathToDatacenter
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import internal_route
@@ -52,7 +54,9 @@ class RemoteRowRoutes(Endpoints):
     async def rows(self, request: web.Request) -> Reply:
         """Answer a `RowsQuery`. Rows are not filtered, so it needs the permissions of a view."""
         caller, name = WaitingCaller(request), request.match_info["datacenter"]
-        _require_agent(request, caller)
+        access = _require_node(request, caller)
+        if fold(name) in self._remotes.by_name:
+            _require_services(access, fold(name))
         body = await read_body(request)
         try:
             query = _queries.decode(body)
@@ -69,7 +73,7 @@ class RemoteRowRoutes(Endpoints):
         while True:
             before = version_of(copy, topics)
             changed, is_complete = await self._changed(copy, query)
-            _require_agent(request, caller)
+            _require_services(_require_node(request, caller), copy.name)
             if changed or copy.is_down != query.is_down or now() >= until_s:
                 reply = RowsReply(copy.catalog.index, copy.is_down, changed)
                 return Reply(_encode(reply), kind=b"application/msgpack")
@@ -96,7 +100,23 @@ class RemoteRowRoutes(Endpoints):
         return changed, is_complete
 
 
-def _require_agent(request: web.Request, caller: WaitingCaller) -> None:
+def _require_node(request: web.Request, caller: WaitingCaller) -> Authorization:
     access = caller.check()
     access.require(Resource.NODE, agent_of(request) or address_of(request), Level.WRITE)
-    access.require_below(Resource.SERVICE, "", Level.READ)
+    return access
+
+
+def _require_services(access: Authorization, datacenter: str) -> None:
+    """Check that an agent may read all services of another datacenter.
+
+    A node identity can't name that one. It suffices for its agent, unless a rule denies a service.
+    """
+    there = access.in_datacenter(datacenter)
+    if not (there.principal and there.principal.is_node and _denies_no_service(there.rights)):
+        there.require_below(Resource.SERVICE, "", Level.READ)
+
+
+@memo("remote_rights", MIB)
+def _denies_no_service(rights: Rights) -> bool:
+    rules = (*rights.common_rules(rights), Rule(Resource.SERVICE, "", True, Level.READ))
+    return Rights(rules, Level.DENY).allows_below(Resource.SERVICE, "", Level.READ)

@@ -16,7 +16,6 @@ from raftreg.client.http import Response
 from raftreg.client.options import ParamValue
 from raftreg.client.records import duration_text
 from raftreg.client.transport.progress import Progress
-from raftreg.core.access.principals import Principals
 from raftreg.core.access.rights import EVERYTHING, Level, Rights
 from raftreg.core.datacenters.rights import packed
 from raftreg.errors import ACL_NOT_FOUND, RaftregError, TooLarge, UnknownOutcome
@@ -82,7 +81,6 @@ class Forwarding:
     def __init__(self, remote: Remote, context: Context) -> None:
         self._remote, self._context = remote, context
         self._limits = context.settings.http
-        self._principals = Principals(lambda: context.machine.state.acl, remote.name, is_own=False)
 
     async def handle(self, request: web.Request) -> web.StreamResponse:
         """Forward a request, and return the response.
@@ -129,7 +127,7 @@ class Forwarding:
             assert here is not None
             accessor = here.accessor
             token = self._context.machine.state.acl.tokens.get(accessor)
-            rights = (self._principals.of_accessor(accessor, 0) or here).rights
+            rights = here.in_datacenter(self._remote.name).rights
             only_lookups = token is None or token.local  # None: a token of this process
         return {RULES_HEADER: packed(rights, only_lookups=only_lookups), ACCESSOR_HEADER: accessor}
 

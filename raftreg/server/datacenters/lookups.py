@@ -7,7 +7,6 @@ from typing import Final, cast
 from aiohttp import web
 
 from raftreg.core.catalog.table import Catalog
-from raftreg.http.access.authorizer import REMOTE_INDEXES
 from raftreg.http.error_responses import NoPathToDatacenter
 from raftreg.http.middleware import Handler, route_of
 from raftreg.http.params import Consistency, ReadOptions
@@ -48,7 +47,6 @@ class Lookups:
         Raises:
             NoPathToDatacenter: The client does not accept the age of the copy.
         """
-        request[REMOTE_INDEXES] = True
         is_confirmed = await confirm_copy(self.remote, options_of(request))
         handlers = self._confirmed if is_confirmed else self._stale
         return await handlers[_stem(route_of(request))](request)

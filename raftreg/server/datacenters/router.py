@@ -7,6 +7,7 @@ from collections.abc import Awaitable
 from aiohttp import web
 
 from raftreg.core.datacenters.directory import Directory, directory_of
+from raftreg.http.access.authorizer import READS_COPY
 from raftreg.http.access.permissions import PermissionDenied
 from raftreg.http.datacenters import DatacenterRouter
 from raftreg.http.middleware import Handler, admitted, route_of
@@ -54,6 +55,7 @@ class ServerRouter:
         if not lookups.answers(request):
             return await forwarding.handle(request)
         await self._remotes.copy_of(name)
+        request[READS_COPY] = remote.name
         if context.authorizer.is_on:
             await try_to_confirm_rights(context, request)
             return await admitted(context.authorizer, lookups.handle, request)

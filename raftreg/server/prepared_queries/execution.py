@@ -143,7 +143,10 @@ class QueryRunner:
             access = self._authorizer.authorize_stored(query.token)
         is_local = client.is_remote or query.service.failover == QueryFailover()
         copies = {} if is_local else self.others()
-        others = {name: (access.visible(copy), down) for name, (copy, down) in copies.items()}
+        others = {
+            name: (access.in_datacenter(name).visible(copy), down)
+            for name, (copy, down) in copies.items()
+        }
         catalog = access.visible(self._machine.state.catalog)
         own = self._datacenter, directory_of(self._machine.state.config).name
         found = prepared_queries.run(catalog, query.service, *own, connect=connect, others=others)
