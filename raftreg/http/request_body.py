@@ -7,6 +7,7 @@ from typing import Any, Final, TypeVar
 from aiohttp import web
 
 from raftreg.errors import TooLarge
+from raftreg.http.access.authorizer import WaitingCaller
 from raftreg.http.operation import operation_of
 from raftreg.schema import json
 from raftreg.schema.bodies import converted
@@ -20,6 +21,9 @@ BODY: Final = web.RequestKey("BODY", object)
 async def read_body(request: web.Request, bytes_max: int = 0, what: str = "Request body") -> bytes:
     """Read a body of limited size.
 
+    A client can hold a body back, so the request is then authorized again. Call `authorization_of`
+    after this.
+
     Args:
         request: The request.
         bytes_max: The limit; 0: the setting `http.body_bytes_max`, which always holds.
@@ -27,9 +31,13 @@ async def read_body(request: web.Request, bytes_max: int = 0, what: str = "Reque
 
     Raises:
         TooLarge: It is over the limit.
+        AclNotFound, PermissionDenied: The caller may no longer do this.
     """
+    is_late = not request.content.is_eof()
     bytes_max, size = bytes_max or request.client_max_size, request.content_length or 0
     if size <= bytes_max and (size := len(body := await request.read())) <= bytes_max:
+        if is_late:
+            WaitingCaller(request).check()
         return body
     raise TooLarge(f"{what}({size} bytes) too large, max size: {bytes_max} bytes.")
 

@@ -11,6 +11,7 @@ from aiohttp import web
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.config.entries.chaos import FaultKind
 from raftreg.errors import Forbidden, InvalidRequest, NotFound
+from raftreg.http.access.authorizer import WaitingCaller
 from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import Param, route
@@ -83,6 +84,7 @@ class ChaosRoutes:
         found = await self._local.chaos.wait(
             instance, able, _words(query.get("known", "")), min(wait_s, WAIT_S_MAX)
         )
+        WaitingCaller(request).check().require(Resource.SERVICE, name, Level.WRITE, told)
         return json_response(request, msgspec.to_builtins(found))
 
 

@@ -54,8 +54,8 @@ class Renewals(Endpoints):
         The response tells for each whether it exists, and for a node whether its agent must
         register again.
         """
-        context, access = self._context, authorization_of(request)
         body = await read_body(request)
+        context, access = self._context, authorization_of(request)
         renewal = _permitted(context.machine.state, access, body, request.content_type == MSGPACK)
         answer = await context.renewals.renew(renewal)
         return Reply(_response(context.machine.state, access, renewal, answer))

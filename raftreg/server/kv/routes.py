@@ -194,8 +194,10 @@ class KV(Endpoints):
         the key to `renew` does not exist. A write without `ttl` removes the key's TTL.
         """
         key, params = split_target(request, PREFIX)
-        check_put(authorization_of(request), key, params)
+        check_put(access := authorization_of(request), key, params)
         value = await read_body(request, KV_VALUE_BYTES_MAX)
+        if authorization_of(request) is not access:
+            check_put(authorization_of(request), key, params)
         return await self._write(request, put_operation(key, params, value))
 
     @route(
