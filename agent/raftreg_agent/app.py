@@ -264,6 +264,7 @@ class AgentApp:
     def _dns_server(self, clock: Clock, rng: Random, freshness: ViewFreshness) -> DnsServer:
         """Create the DNS server. It asks a server for what the view does not hold."""
         settings, client, remote = self.settings, self._request_client, self.local.remote
+        rights = self._dns_identity.version
 
         def token() -> str:
             return self.access.forwarded(self.local.tokens.dns)
@@ -277,13 +278,18 @@ class AgentApp:
             rng=rng,
             registry=self.metrics,
             backends=Backends(
-                queries=PreparedQueryClient(client, settings.node, token),
-                ingress=IngressGatewayClient(client, settings.node, token),
+                queries=PreparedQueryClient(client, settings.node, token, rights),
+                ingress=IngressGatewayClient(client, settings.node, token, rights),
                 freshness=freshness,
                 ready=self.view.ready,
                 remote=remote,
                 elsewhere=backends_elsewhere(
-                    self._remote_client, settings.node, token, remote.directory, self._current.steer
+                    self._remote_client,
+                    settings.node,
+                    token,
+                    rights,
+                    remote.directory,
+                    self._current.steer,
                 ),
             ),
         )

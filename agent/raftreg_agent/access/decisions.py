@@ -167,6 +167,11 @@ class DnsIdentity:
         principal = self._principal()
         return DnsRights(principal.rights, mode is Mode.ENFORCE, principal)
 
+    def version(self) -> str:
+        """Return a text that changes with the token of DNS, and with its rights anywhere."""
+        principal = self._principal()
+        return f"{principal.accessor} {principal.changed_index} {principal.rights.digest}"
+
     def _principal(self) -> Principal:
         principals, now_ms = self._authorizer.principals, self._now_ms()
         found = principals.find(self._tokens.dns, now_ms) or principals.find("", now_ms)

@@ -42,12 +42,13 @@ class PreparedQueryClient:
     """Execute prepared queries at a server (a `raftreg.dns.backends.QueryLookup`).
 
     The server answers from its own state (`?stale`), like all DNS lookups. While no server can be
-    reached, the last answer for the same name is returned.
+    reached, the last answer for the same name and the same rights is returned.
 
     Args:
         client: Client for the servers.
         node: Name of this host; `_agent` in a query's `Near` refers to it.
         token: Returns the secret of the DNS identity; "" for none.
+        rights: Returns a text that changes with the rights of that identity.
         datacenter: Executes the queries; "" for this one.
     """
 
@@ -56,13 +57,15 @@ class PreparedQueryClient:
         client: RegistryClient,
         node: str,
         token: Callable[[], str] = lambda: "",
+        rights: Callable[[], str] = lambda: "",
         datacenter: str = "",
     ) -> None:
         self._client = client
+        self._rights = rights
         self._read = Read(consistency=Consistency.STALE, dc=datacenter)
         self._node = node
         self._token = token
-        #: By the identity that got the answer, and the name.
+        #: By the identity and rights that got the answer, and the name.
         self._kept, self._empty = (
             Cache[tuple[str, str], QueryAnswer | None]("last_queries", limit, expires=False)
             for limit in (KEPT_BYTES_MAX, EMPTY_BYTES_MAX)
@@ -77,7 +80,7 @@ class PreparedQueryClient:
         Raises:
             RaftregError: No server answers, and there is no earlier answer for this name.
         """
-        key = (self._token(), name)
+        key = (self._token() + self._rights(), name)
         try:
             answer = await self._execute(name, source_address)
         except (InvalidRequest, Forbidden):
@@ -147,6 +150,7 @@ def backends_elsewhere(
     client: RegistryClient,
     node: str,
     token: Callable[[], str],
+    rights: Callable[[], str],
     directory: Callable[[], Directory],
     steer: Callable[[RegistryClient], None] = lambda _: None,
 ) -> Callable[[str], Backends]:
@@ -161,7 +165,7 @@ def backends_elsewhere(
         if datacenter not in joins:
             return Backends()
         if (join := (datacenter, joins[datacenter])) not in by_join:
-            parts = (client, node, token, datacenter)
+            parts = (client, node, token, rights, datacenter)
             by_join[join] = Backends(
                 queries=PreparedQueryClient(*parts), ingress=IngressGatewayClient(*parts)
             )

@@ -1,8 +1,10 @@
 """A grant counts in the datacenter whose data is read. All callers are in west."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
+from aiohttp import ClientPayloadError
 
 from raftreg.schema.remote_rows import ROWS_PATH
 from tests.agent.datacenters.conftest import READS
@@ -178,3 +180,53 @@ async def test_the_rows_for_agents(pair):
         headers = {"X-Consul-Token": await token(west, *grants), "X-Raftreg-Agent": "h1"}
         status, said, _ = await west.ask("POST", f"{ROWS_PATH}east", headers=headers)
         assert status == (400 if is_allowed else 403), said  # 400: it has no body
+
+
+async def test_dns_forgets_the_last_result_of_a_query_with_the_rights(pair, host):
+    west, east = pair
+    await east.admin("POST", "/v1/query", {"Name": "q", "Service": {"Service": "api"}})
+    await host.sees("q.query.east", "10.0.0.1")
+    west.lose(east)
+    assert await host.dig("q.query.east") == "10.0.0.1"
+    await move(west, "dns", ["west"])
+    await host.sees("q.query.east", "SERVFAIL")
+
+
+@pytest.mark.parametrize("end", ["token", "policy", "grant", "here", "there"])
+@pytest.mark.parametrize("path", ["kv/app/?recurse", "health/service/api?"])
+async def test_open_requests_to_another_datacenter_end_with_the_trust(pair, end, path):
+    west, east = pair
+    rules = READS + 'key_prefix "" { policy = "read" }'
+    await east.grant(west, rules)
+    await east.admin("PUT", "/v1/kv/app/n1")
+    grants = await policy(west, [], rules)
+    caller, path = by(await token(west, grants)), f"/v1/{path}&dc=east"
+    accessor = (await west.json("GET", "/v1/acl/token/self", **caller))["AccessorID"]
+    index = (await west.ask("GET", path, **caller))[2].headers["X-Consul-Index"]
+    events = {"Accept": "text/event-stream", **caller["headers"]}
+    ends = {
+        "token": lambda: west.admin("DELETE", f"/v1/acl/token/{accessor}"),
+        "policy": lambda: west.admin("DELETE", f"/v1/acl/policy/{grants['Policies'][0]['ID']}"),
+        "grant": lambda: east.grant(west, 'service "api" { policy = "deny" }'),
+        "here": lambda: west.admin("DELETE", "/v1/datacenter/east"),
+        "there": lambda: east.admin("DELETE", "/v1/datacenter/west"),
+    }
+    remote = west.of(east)
+    async with asyncio.timeout(LIMIT_S), asyncio.TaskGroup() as tasks:
+        waiting = tasks.create_task(west.ask("GET", f"{path}&index={index}&wait=1s", **caller))
+        await eventually(lambda: remote.copy.hub.count or remote.waits or waiting.done())
+        async with west.http.get(west.url + path, headers=events) as stream:
+            await stream.content.readuntil(b"n1")
+            await ends[end]()
+            await east.add("secret", "api")
+            await east.admin("PUT", "/v1/kv/app/secret")
+            if end == "there":  # west can't tell this from a cut
+                await eventually(lambda: "has removed" in remote.reason)
+                await ends["here"]()
+            elif end == "grant":  # the stream of a copy goes on with the rest
+                await eventually(lambda: not remote.copy.catalog.instances("api"))
+                await ends["token"]()
+            with suppress(ClientPayloadError):  # a removal aborts the connection
+                async for line in stream.content:
+                    assert b"secret" not in line
+    assert "secret" not in str(waiting.result()[1])
