@@ -37,7 +37,6 @@ from raftreg_cli.doctor.facts import (
 )
 from raftreg_cli.doctor.published import misplaced
 from raftreg_cli.doctor.remote import Dns, Report
-from raftreg_cli.doctor.wide_rules import wide_rules
 from raftreg_cli.listener import check_listener
 from raftreg_cli.setup import systemd
 from raftreg_cli.status.command import servers
@@ -83,7 +82,6 @@ async def collect(call: Call, settings: SettingsFile | None, tls: ClientTls) -> 
         listing=NO_LIST if is_cut_off else await cluster_problems(call.client) or NO_LIST,
         settings=settings or _NO_SETTINGS,
         access=_NO_SERVER if is_cut_off else await access_of(call.client),
-        wide_rules=_NO_SERVER if is_cut_off else await wide_rules(call.client),
         misplaced=() if away or is_closed else await misplaced(call.client),
         old_units=() if away else await asyncio.to_thread(_old_units),
         passed_as_tcp=() if is_cut_off else await passed_as_tcp(call),
@@ -123,7 +121,6 @@ def _offline(settings: SettingsFile, missing: Unknown, now_s: float) -> Facts:
         listing=missing,
         settings=settings,
         access=_access_of(found) or missing,
-        wide_rules=missing,
         servers=missing,
         others=(missing,),
         clocks=missing,

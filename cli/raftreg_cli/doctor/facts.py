@@ -200,7 +200,6 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
         clocks: Clocks of the servers and of the host in question.
         named_files: The settings file, and files with secrets that it names.
         data_files: Files in the data directory.
-        wide_rules: Ignored limits of stored intentions and policies.
         misplaced: Instances that don't listen at their published address.
         old_units: Shipped files for the running units that send SIGTERM at a restart.
         passed_as_tcp: Findings of the servers about gRPC behind `raftreg proxy`.
@@ -214,7 +213,6 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     listing: ProblemListJson | Unknown = NO_LIST
     settings: SettingsFile | Unknown
     access: Access | Unknown
-    wide_rules: tuple[str, ...] | Unknown = ()
     misplaced: tuple[str, ...] = ()
     old_units: tuple[str, ...] = ()
     passed_as_tcp: tuple[Mapping[str, str], ...] = ()

@@ -155,17 +155,6 @@ def _old_agents(facts: Facts) -> Iterator[Finding]:
         raise Skip("access control is off")
 
 
-def _wide_rules(facts: Facts) -> Iterator[Finding]:
-    """Look for stored rules that servers refuse today."""
-    for limit in known(facts.wide_rules):
-        yield Finding(
-            what=f"{limit} has no effect.",
-            why="The rule allows more than it names.",
-            fix="Remove the rule, or write it again without that part.",
-            severity=Severity.WARNING,
-        )
-
-
 def _raft_port(facts: Facts) -> Iterator[Finding]:
     """Look for a Raft port that authenticates no peer."""
     if not known(facts.process).is_server:
@@ -198,7 +187,6 @@ CHECKS: Final = (
     Check("acl-enforced", "Access control is enforced.", _audit_mode),
     Check("acl-default", "The default policy is `deny`.", _default_policy),
     Check("acl-anonymous", "Requests without a token change nothing.", _anonymous),
-    Check("rules-exact", "No intention or policy has a limit that is ignored.", _wide_rules),
     Check("agents-version", "All agents have a version that checks permissions.", _old_agents),
     Check(
         "login-tokens",
