@@ -39,6 +39,7 @@ _WHOLE: Final = {resource.value: resource for resource in UNNAMED}
 ABSENT_RESOURCES: Final = frozenset({"identity", "identity_prefix", "peering"})
 #: Blocks of Consul Enterprise with further rules, which have no effect here.
 _TENANTS: Final = frozenset({"namespace", "namespace_prefix", "partition", "partition_prefix"})
+_ALL_NAMES: Final = (("", "policy"), ("", "intentions"))
 #: A rule as nearly all texts have it: `key "a" { policy = "read" }` or `operator = "read"`.
 _PLAIN: Final = re.compile(
     r"""\s*(?:([a-z]+)(_prefix)?\s+"([^"\\\n]*)"\s*\{\s*policy[ ]*=[ ]*"([a-z]+)"\s*\}
@@ -245,7 +246,7 @@ def _narrows(tenants: Any) -> bool:
     `read` for the name or prefix "" loses against every other rule.
     """
     return any(
-        word not in ("", "write") and (word != "read" or path[-2:-1] != ("",))
+        word not in ("", "write") and (word != "read" or path[-2:] not in _ALL_NAMES)
         for path, word in _leaves(tenants)
     )
 

@@ -34,6 +34,7 @@ IGNORED = {
     'namespace "default" { key_prefix "secret/" { policy = "deny" } }': "namespace",
     'namespace_prefix "" { key_prefix "secret/" { policy = "read" } }': "namespace",
     'Partition_prefix "" { namespace "a" { key_prefix "" { policy = "DENY" } } }': "partition",
+    'operator = "write" partition_prefix "" { mesh = "read" }': "partition",
     'key "" { policy = "deny" }': 'use key_prefix ""',
     'operator = "write" mesh = "READ"': 'write "read"',
 }
