@@ -221,7 +221,13 @@ class DnsIdentity:
         mode = self._authorizer.mode
         if mode is Mode.OFF:
             return None
-        return DnsRights(self._principal().rights, enforced=mode is Mode.ENFORCE)
+        principal = self._principal()
+        return DnsRights(principal.rights, mode is Mode.ENFORCE, principal)
+
+    def version(self) -> str:
+        """Return a text that changes with the token of DNS, and with its rights anywhere."""
+        principal = self._principal()
+        return f"{principal.accessor} {principal.changed_index} {principal.rights.digest}"
 
     def _principal(self) -> Principal:
         principals, now_ms = self._authorizer.principals, self._now_ms()
