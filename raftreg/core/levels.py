@@ -112,8 +112,6 @@ CATALOG_ERASURES: Final = 4
 CLOSED_BY_DEFAULT: Final = 5
 #: Outside services keep their TLS until it is lifted by name.
 LASTING_TLS: Final = 5
-#: Restrictions that raftreg can't apply are refused.
-RESTRICTIONS: Final = 5
 #: A restore brings back no token that was deleted.
 LASTING_REVOCATIONS: Final = 5
 #: An erasure also ends the files that hold the erased values.

@@ -88,7 +88,8 @@ class ProxyContext(msgspec.Struct, frozen=True):
             without entries of its own.
         remote: Returns the rows of a service (second argument) in another datacenter; None while
             they are unknown.
-        visible: Returns the part of such rows that the proxy may read.
+        shows_in: Like `shows`, for a service (second argument) in another datacenter.
+        visible_in: Returns the part of that datacenter's rows that the proxy may read.
     """
 
     catalog: Catalog
@@ -99,7 +100,8 @@ class ProxyContext(msgspec.Struct, frozen=True):
     readable: Catalog | None = None
     shows: Callable[[str], bool] = lambda _: True
     remote: Callable[[str, str], RemoteRows | None] = lambda *_: None
-    visible: Callable[[Catalog], Catalog] = lambda catalog: catalog
+    shows_in: Callable[[str, str], bool] = lambda *_: True
+    visible_in: Callable[[str, Catalog], Catalog] = lambda _, catalog: catalog
     own: Mapping[str, ServiceInstance] = {}
 
 
@@ -487,7 +489,7 @@ class _Compilation:
     def _remote_rows(self, target: ChainTarget) -> RemoteRows | None:
         """Return the rows of a target in another datacenter; None if there are none to use."""
         datacenter, service = target["Datacenter"], target["Service"]
-        is_called = datacenter in self._peers and self._context.shows(service)
+        is_called = datacenter in self._peers and self._context.shows_in(datacenter, service)
         return self._context.remote(datacenter, service) if is_called else None
 
     def _with_standby(self, body: Part[UpstreamBody]) -> Part[UpstreamBody]:
@@ -510,7 +512,7 @@ class _Compilation:
     ) -> Steps[Part[tuple[Endpoint, ...]]]:
         """Return the instances of a target in another datacenter, as far as they are known."""
         context, datacenter = self._context, target["Datacenter"]
-        if datacenter not in self._peers or not context.shows(wanted.service):
+        if datacenter not in self._peers or not context.shows_in(datacenter, wanted.service):
             return _NO_ENDPOINTS
         self._called.setdefault(datacenter, False)
         rows = context.remote(datacenter, wanted.service)
@@ -523,7 +525,7 @@ class _Compilation:
             own = self._directory.name
             self._refusals[target["ID"]] = f"{datacenter} does not grant {wanted.service} to {own}"
             return _NO_ENDPOINTS
-        readable = context.visible(rows.catalog)
+        readable = context.visible_in(datacenter, rows.catalog)
         steps = remote_endpoints(readable, wanted, datacenter, context.node)
         if readable is not rows.catalog:
             return part_of((yield from steps))  # not shared with others

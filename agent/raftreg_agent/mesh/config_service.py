@@ -238,7 +238,7 @@ class ProxyConfigService:
             and now.trust_domain == context.trust_domain
             and all(self._version(*name) == version for name, version in used.items())
             and self._sidecar(request) == sidecar
-            and (caller is None or caller.check().rights is access.rights)
+            and (caller is None or caller.check().principal is access.principal)
         )
 
     def _version(self, datacenter: str, service: str) -> object:
@@ -258,7 +258,10 @@ class ProxyConfigService:
         return ProxyContext(
             catalog=catalog,
             readable=access.visible(catalog),
-            visible=lambda rows: rows if access.view is None else access.view.of(rows),
+            visible_in=lambda name, rows: access.in_datacenter(name).visible(rows),
+            shows_in=lambda name, service: access.in_datacenter(name).rights.allows(
+                Resource.SERVICE, service, Level.READ
+            ),
             shows=lambda service: access.rights.allows(Resource.SERVICE, service, Level.READ),
             entries=self.registry.entries(),
             node=local.node,

@@ -20,6 +20,7 @@ from raftreg.http.connection_kind import connection_kind
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import PLAIN, Param, route
 from raftreg.http.params import read_options
+from raftreg.http.request_body import read_body
 from raftreg.http.request_options import query_of
 from raftreg.mesh.proxy_config import UPSTREAMS_MAX, ConfigRequest, ProxyConfig, read_request
 from raftreg.mesh.reach.endpoints import CoverageJson
@@ -105,7 +106,7 @@ class MeshRoutes:
         wait_s = read_options(query_of(request)).wait_s if "wait" in query_of(request) else 0.0
         if wait_s:
             request[UNTIMED] = True
-        asked = config_request(await request.read())
+        asked = config_request(await read_body(request))
         caller = ProxyCaller(request, asked.service)
         found = await self._configs.compiled(asked, wait_s, caller)
         return web.Response(body=found.json(), content_type="application/json")
@@ -129,8 +130,7 @@ class MeshRoutes:
         Proxies send one every two seconds; the agent sends the sums to a server. While access
         control is enforced, rows about the calls of other services are ignored.
         """
-        access = authorization_of(request)
-        data = await request.read()
+        data, access = await read_body(request), authorization_of(request)
         if len(data) > PROXY_REPORT_BYTES_MAX:
             raise TooLarge(f"report: more than {PROXY_REPORT_BYTES_MAX} bytes")
         found = decode_unchecked(data)

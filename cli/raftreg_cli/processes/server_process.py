@@ -294,7 +294,11 @@ async def _start(
                 ready=caught_up,
                 remote=agent.remote,
                 elsewhere=backends_elsewhere(
-                    remote, settings.node, lambda: tokens.dns, agent.remote.directory
+                    remote,
+                    settings.node,
+                    lambda: tokens.dns,
+                    identity.version,
+                    agent.remote.directory,
                 ),
             ),
         )

@@ -4,19 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from raftreg.client import RegistryClient
 from raftreg.core.commands import ConfigSet
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.model import ConfigEntry
-from raftreg.schema.config.ignored_limits import in_rules
-from raftreg_cli.doctor.wide_rules import wide_rules
 from raftreg_cli.migration.importing.objects import Kind, record_of
-from tests.server.access_rig import MANAGEMENT, by, put_policy, turn_on
+from tests.server.access_rig import MANAGEMENT, by, turn_on
 from tests.server.config.test_intentions import PATH, allow, allowed
 
 ALLOW = {"Action": "allow"}
-DENIES = 'namespace "default" { key_prefix "secret/" { policy = "deny" } }'
 
 
 def entry(**source):
@@ -57,7 +53,6 @@ async def test_access_control_refuses_objects_of_other_namespaces(api):
         ("token?ns=ops", {}),
         ("role", {"Name": "r", "Partition": "ops"}),
         ("policy", {"Name": "p", "Namespace": "ops"}),
-        ("policy", {"Name": "p", "Rules": DENIES}),
     ):
         status, text, _ = await api.ask("PUT", f"/v1/acl/{path}", json=body, **by(MANAGEMENT))
         assert (status, "more than it names" in text) == (400, True), path
@@ -69,34 +64,10 @@ def test_the_import_refuses_such_an_intention():
         record_of(Kind.ENTRY, entry(**ALLOW, Namespace="ops"), State())
 
 
-@pytest.mark.parametrize(
-    ("rules", "count"),
-    [
-        (DENIES, 1),
-        ('{"Partition_prefix": {"": {"service": {"db": {"policy": "DENY"}}}}}', 1),
-        ('key "a" { policy = "write" sentinel { code = "main = false" } }', 1),
-        ('namespace_prefix "" { node_prefix "" { policy = "read" } }', 0),
-        ('key "namespace" { policy = "deny" }\nkey "sentinel" { policy = "read" }', 0),
-    ],
-)
-def test_limits_in_policies_are_found(rules, count):
-    assert len(list(in_rules(rules))) == count
-
-
-async def test_stored_rules_apply_and_doctor_lists_them(api):
+async def test_stored_rules_apply(api):
     body = {"Sources": entry(**ALLOW, Namespace="ops")["Sources"]}
     await allow(api, "*", "*", "deny")
     await api.server.write(
         ConfigSet(entry=ConfigEntry(kind="service-intentions", name="db", body=body))
     )
     assert await allowed(api, "web", "db")
-    await turn_on(api)
-    await put_policy(api, DENIES)
-    async with RegistryClient(api.url, token=MANAGEMENT) as client:
-        assert await wide_rules(client) == (
-            'service-intentions db: Namespace "ops" of the source "*"',
-            'policy test: "deny" within a namespace block',
-        )
-        await api.json("PUT", "/v1/config", json=entry(**ALLOW), **by(MANAGEMENT))
-        await put_policy(api, "")
-        assert await wide_rules(client) == ()

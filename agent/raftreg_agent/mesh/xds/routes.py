@@ -15,6 +15,7 @@ from raftreg.config.addresses import is_loopback_ip
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import ConfigurationError, Forbidden, InvalidRequest
 from raftreg.http.access.authorizer import Token, admit_by, token_of
+from raftreg.http.request_body import read_body
 from raftreg.mesh.local_upstreams import LocalUpstream, parse_upstream
 from raftreg.mesh.proxy_config import ConfigRequest, Wanted
 from raftreg.schema.fields import name_of
@@ -70,7 +71,7 @@ def discovery_handler(configs: ProxyConfigService, local: LocalAgent) -> Handler
         kind = _KINDS[request.path.rpartition(":")[2]]
         if kind is Kind.SECRET and not is_loopback_ip(request.remote or ""):
             raise Forbidden("certificates are only sent to this host")
-        node, wanted = _decode(kind, await request.read())
+        node, wanted = _decode(kind, await read_body(request))
         if node.token and not token_of(request).secret:  # a header has the renewed token
             await admit_by(request, Token(node.token, "envoy"))
         caller = ProxyCaller(request, node.config_request.service)

@@ -8,7 +8,6 @@ from typing import Final
 
 import msgspec
 
-from raftreg.core.access.rules import parse_rules
 from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.wording import counted
 from raftreg_cli.migration.importing.objects import Kind
@@ -59,16 +58,8 @@ def report(plan: Plan, consul: Found, raftreg: Found) -> Report:
         equal=len(plan.equal),
         kept=plan.kept,
         impossible=plan.impossible,
-        notes=[*_notes(consul, raftreg), *_warnings(plan.writes)],
+        notes=list(_notes(consul, raftreg)),
     )
-
-
-def _warnings(writes: Iterable[Write]) -> Iterator[str]:
-    """Yield the rules of written policies that have no effect, in both registries."""
-    for each in writes:
-        if each.kind is Kind.POLICY:
-            warnings = parse_rules(each.body.get("Rules") or "").warnings
-            yield from (f"{each.item.name}: {warning}" for warning in warnings)
 
 
 def _notes(consul: Found, raftreg: Found) -> Iterator[str]:
