@@ -102,6 +102,10 @@ async def dump(get: Callable[[str], Awaitable[Any]], old: dict[str, Any]) -> dic
     found["kv"] = sorted(await get("/v1/kv/?recurse&stale"), key=itemgetter("Key"))
     found["versions"] = len(await get("/v1/mesh/config/service-defaults/api/versions?stale"))
     found["intentions"] = await get("/v1/connect/intentions")
+    # The dump has intentions of one precedence by their sources.
+    found["intentions"].sort(key=lambda row: (-row["Precedence"], row["SourceName"]))
+    for entry in found["config/service-intentions"]:
+        entry["Sources"].sort(key=lambda row: (-row["Precedence"], row["Name"]))
     found["queries"] = await get("/v1/query")
     found["events"] = await rows("/v1/event/list", "Name", "Payload")
     roots = (await get("/v1/connect/ca/roots"))["Roots"]
@@ -126,6 +130,9 @@ async def dump(get: Callable[[str], Awaitable[Any]], old: dict[str, Any]) -> dic
     if "login" in old:
         methods = [await get("/v1/acl/auth-method/jobs")]
         found["login"] = [await get("/v1/acl/binding-rules"), methods]
+    if "edge" in old:
+        paths = ("catalog/service/pay", "config/ingress-gateway", "config/terminating-gateway")
+        found["edge"] = [await get(f"/v1/{path}") for path in paths]
     return found
 
 
@@ -231,7 +238,8 @@ async def test_a_snapshot_restores_whole(api: Api, new_cluster: NewCluster, rele
 
     async def restored() -> bool:  # refused until the leader has made the management token
         headers = token_of(released)
-        answer = await api.request("PUT", server, "/v1/snapshot", data=backup, headers=headers)
+        path = "/v1/snapshot?take-mesh-ca"
+        answer = await api.request("PUT", server, path, data=backup, headers=headers)
         assert answer.status == 200, answer.text
         return True
 
