@@ -190,16 +190,18 @@ class SnapshotAPI:
         *,
         keep_tokens: bool = False,
         replace_tokens: bool = False,
+        replace_intentions: bool = False,
         take_mesh_ca: bool = False,
         deadline_s: float = 600.0,
     ) -> RestoreReport | None:
-        """Replace the whole registry with the content of a snapshot. The client does not retry.
+        """Replace all data with the content of a snapshot. The client does not retry.
 
         Args:
             data: The snapshot.
-            keep_tokens: Keep the present tokens, policies and roles instead of those of the
-                snapshot.
-            replace_tokens: Take those of another cluster's snapshot, although that locks hosts out.
+            keep_tokens: Keep the present tokens, policies and roles, also for another cluster's
+                snapshot. They stay by default, unless the cluster is empty.
+            replace_tokens: Take those of the snapshot, also tokens that were deleted.
+            replace_intentions: Take its intentions, even if they allow calls that are denied now.
             take_mesh_ca: Take the CA and the trust domain of the snapshot's mesh.
             deadline_s: Time limit in seconds.
 
@@ -212,6 +214,7 @@ class SnapshotAPI:
             params={
                 "keep-tokens": flag(keep_tokens),
                 "replace-tokens": flag(replace_tokens),
+                "replace-intentions": flag(replace_intentions),
                 "take-mesh-ca": flag(take_mesh_ca),
                 "report": flag(True),
             },

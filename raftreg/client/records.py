@@ -508,7 +508,12 @@ class RestoreReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
         server: Name of the server that has `UndoFile`.
         undo_file: Snapshot of the state before the restore; "" if none was saved.
         undo_error: Why none was saved.
-        took_tokens: The tokens of another cluster have replaced those of this one.
+        took_tokens: The tokens of the snapshot have replaced those of the cluster.
+        lacked_tokens: Accessor and description of the first tokens that only the snapshot had.
+            They were left out, unless it took the tokens.
+        lacked_token_count: Number of all those tokens.
+        still_denied: The first calls that only the snapshot allows, if the intentions stayed.
+        denies_calls: The restored intentions deny calls that were allowed.
     """
 
     took_mesh_ca: bool = msgspec.field(name="TookMeshCA")
@@ -516,3 +521,7 @@ class RestoreReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     undo_file: str = ""
     undo_error: str = ""
     took_tokens: bool = False
+    lacked_tokens: tuple[str, ...] = ()
+    lacked_token_count: int = 0
+    still_denied: tuple[str, ...] = ()
+    denies_calls: bool = False

@@ -17,6 +17,7 @@ from raftreg.core.levels import (
     DATACENTERS,
     GRANTS,
     INVITATION_ADDRESSES,
+    LASTING_REVOCATIONS,
     NAMED_REPLACEMENTS,
     OWN_IDENTITY,
     READABLE_TREES,
@@ -52,6 +53,7 @@ FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
     KVOp: {"ranges": READABLE_TREES},
     RestoreChunk: {
         "keep_acl": 1,
+        "keep_intentions": LASTING_REVOCATIONS,
         **dict.fromkeys(("take_mesh_ca", "is_copy", "caller", "caller_until_ms"), OWN_IDENTITY),
     },
     Root: {"trusted_until": ROOT_DEADLINES},

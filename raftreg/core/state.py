@@ -31,7 +31,7 @@ class Part(enum.Enum):
     """What a restore does with an attribute of the state (ADR 58)."""
 
     DATA = enum.auto()  #: it is copied
-    ACCESS = enum.auto()  #: it is copied, unless the operator keeps the tokens
+    ACCESS = enum.auto()  #: it is copied only by an option, or into an empty cluster
     MESH_CA = enum.auto()  #: it is copied only if the operator asks for that
     OWN = enum.auto()  #: it belongs to this cluster, and stays or is computed anew
 
@@ -39,7 +39,7 @@ class Part(enum.Enum):
 #: All attributes of `State`, which can have no others.
 PARTS: Final = {
     "catalog": Part.DATA,
-    "config": Part.DATA,  # but for the entries that `snapshots.restore` writes again
+    "config": Part.DATA,  # but for the entries that `snapshots.restore` keeps or writes again
     "config_deleted": Part.DATA,
     "config_history": Part.DATA,
     "coordinates": Part.DATA,

@@ -35,3 +35,12 @@ class ClusterJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
         """Name the cluster for people."""
         facts = "; ".join(filter(None, (self.name, ", ".join(self.servers[:7]))))
         return f"cluster {self.id[:8] or 'without id'}" + (facts and f" ({facts})")
+
+
+def token_choice(own: ClusterJson, saved: ClusterJson) -> str:
+    """Return the refusal of another cluster's snapshot that comes without an option for tokens."""
+    return (
+        f"the snapshot is of {saved.text()}, but this is {own.text()}; nothing was changed. To "
+        "copy only the data, add --keep-tokens. --replace-tokens also gives its operators access, "
+        "and locks hosts and users here out"
+    )

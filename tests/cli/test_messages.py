@@ -139,7 +139,7 @@ def test_inspect_shows_the_age_of_a_snapshot(raftreg_here: Raftreg, tmp_path: Pa
     file = tmp_path / "backup.snap"
     assert raftreg_here("snapshot", "save", str(file)).code == 0
     ran = raftreg_here("snapshot", "inspect", str(file))
-    assert "Format 5, Raft index " in ran.out
+    assert "Format 6, Raft index " in ran.out
     assert " ago" in ran.out
     assert "TABLE" in ran.out
 

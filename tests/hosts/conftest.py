@@ -67,5 +67,7 @@ async def pair(shared_hosts):
     await shared_hosts["host-1"].run("sudo systemctl stop 'raftreg-proxy@*'")
     await deregister_all(shared_hosts["host-1"])
     await shared_hosts["host-1"].run("sudo rm -f /etc/raftreg/tokens/*")
-    await shared_hosts["server-1"].run("sudo raftreg snapshot restore first.snap")
+    await shared_hosts["server-1"].run(
+        "sudo raftreg snapshot restore --replace-tokens --replace-intentions first.snap"
+    )
     await shared_hosts["host-1"].until("raftreg status; true", "2 of 2 alive")

@@ -12,10 +12,10 @@ import msgspec
 
 from raftreg.client.options import Read
 from raftreg.client.records import RestoreReport
-from raftreg.errors import Forbidden, NotFound, RaftregError
+from raftreg.errors import Conflict, Forbidden, NotFound, RaftregError
 from raftreg.runtime.clock import SystemClock
-from raftreg.schema.snapshots import CLUSTER_PATH, ClusterJson
-from raftreg.wording import counted
+from raftreg.schema.snapshots import CLUSTER_PATH, ClusterJson, token_choice
+from raftreg.wording import counted, listed
 from raftreg_cli.call import Call, reads, with_client, with_output
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import (
@@ -75,33 +75,46 @@ async def save(call: Call, file: Path, read: Read) -> None:
 @click.option(
     "--keep-tokens",
     is_flag=True,
-    help="Keep the current tokens, policies and roles, as for a snapshot of another cluster.",
+    help="Copy only the data of another cluster's snapshot. For an own one, that is the default.",
 )
 @click.option(
     "--replace-tokens",
     is_flag=True,
-    help="Take the tokens of another cluster's snapshot, although hosts here are then locked out.",
+    help="Take the snapshot's tokens, policies, roles and auth methods. Deleted tokens are valid "
+    "again, and hosts whose tokens it lacks are locked out.",
+)
+@click.option(
+    "--replace-intentions",
+    is_flag=True,
+    help="Take the intentions of an own snapshot, even if they allow calls that are denied now.",
 )
 @click.option(
     "--take-mesh-ca",
     is_flag=True,
-    help="Take the CA and the trust domain of the snapshot's mesh. Sidecars here can then act as "
-    "services of that cluster.",
+    help="Take the CA and the trust domain of the snapshot's mesh, also a root that was replaced. "
+    "Sidecars here can then act as services of that cluster.",
 )
 @yes_option
 @with_client
 async def restore(call: Call, /, file: Path, yes: bool, **choices: bool) -> None:
-    """Replace the WHOLE registry with FILE. It is verified before anything is sent.
+    """Replace ALL data with FILE. It is verified before anything is sent.
+
+    Tokens and the CA of the mesh stay, unless an option says otherwise.
 
     On a terminal the command shows the cluster and the age of FILE, and asks for confirmation. A
     server first saves the present state, and the command prints how to go back to it.
     """
     if choices["keep_tokens"] and choices["replace_tokens"]:
         raise click.UsageError("--keep-tokens and --replace-tokens exclude each other")
-    label, saved = await asyncio.to_thread(snapshot_file.describe, file)
+    label, saved, has_tokens = await asyncio.to_thread(snapshot_file.describe, file)
     size = _size(file)
     description = label.text(call.client.clock.wall())
-    whose = printable(await _whose(call, saved))
+    own = await _own_cluster(call)
+    if has_tokens and not choices["replace_tokens"]:
+        if own and saved and not own.is_same(saved) and not choices["keep_tokens"]:
+            raise Conflict(token_choice(own, saved))
+        choices["keep_tokens"] = True  # an empty cluster, or an older server, would take them
+    whose = printable(_whose(own, saved))
     confirm(
         f"{file}: {description}, {counted(size, 'byte')}.\n{whose}\n"
         "Replace all services, keys, sessions and settings of the registry with it?",
@@ -120,13 +133,20 @@ async def restore(call: Call, /, file: Path, yes: bool, **choices: bool) -> None
     call.show(data, "\n".join(lines))
 
 
-async def _whose(call: Call, saved: ClusterJson | None) -> str:
-    """Name the cluster of a snapshot, and the one that the command calls if it can be asked."""
-    if saved is None:
-        return "This version can't tell which cluster it is of."
+async def _own_cluster(call: Call) -> ClusterJson | None:
+    """Return the cluster that the command calls; None if it does not tell."""
     try:
         own: ClusterJson = (await call.client.request("GET", CLUSTER_PATH)).json(ClusterJson)
     except (NotFound, Forbidden):
+        return None
+    return own
+
+
+def _whose(own: ClusterJson | None, saved: ClusterJson | None) -> str:
+    """Name the cluster of a snapshot, and the one that the command calls."""
+    if saved is None:
+        return "This version can't tell which cluster it is of."
+    if own is None:
         return f"It is of {saved.text()}."
     if own.is_same(saved):
         return f"It is of this {own.text()}."
@@ -147,16 +167,36 @@ async def _rollouts(call: Call) -> list[str]:
     ]
 
 
-def _consequences(report: RestoreReport) -> Iterator[str]:
-    """Yield what a restore has changed besides the data, and the way back."""
+def _tokens(report: RestoreReport) -> Iterator[str]:
+    """Yield whose tokens are valid, and those that only the snapshot had."""
+    count = report.lacked_token_count
     if report.took_tokens:
-        yield "Its tokens have replaced those here. For only data, go back and use --keep-tokens."
+        yield "Its tokens have replaced those here." + " These are valid now:" * bool(count)
+    elif count:
+        yield f"Left out {counted(count, 'token')} that this cluster lacks (see --replace-tokens):"
+    yield from (f"  {name}" for name in report.lacked_tokens)
+    if more := count - len(report.lacked_tokens):
+        yield f"  and {more} more"
+
+
+def _consequences(report: RestoreReport) -> Iterator[str]:
+    """Yield what a restore has changed or left out besides the data, and the way back."""
+    yield from _tokens(report)
+    if report.still_denied:
+        yield (
+            "Left out its intentions, which allow denied calls (see --replace-intentions): "
+            f"{listed(report.still_denied)}."
+        )
     if report.took_mesh_ca:
         yield "The CA and the trust domain of the mesh are now those of the snapshot."
     if report.undo_file:
-        option = " --take-mesh-ca" if report.took_mesh_ca else ""
+        options = (
+            " --replace-tokens" * report.took_tokens
+            + " --replace-intentions" * report.denies_calls
+            + " --take-mesh-ca" * report.took_mesh_ca
+        )
         yield f"To go back, run as root on {report.server} within 7 days and 10 restores:"
-        yield f"  raftreg snapshot restore{option} {shlex.quote(report.undo_file)}"
+        yield f"  raftreg snapshot restore{options} {shlex.quote(report.undo_file)}"
     else:
         yield f"The former state was not saved: {report.undo_error}."
 

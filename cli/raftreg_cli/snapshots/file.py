@@ -87,13 +87,16 @@ def inspect(path: Path) -> Contents:
     return Contents(label, found.state, found.state_bytes, tuple(found.authority), cluster)
 
 
-def describe(path: Path) -> tuple[Label, ClusterJson | None]:
-    """Do as `verify`, and add the cluster; None if only a newer server can read the state."""
+def describe(path: Path) -> tuple[Label, ClusterJson | None, bool]:
+    """Do as `verify`, and add the cluster and whether the snapshot may have tokens.
+
+    The cluster is None if only a newer server can read the state.
+    """
     try:
         found = inspect(path)
     except InvalidRequest:
-        return verify(path), None
-    return found.label, found.cluster
+        return verify(path), None, True
+    return found.label, found.cluster, bool(found.state.source.access.bootstrap_index)
 
 
 def _read(path: Path, decode: Callable[[Iterator[bytes]], _T]) -> Backup[_T]:

@@ -13,15 +13,31 @@ import msgspec
 
 from raftreg.core.access import writes as access
 from raftreg.core.access.commands import AclTokenDelete
-from raftreg.core.access.records import ANONYMOUS_ID, MANAGEMENT_ID, NO_ORIGIN, AclToken, Grants
+from raftreg.core.access.records import (
+    ANONYMOUS_ID,
+    MANAGEMENT_ID,
+    NO_ORIGIN,
+    AclSettings,
+    AclToken,
+    Grants,
+    Mode,
+)
 from raftreg.core.catalog.registration import end_leases
 from raftreg.core.changes import ALL, Changes, Note
 from raftreg.core.commands import RestoreChunk
+from raftreg.core.config.entries import SERVICE_INTENTIONS
+from raftreg.core.config.entry_history import History
 from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.datacenters.writes import publish
 from raftreg.core.expiry import absences
 from raftreg.core.identity import IDENTITY, identity_entry
-from raftreg.core.levels import OWN_IDENTITY, PERMIT_DELAYS, RECOVERY, RESTORE_DELAYS
+from raftreg.core.levels import (
+    LASTING_REVOCATIONS,
+    OWN_IDENTITY,
+    PERMIT_DELAYS,
+    RECOVERY,
+    RESTORE_DELAYS,
+)
 from raftreg.core.migration.owners import shared_keys
 from raftreg.core.migration.shared_keys import ENTRY, entry_of, owners_after_restore
 from raftreg.core.results import Refused
@@ -96,6 +112,7 @@ def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes
     lost_permits = _delays_of_permits(state, restored) if state.level >= PERMIT_DELAYS else {}
     public_name = directory_of(state.config).name
     caller = state.acl.tokens.get(last.caller)
+    _keep_denials(state, restored, last)
     takes_ca = last.take_mesh_ca or state.level < OWN_IDENTITY
     state.replace_content(restored, keep_acl=last.keep_acl, take_mesh_ca=takes_ca)
     if caller is not None:
@@ -124,6 +141,31 @@ def _keep_lineage(state: State, restored: State) -> None:
         restored.config[LINEAGE] = state.config[LINEAGE]
     elif LINEAGE in restored.config:
         del restored.config[LINEAGE]
+
+
+def _keep_denials(state: State, restored: State, last: RestoreChunk) -> None:
+    """Give the restored tables the default policy `deny`, and the intentions if they must stay."""
+    saved = restored.acl.settings
+    if state.level >= LASTING_REVOCATIONS and ends_default_deny(state.acl.settings, saved):
+        restored.acl.put_settings(msgspec.structs.replace(saved, allow_by_default=False))
+    if last.keep_intentions:
+        _keep_intentions(state, restored)
+
+
+def _keep_intentions(state: State, restored: State) -> None:
+    """Give the restored tables the present intentions and their versions."""
+    for name in restored.config.names(SERVICE_INTENTIONS):
+        del restored.config[SERVICE_INTENTIONS, name]
+    for entry in state.config.of_kind(SERVICE_INTENTIONS):
+        restored.config[SERVICE_INTENTIONS, entry.name] = entry
+    versions = [row for row in restored.config_history.rows() if row.kind != SERVICE_INTENTIONS]
+    versions += (row for row in state.config_history.rows() if row.kind == SERVICE_INTENTIONS)
+    restored.config_history = History(versions)
+
+
+def ends_default_deny(present: AclSettings, saved: AclSettings) -> bool:
+    """Return whether saved settings allow what no rule mentions, and the present ones deny it."""
+    return present.mode is not Mode.OFF and saved.allow_by_default and not present.allow_by_default
 
 
 def _keep_caller(state: State, token: AclToken, until_ms: int) -> None:

@@ -1,42 +1,46 @@
-"""The cluster from which a snapshot comes."""
+"""The cluster from which a snapshot comes, and whom it trusts."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from raftreg.core.access.records import AclSettings
-from raftreg.core.config.entries import KINDS
+from raftreg.core.access.records import AclSettings, AclToken
+from raftreg.core.config.entries import KINDS, SERVICE_INTENTIONS
+from raftreg.core.mesh.connect_ca import Authority
 from raftreg.core.snapshots.tables import Rows, Table
 from raftreg.model import SERVER_SERVICE, ConfigEntry
 
 
 @dataclass
 class Source:
-    """The rows of a snapshot that tell its cluster.
+    """The rows of a snapshot that tell its cluster, and whom it trusts.
 
     Attributes:
         entries: The internal configuration entries, by kind and name.
         servers: Names of the servers.
         access: Settings of access control.
-        secrets: Hashes of the tokens.
-        has_mesh_ca: Its cluster had used the mesh.
+        tokens: The tokens.
+        intentions: The entries of intentions.
+        mesh_ca: The CA of its mesh.
     """
 
     entries: dict[tuple[str, str], ConfigEntry] = field(default_factory=dict)
     servers: set[str] = field(default_factory=set)
     access: AclSettings = field(default_factory=AclSettings)
-    secrets: set[bytes] = field(default_factory=set)
-    has_mesh_ca: bool = False
+    tokens: list[AclToken] = field(default_factory=list)
+    intentions: list[ConfigEntry] = field(default_factory=list)
+    mesh_ca: Authority = field(default_factory=Authority)
 
     def note(self, table: Table, rows: Rows) -> None:
         """Keep the needed rows of a frame."""
         if table is Table.CONFIG:
             self.entries |= {(row.kind, row.name): row for row in rows if row.kind not in KINDS}
+            self.intentions += (row for row in rows if row.kind == SERVICE_INTENTIONS)
         elif table is Table.SERVICES:
             self.servers.update(row.node for row in rows if row.name == SERVER_SERVICE)
         elif table is Table.ACL_SETTINGS and rows:
             self.access = rows[-1]
         elif table is Table.ACL_TOKENS:
-            self.secrets.update(row.secret_hash for row in rows)
-        elif table is Table.CONNECT:
-            self.has_mesh_ca = True
+            self.tokens += rows
+        elif table is Table.CONNECT and rows:
+            self.mesh_ca = rows[-1]

@@ -19,7 +19,6 @@ from raftreg.config.authority import read_authority
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.history.origin import Actor
-from raftreg.core.levels import OWN_IDENTITY
 from raftreg.core.snapshots.restore import wants_empty_part
 from raftreg.core.snapshots.source import Source
 from raftreg.errors import InvalidRequest, NotProposed, RaftregError, TooLarge
@@ -32,7 +31,7 @@ from raftreg.http.request_options import options_of, query_of
 from raftreg.schema.snapshots import CLUSTER_PATH
 from raftreg.server.handlers import Context, Endpoints
 from raftreg.server.history.actors import actor_of
-from raftreg.server.snapshots import identity
+from raftreg.server.snapshots import identity, trust
 from raftreg.server.snapshots.archive import (
     Meta,
     Verified,
@@ -50,9 +49,12 @@ PART_ATTEMPTS = 6
 SEND_BYTES = 256 * 1024
 #: Lifetime of the caller's token, if a restore keeps it with more rights than it had.
 CALLER_MS = 86_400_000
+#: Most tokens, and most calls, that a report names.
+NAMED_MAX = 50
 _RESTORE_QUERY = (
-    Param("keep-tokens", "keep the current tokens, policies and roles", Flag),
-    Param("replace-tokens", "take the tokens of another cluster, which locks hosts out", Flag),
+    Param("keep-tokens", "keep the present tokens, also for another cluster's snapshot", Flag),
+    Param("replace-tokens", "take the snapshot's tokens, also those that were deleted", Flag),
+    Param("replace-intentions", "take its intentions, even if they allow denied calls", Flag),
     Param("take-mesh-ca", "take the CA and the trust domain of the snapshot's mesh", Flag),
     Param("report", "answer with a report instead of an empty body", Flag),
 )
@@ -109,20 +111,20 @@ class Snapshots(Endpoints):
         query=_RESTORE_QUERY,
         body=Raw("application/x-gzip"),
         answer=(RestoreReport, PLAIN),
-        also={409: "the tokens of another cluster's snapshot would lock this cluster's hosts out"},
+        also={409: "the restore needs one of the options; nothing was changed"},
     )
     async def restore(self, request: web.Request) -> Reply:
-        """Restores a snapshot, which replaces the whole state."""
-        # With `?keep-tokens` access control stays as it is, so that the tokens of this cluster go
-        # on after the restore of another cluster's archive. Otherwise audit mode does not open
-        # this: the tokens in the archive would be valid later. Nor does it open `?take-mesh-ca`.
-        # The CAs of `authority_dir` always stay.
+        """Restores a snapshot, which replaces all data.
+
+        Tokens, policies and roles stay, unless the cluster is empty. The CA of the mesh stays. So
+        do the intentions, if an earlier snapshot of this cluster would allow a denied call.
+        """
         options_of(request)
         query = query_of(request)
         if "keep-tokens" in query and "replace-tokens" in query:
             raise InvalidRequest("keep-tokens and replace-tokens exclude each other")
-        is_strict = "keep-tokens" not in query or "take-mesh-ca" in query
-        authorization_of(request).require(Resource.ACL, "", Level.WRITE, strict=is_strict)
+        # Audit mode does not open this: what a restore takes would be trusted later.
+        authorization_of(request).require(Resource.ACL, "", Level.WRITE, strict=True)
         limit = self._context.settings.http.snapshot_bytes_max
         async with self._restoring:
             with tempfile.TemporaryFile() as archive, tempfile.TemporaryFile() as state:
@@ -131,45 +133,55 @@ class Snapshots(Endpoints):
                 await asyncio.to_thread(check_format, state)
                 source = await in_thread(partial(source_of, state))
                 await self._context.reads.read_index()
-                last = self._last_part(request, source, found)
-                report = await self._save_present(last, source)
+                last, report = await self._plan(request, source, found)
+                report = await self._save_present(report)
                 await self._replicate(state, last, actor_of(request))
         _log.info("snapshot_restored", **msgspec.structs.asdict(report))
         return Reply(msgspec.json.encode(report)) if "report" in query else Reply(b"", 200, TEXT)
 
-    def _last_part(self, request: web.Request, source: Source, found: Verified) -> RestoreChunk:
-        """Decide what the restore takes besides the data. Raises `Conflict`."""
+    async def _plan(
+        self, request: web.Request, source: Source, found: Verified
+    ) -> tuple[RestoreChunk, RestoreReport]:
+        """Return the last part of a restore, and its report. Raises `Conflict`."""
         context, query = self._context, query_of(request)
-        state, caller = context.machine.state, actor_of(request).accessor
+        options = trust.Options(
+            keep_tokens="keep-tokens" in query,
+            replace_tokens="replace-tokens" in query,
+            replace_intentions="replace-intentions" in query,
+            take_mesh_ca="take-mesh-ca" in query,
+        )
+        present = trust.intention_entries(context.machine.state)
+        opened, closes = await asyncio.to_thread(trust.changed_calls, present, source)
+        state = context.machine.state
         own = identity.running_cluster(state, context.replica.status())
         saved = identity.saved_cluster(source, found.fields())
-        keep_acl = "keep-tokens" in query
-        if not keep_acl and "replace-tokens" not in query:
-            identity.refuse_lockout(state, source, caller, own, saved)
-        # A blank cluster has no identity to keep: it continues the cluster of the snapshot.
-        continues = not keep_acl and identity.is_blank(state)
-        takes_ca = "take-mesh-ca" in query or (continues and source.has_mesh_ca)
-        return RestoreChunk(
+        decision = trust.decide(state, source, options, (own, saved), opened)
+        last = RestoreChunk(
             restore_id=context.new_id(),
             sequence=0,
             data=b"",
             last=True,
             sha256=found.state_sha256,
-            keep_acl=keep_acl,
-            take_mesh_ca=takes_ca or state.level < OWN_IDENTITY,
-            is_copy=not continues and not own.is_same(saved),
-            caller=caller,
+            keep_acl=not decision.takes_tokens,
+            keep_intentions=decision.keeps_intentions,
+            take_mesh_ca=options.take_mesh_ca,
+            is_copy=decision.is_copy,
+            caller=actor_of(request).accessor,
             caller_until_ms=int(context.clock.wall() * 1000) + CALLER_MS,
         )
-
-    async def _save_present(self, last: RestoreChunk, source: Source) -> RestoreReport:
-        """Save the state for an undo. A failure is only reported: the restore may be its remedy."""
-        has_tokens = self._context.machine.state.acl.is_on and bool(source.access.bootstrap_index)
-        report = RestoreReport(
-            took_mesh_ca=last.take_mesh_ca,
-            took_tokens=has_tokens and last.is_copy and not last.keep_acl,
-            server=self._context.settings.node,
+        lacked = await asyncio.to_thread(trust.lacked_tokens, state, source)
+        return last, RestoreReport(
+            took_mesh_ca=options.take_mesh_ca,
+            took_tokens=decision.takes_tokens,
+            server=context.settings.node,
+            lacked_tokens=tuple(lacked[:NAMED_MAX]),
+            lacked_token_count=len(lacked),
+            still_denied=tuple(opened[:NAMED_MAX]) if decision.keeps_intentions else (),
+            denies_calls=closes and not decision.keeps_intentions,
         )
+
+    async def _save_present(self, report: RestoreReport) -> RestoreReport:
+        """Save the state for an undo. A failure is only reported: the restore may be its remedy."""
         try:
             return replace(report, undo_file=str(await self._undo_files.save()))
         except RaftregError as error:

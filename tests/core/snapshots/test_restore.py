@@ -8,6 +8,7 @@ from itertools import count
 import pytest
 
 from raftreg.core import levels
+from raftreg.core.access.records import AclSettings
 from raftreg.core.changes import ALL
 from raftreg.core.commands import ConfigSet, KVVerb, ReapTombstones, RestoreChunk, SessionDestroy
 from raftreg.core.identity import identity_entry, identity_of
@@ -16,6 +17,7 @@ from raftreg.core.snapshots import staging
 from raftreg.core.snapshots.decoding import restore
 from raftreg.core.snapshots.encoding import snapshot
 from raftreg.core.snapshots.restore import wants_empty_part
+from raftreg.core.state import PARTS, Part, State
 from tests.core.registry_rig import Registry
 
 
@@ -213,3 +215,29 @@ def test_empty_parts_do_the_work_and_change_no_result(empty_parts, is_damaged, m
         (False, 1) if is_damaged else (True, 10_000)
     )
     assert bool(loaded) == (empty_parts is not None and not is_damaged)
+
+
+#: The parts that every restore copies, and why that gives nobody a right.
+WITHOUT_TRUST = {
+    "catalog": "instances are data; a host needs its token to keep its lease",
+    "config": "configuration; `keep_intentions` keeps denials, and joins are published again",
+    "config_deleted": "an index",
+    "config_history": "former versions have no effect",
+    "coordinates": "measurements",
+    "kv": "values",
+    "lock_delays": "they only delay",
+    "queries": "a query has the hash of its token, which must exist when it runs",
+    "sessions": "each use of a session needs a token",
+    "sessions_changed": "an index",
+    "sessions_ended": "an index",
+}
+
+
+@pytest.mark.parametrize("name", PARTS)
+def test_a_part_is_copied_without_an_option_only_if_it_carries_no_trust(name: str) -> None:
+    here, there = State(), State()
+    there.acl.put_settings(AclSettings(bootstrap_index=1))
+    own = getattr(here, name)
+    here.replace_content(there, keep_acl=True, take_mesh_ca=False)
+    assert (PARTS[name] is Part.DATA) is (name in WITHOUT_TRUST)
+    assert name in WITHOUT_TRUST or name == "index" or getattr(here, name) is own

@@ -169,7 +169,7 @@ async def test_a_restore_keeps_the_own_datacenters(pair, site):
             archives.append(await response.read())
     before = directory_of(west.machine.state.config)
     for each, archive in zip((west, test), archives, strict=True):
-        await each.json("PUT", "/v1/snapshot", data=archive, **ADMIN)
+        await each.json("PUT", "/v1/snapshot?replace-tokens", data=archive, **ADMIN)
     state = test.machine.state
     assert (state.datacenters, directory_of(state.config)) == ({}, ALONE)
     assert state.acl.settings.datacenter == ""

@@ -77,7 +77,7 @@ async def test_a_restore_into_a_new_cluster(timed, level, imported, age_days, le
         backup = await response.read()
     async with running(ManualClock()) as new:
         new.clock.jump_wall(timed.clock.wall() - new.clock.wall() + age_days * DAY_S)
-        await new.json("PUT", "/v1/snapshot", data=backup)
+        await new.json("PUT", "/v1/snapshot?take-mesh-ca", data=backup)
         if left_days:
             assert [await roots_after(new, days) for days in (0, left_days - 0.01)] == [2, 2]
         assert await roots_after(new, 0.02) == 1

@@ -7,17 +7,17 @@ from pathlib import Path
 import pytest
 
 from raftreg.core import levels
-from raftreg.core.access.commands import AclBootstrap, AclTokenSet
+from raftreg.core.access.commands import AclBootstrap, AclConfigure, AclTokenDelete, AclTokenSet
 from raftreg.core.access.host_tokens import host_admit
 from raftreg.core.access.invitations import Invitation
-from raftreg.core.access.records import AclToken
-from raftreg.core.commands import NodeSync
+from raftreg.core.access.records import MANAGEMENT_ID, AclToken, Grants, Mode, hash_secret
+from raftreg.core.commands import IntentionDelete, IntentionSet, NodeSync
 from raftreg.core.snapshots import decoding, encoding
 from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.core.snapshots.recovery import make_drill
 from raftreg.model import Node, ServiceInstance
 from raftreg.runtime.clock import SystemClock
-from tests.server.access_rig import MANAGEMENT, by, token, turn_on
+from tests.server.access_rig import MANAGEMENT, by, let_anonymous, put_token, token, turn_on
 from tests.server.conftest import Running, running
 from tests.support.waiting import eventually
 
@@ -45,6 +45,15 @@ class Cluster(Running):
         """Return the name of the cluster that has written the data."""
         return await self.admin("GET", "/v1/kv/owner?raw")
 
+    async def accepts(self, secret):
+        """Return whether a token can read the data."""
+        return (await self.ask("GET", "/v1/kv/owner", **by(secret)))[0] == 200
+
+    async def allows(self, source):
+        """Return whether the intentions let a service call `db`."""
+        path = f"/v1/connect/intentions/check?source={source}&destination=db"
+        return (await self.json("GET", path, **by(MANAGEMENT)))["Allowed"]
+
     @property
     def id(self):
         """Id of the cluster."""
@@ -60,11 +69,15 @@ async def cluster(tmp_path):
         new = Cluster(**vars(await stack.enter_async_context(running(SystemClock(), **given))))
         started.append(new)
         await eventually(lambda: new.id)
-        await turn_on(new)
-        first = AclToken(accessor=name, secret_hash=name.encode())
+        await new.server.write(AclConfigure(mode=Mode.ENFORCE, expected_mode=Mode.OFF))
+        grants = Grants(policies=(MANAGEMENT_ID,))
+        first = AclToken(accessor=name, secret_hash=hash_secret(name), grants=grants)
         await new.server.write(AclBootstrap(token=first))
-        new.caller = by(await token(new, 'acl = "write"\nkey_prefix "" { policy = "write" }', name))
+        new.caller = by(name)
         if used:
+            await turn_on(new)
+            rules = 'acl = "write"\nkey_prefix "" { policy = "write" }'
+            new.caller = by(await token(new, rules, name))
             await new.admin("PUT", "/v1/kv/owner", data=name)
             await new.admin("GET", ROOTS)
         return new
@@ -110,15 +123,14 @@ async def test_every_restore_can_be_undone_by_its_caller(cluster, query):
     assert production.machine.state.connect == source.machine.state.connect
     assert (production.machine.state.connect == before[1]) is not report["TookMeshCA"]
 
-    back = "take-mesh-ca" if report["TookMeshCA"] else ""
     former = await asyncio.to_thread(Path(report["UndoFile"]).read_bytes)
-    assert (await production.restore(former, back))[0] == 200
+    assert (await production.restore(former, query))[0] == 200
     state = production.machine.state
     assert await production.owner() == "production"
     assert (production.id, state.connect, set(state.acl.tokens)) == before
 
 
-async def test_an_own_backup_needs_no_option_and_revives_no_root(cluster):
+async def test_the_tokens_of_an_own_backup_come_without_its_root(cluster):
     production = await cluster("production")
     backup = await production.save()
     rotate = {"json": {"Rotate": True}, **by(MANAGEMENT)}
@@ -126,17 +138,90 @@ async def test_an_own_backup_needs_no_option_and_revives_no_root(cluster):
     roots = production.machine.state.connect.roots
     production.caller = by(await token(production, 'acl = "write"'))
     for _ in range(2):
-        assert (await production.restore(backup))[0] == 200
+        assert (await production.restore(backup, "replace-tokens"))[0] == 200
     assert production.machine.state.connect.roots == roots
     kept = await production.admin("GET", "/v1/acl/token/self")
     assert "ExpirationTime" in kept  # it has got more rights than it had
 
 
-@pytest.mark.parametrize(("query", "takes"), [("", True), ("keep-tokens", False)])
-async def test_an_empty_cluster_takes_the_mesh_ca_only_with_the_tokens(cluster, query, takes):
+@pytest.mark.parametrize("level", [levels.LASTING_REVOCATIONS - 1, levels.NEWEST])
+async def test_an_own_backup_brings_back_no_right(cluster, level):
+    production = await cluster("production")
+    production.machine.state.level = level
+    reads = 'key_prefix "" { policy = "read" }'
+    deleted = await put_token(production, "deleted", [MANAGEMENT_ID])
+    narrowed = await token(production, reads, "narrowed")
+    await let_anonymous(production, reads)
+    backup = await production.save()
+    await production.server.write(AclTokenDelete(accessors=(deleted,)))
+    await token(production, "", "narrowed")
+    await let_anonymous(production, "")
+    later = await token(production, reads, "later")
+    secrets = ("deleted", narrowed, "anonymous", later)
+
+    status, report = await production.restore(backup)
+    assert (status, report["TookTokens"], report["LackedTokens"]) == (200, False, [deleted])
+    assert [await production.accepts(each) for each in secrets] == [False, False, False, True]
+    await production.restore(backup, "replace-tokens")
+    assert [await production.accepts(each) for each in secrets] == [True, True, True, False]
+
+
+@pytest.mark.parametrize("query", ["", "keep-tokens", "replace-tokens", "take-mesh-ca"])
+async def test_an_empty_cluster_takes_tokens_but_the_mesh_ca_only_by_option(cluster, query):
     production, new = await cluster("production"), await cluster("new", used=False)
     assert (await new.restore(await production.save(), query))[0] == 200
-    assert (await new.admin("GET", ROOTS) == await production.admin("GET", ROOTS)) is takes
+    assert await new.accepts("production") is (query != "keep-tokens")
+    is_same = await new.admin("GET", ROOTS) == await production.admin("GET", ROOTS)
+    assert is_same is (query == "take-mesh-ca")
+
+
+@pytest.mark.parametrize("use", ["key", "token", "restore"])
+async def test_a_cluster_in_use_is_not_empty(cluster, use):
+    production, new = await cluster("production"), await cluster("new", used=False)
+    if use == "key":
+        await new.admin("PUT", "/v1/kv/owner")
+    elif use == "token":
+        await put_token(new, "second", [])
+    else:
+        await new.restore(await new.save())
+    assert (await new.restore(await production.save()))[0] == 409
+
+
+@pytest.mark.parametrize(("level", "status"), [(4, 409), (levels.NEWEST, 200)])
+async def test_no_restore_makes_the_default_policy_allow(cluster, level, status):
+    production = await cluster("production")
+    production.machine.state.level = level
+    for allows in (True, False):
+        backup = await production.save()
+        mode = Mode.ENFORCE
+        await production.server.write(
+            AclConfigure(mode=mode, expected_mode=mode, allow_by_default=allows)
+        )
+    assert (await production.restore(backup, "replace-tokens"))[0] == status
+    assert not await production.accepts("anonymous")
+
+
+@pytest.mark.parametrize(("level", "status"), [(4, 409), (levels.NEWEST, 200)])
+async def test_an_own_backup_allows_no_call_that_is_denied(cluster, level, status):
+    production = await cluster("production")
+    production.machine.state.level = level
+    backup = await production.save()
+    await production.server.write(IntentionSet(source="web", destination="db", action="deny"))
+    found, report = await production.restore(backup)
+    assert (found, "web => db" in str(report)) == (status, True)
+    assert not await production.allows("web")
+    decoding.restore(encoding.snapshot(production.machine.state))
+    assert (await production.restore(backup, "replace-intentions"))[0] == 200
+    assert await production.allows("web")
+
+
+async def test_an_own_backup_brings_back_a_deny(cluster):
+    production = await cluster("production")
+    await production.server.write(IntentionSet(source="web", destination="db", action="deny"))
+    backup = await production.save()
+    await production.server.write(IntentionDelete(source="web", destination="db"))
+    _, report = await production.restore(backup)
+    assert (await production.allows("web"), report["DeniesCalls"]) == (False, True)
 
 
 async def test_a_copy_never_sends_callers_to_the_hosts_of_the_original(cluster):
@@ -151,11 +236,13 @@ async def test_a_copy_never_sends_callers_to_the_hosts_of_the_original(cluster):
         assert len(found) == count
 
 
-async def test_a_held_level_is_reported(cluster):
+async def test_a_level_at_which_the_mesh_ca_would_move_needs_the_option(cluster):
     production, staging = await cluster("production"), await cluster("staging")
     production.machine.state.level = staging.machine.state.level = levels.OWN_IDENTITY - 1
-    _, report = await staging.restore(await production.save(), "keep-tokens")
-    assert report["TookMeshCA"] is True
+    assert (await staging.restore(await staging.save()))[0] == 200
+    status, text = await staging.restore(await production.save(), "keep-tokens")
+    assert (status, "--take-mesh-ca" in text) == (409, True)
+    await staging.restore(await production.save(), "keep-tokens&take-mesh-ca")
     assert staging.machine.state.connect == production.machine.state.connect
 
 

@@ -1,0 +1,168 @@
+"""Decides what a restore takes besides data (ADR 58). Pure.
+
+A restore gives nobody a right that the cluster does not give now, unless an option says so. Where
+`apply` can't ensure that at the cluster's feature level, the restore is refused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from raftreg.core.access.records import ANONYMOUS_ID
+from raftreg.core.config import intentions
+from raftreg.core.config.entries import KINDS, SERVICE_INTENTIONS
+from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.config.intentions import WILDCARD, Intention
+from raftreg.core.datacenters.directory import ENTRY, LOCAL
+from raftreg.core.levels import LASTING_REVOCATIONS, OWN_IDENTITY
+from raftreg.core.snapshots.lineage import LINEAGE
+from raftreg.core.snapshots.restore import ends_default_deny
+from raftreg.core.snapshots.source import Source
+from raftreg.core.state import State
+from raftreg.errors import Conflict
+from raftreg.model import SERVER_SERVICE, ConfigEntry
+from raftreg.schema.snapshots import ClusterJson, token_choice
+from raftreg.wording import listed
+
+
+@dataclass(frozen=True, kw_only=True)
+class Options:
+    """The options of a restore, as `PUT /v1/snapshot` describes them."""
+
+    keep_tokens: bool
+    replace_tokens: bool
+    replace_intentions: bool
+    take_mesh_ca: bool
+
+
+@dataclass(frozen=True, kw_only=True)
+class Decision:
+    """What a restore does besides copying data.
+
+    Attributes:
+        takes_tokens: It takes `Part.ACCESS`.
+        keeps_intentions: The present intentions stay.
+        is_copy: The hosts of the snapshot don't report to this cluster.
+    """
+
+    takes_tokens: bool
+    keeps_intentions: bool
+    is_copy: bool
+
+
+def decide(
+    state: State,
+    source: Source,
+    options: Options,
+    clusters: tuple[ClusterJson, ClusterJson],
+    opened: list[str],
+) -> Decision:
+    """Decide about a restore.
+
+    Args:
+        state: The present state.
+        source: The snapshot.
+        options: The caller's options.
+        clusters: This cluster, and that of the snapshot.
+        opened: The calls that only the snapshot allows; see `changed_calls`.
+
+    Raises:
+        Conflict: The restore needs another option.
+    """
+    own, saved = clusters
+    is_own, has_tokens = own.is_same(saved), bool(source.access.bootstrap_index)
+    # Consul's users recover by a restore into an empty cluster, and its client has no options.
+    continues = not is_own and not options.keep_tokens and _is_empty(state)
+    takes_tokens = has_tokens and (options.replace_tokens or continues)
+    if has_tokens and state.acl.is_on and not (is_own or takes_tokens or options.keep_tokens):
+        raise Conflict(token_choice(own, saved))
+    keeps_intentions = is_own and bool(opened) and not options.replace_intentions
+    if state.level < LASTING_REVOCATIONS:
+        if takes_tokens and ends_default_deny(state.acl.settings, source.access):
+            raise _held(state, "make the default policy `allow`", "--keep-tokens")
+        if keeps_intentions:
+            raise _held(state, f"allow denied calls ({listed(opened)})", "--replace-intentions")
+    if state.level < OWN_IDENTITY and not options.take_mesh_ca and source.mesh_ca != state.connect:
+        raise _held(state, "replace the CA of the mesh", "--take-mesh-ca")
+    return Decision(
+        takes_tokens=takes_tokens,
+        keeps_intentions=keeps_intentions,
+        is_copy=not is_own and not continues,
+    )
+
+
+def _is_empty(state: State) -> bool:
+    """Return whether a cluster has at most its first token, no data, and no earlier restore."""
+    return not (
+        len(state.acl.written_tokens()) > 1
+        or state.kv.rows
+        or state.queries.rows
+        or state.datacenters
+        or any(row.name != SERVER_SERVICE for row in state.catalog.all_services())
+        or any(key == LINEAGE or key[0] in KINDS for key in state.config)
+    )
+
+
+def _held(state: State, effect: str, option: str) -> Conflict:
+    return Conflict(
+        f"at feature level {state.level} this restore would {effect}; nothing was changed. Upgrade "
+        f"all servers and remove their feature_level_max, or add {option}"
+    )
+
+
+def lacked_tokens(state: State, source: Source) -> list[str]:
+    """Name the tokens of a snapshot that the cluster lacks; those of logins come last."""
+    lacked = (
+        row
+        for row in sorted(source.tokens, key=lambda row: bool(row.origin.method))
+        if row.accessor != ANONYMOUS_ID and state.acl.token_with(row.secret_hash) is None
+    )
+    return [f"{row.accessor} {row.label}".strip() for row in lacked]
+
+
+def intention_entries(state: State) -> list[ConfigEntry]:
+    """Return the present intentions, and the entry with the name of this datacenter."""
+    directory = [state.config[ENTRY]] if ENTRY in state.config else []
+    return [*directory, *state.config.of_kind(SERVICE_INTENTIONS)]
+
+
+def changed_calls(present: list[ConfigEntry], source: Source) -> tuple[list[str], bool]:
+    """Compare `intention_entries` with the intentions of a snapshot. This may take long.
+
+    Returns:
+        The calls that only the snapshot allows, as `SOURCE => DESTINATION`; and whether there are
+        calls that only the present intentions allow. Other permissions count as both.
+    """
+    directory = (entry for entry in present if entry.kind != SERVICE_INTENTIONS)
+    now, then = ConfigTable(present), ConfigTable((*directory, *source.intentions))
+    opened: dict[str, None] = {}
+    closes = False
+    for caller, callee, peer in _distinct_calls(now, then):
+        old, new = (intentions.deciding(each, caller, callee, peer) for each in (now, then))
+        closes |= _allows_more(old, new)
+        if _allows_more(new, old):
+            opened[f"{caller} => {callee}"] = None
+    return list(opened), closes
+
+
+def _distinct_calls(*tables: ConfigTable) -> Iterator[tuple[str, str, str]]:
+    """Yield source, destination and peer of a call for each way in which the tables can decide.
+
+    `*` stands for the services that no intention names, and the peer "" for such datacenters.
+    """
+    names = {name for table in tables for name in table.names(SERVICE_INTENTIONS)}
+    for callee in sorted(names | {WILDCARD}):
+        rules = [row for each in tables for row in intentions.matching_destination(each, callee)]
+        peers = sorted({LOCAL, "", *(row.peer for row in rules)})
+        for caller in sorted({WILDCARD, *(row.source for row in rules)}):
+            yield from ((caller, callee, peer) for peer in peers)
+
+
+def _allows_more(one: Intention | None, other: Intention | None) -> bool:
+    """Return whether an intention may allow a request that another one denies."""
+    if other is None or other.action == "allow":
+        return False
+    return one is None or (
+        one.action != "deny" and (one.action, one.permissions) != (other.action, other.permissions)
+    )
