@@ -120,7 +120,7 @@ def _plan(survivor: Survivor) -> str:
         f"The other members are: {others or 'none'}.",
         "Writes that only they had are lost. If several servers are left, recover only the one "
         "with the highest term, and among those with the highest index.",
-        "All sessions end, and no lock is granted in the first minute.",
+        "All sessions end, and no lock is granted in the first minute. The mesh gets a new root.",
         "The other members stop for good when they return, and can join only without their data.",
     ]
     if (successor := survivor.successor) is not None:

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from raftreg.config import ServerSettings, join_host_port
 from raftreg.core.snapshots import decoding, encoding
-from raftreg.core.snapshots.recovery import make_drill, make_successor
+from raftreg.core.snapshots.recovery import make_drill, make_successor, replace_mesh_root
 from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.raft import offline
 from raftreg.raft.api import Server
 from raftreg.runtime.clock import SystemClock, new_id
+from raftreg.server.mesh.certificates import new_root
 from raftreg.server.snapshots import archive
 from raftreg_cli.output import printable
 
@@ -26,7 +28,7 @@ class Backup:
     """A backup from which a cluster can be founded.
 
     Attributes:
-        state: First state of the new cluster; see `make_successor`.
+        state: First state of the new cluster; see `recover_state`.
         authority: Files for `authority_dir` by name; empty if the backup has none.
         saved_s: Time of the backup, in seconds since the epoch.
     """
@@ -66,12 +68,28 @@ def read_backup(path: Path, *, drill: bool = False) -> Backup:
     if not (members := archive.members_in(backup.meta)):
         raise InvalidRequest(f"{path} does not list its servers: use another backup")
     backup.state.invitations.clear()
-    now_ms = int(SystemClock().wall() * 1000)
     if drill:
-        make_drill(backup.state, cluster_id=new_id(), now_ms=now_ms)
+        make_drill(backup.state, cluster_id=new_id(), now_ms=int(SystemClock().wall() * 1000))
     else:
-        make_successor(backup.state, members, recovery_id=new_id(), now_ms=now_ms)
+        recover_state(backup.state, members)
     return Backup(state=backup.state, authority=backup.authority, saved_s=backup.saved_s)
+
+
+def recover_state(
+    state: State, members: Mapping[str, str], *, is_forced: bool = False, root_grace_s: int = 0
+) -> None:
+    """Do as `make_successor`, and give the mesh a new root; see `replace_mesh_root`.
+
+    The saved root cross-signs the new one, so peers that know only it accept new certificates.
+    """
+    now_s, mesh = SystemClock().wall(), state.connect
+    now_ms = int(now_s * 1000)
+    make_successor(state, members, recovery_id=new_id(), now_ms=now_ms, is_forced=is_forced)
+    if (saved := mesh.active) is not None:
+        root = new_root(
+            mesh.cluster_id, now_s=now_s, ttl_s=mesh.root_ttl_s, bits=saved.key_bits, previous=saved
+        )
+        replace_mesh_root(state, root, now_s=int(now_s), grace_s=root_grace_s)
 
 
 def paused_joins(state: State) -> list[str]:

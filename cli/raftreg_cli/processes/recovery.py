@@ -8,8 +8,11 @@ from pathlib import Path
 
 import structlog
 
-from raftreg.config import RAFT_PORT_DEFAULT, ServerSettings
+from raftreg.config import RAFT_PORT_DEFAULT, AccessSettings, ServerSettings
 from raftreg.config.authority import ROTATION, read_authority, store_authority, write_authority
+from raftreg.core.access.commands import AclConfigure
+from raftreg.core.access.records import Mode
+from raftreg.core.apply import apply
 from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, Conflict
@@ -50,10 +53,26 @@ async def restore_once(settings: ServerSettings) -> None:
     elif settings.authority_dir:
         write_authority(settings.authority_dir, backup.authority)
     await check_cluster_is_lost(settings, backup.state)
+    _keep_enforcement(backup.state, settings.acl)
     found_cluster(settings, backup.state, source=source)
     _log.info("cluster_restored", backup=source, index=backup.state.index)
     if lines := paused_joins(backup.state):
         _log.warning("datacenters_paused", remedy=" ".join(lines))
+
+
+def _keep_enforcement(state: State, wanted: AccessSettings) -> None:
+    """Make access control as strict as the settings ask: the backup may be from before that.
+
+    If it is off in the backup, the leader turns it on by the settings.
+    """
+    saved = state.acl.settings
+    if wanted.enabled and state.acl.is_on:
+        command = AclConfigure(
+            mode=Mode.ENFORCE if wanted.enforce else saved.mode,
+            expected_mode=saved.mode,
+            allow_by_default=saved.allow_by_default and wanted.default_policy == "allow",
+        )
+        apply(state, command, state.time_ms)
 
 
 async def check_cluster_is_lost(

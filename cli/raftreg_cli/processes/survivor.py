@@ -5,15 +5,17 @@ from __future__ import annotations
 import msgspec
 
 from raftreg.config import ServerSettings
-from raftreg.core.snapshots.recovery import make_successor
 from raftreg.core.state import State
 from raftreg.raft import offline
 from raftreg.raft.cluster.clones import COPIED_FILE
 from raftreg.raft.cluster.superseded import SUPERSEDED_FILE, read_successor
 from raftreg.raft.storage.disk import Disk
-from raftreg.runtime.clock import SystemClock, new_id
 from raftreg.server.machine import RegistryMachine
-from raftreg_cli.processes.founding import as_member
+from raftreg_cli.processes.founding import as_member, recover_state
+
+#: Time in which sidecars get certificates of the new root, while the former ones still work. A
+#: backup gets none: it misses hours of writes, and a survivor usually misses none.
+_ROOT_GRACE_S = 600
 
 
 class Survivor:
@@ -64,10 +66,7 @@ class Survivor:
         former = {each.id: each.address for each in self.members if each.id != self.server.id}
         if self.successor is not None:
             former[self.successor.cluster] = self.successor.address
-        now_ms = int(SystemClock().wall() * 1000)
-        make_successor(
-            self._machine.state, former, recovery_id=new_id(), now_ms=now_ms, is_forced=is_forced
-        )
+        recover_state(self._machine.state, former, is_forced=is_forced, root_grace_s=_ROOT_GRACE_S)
         return self._machine.state
 
     def write(self) -> None:

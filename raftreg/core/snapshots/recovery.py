@@ -19,7 +19,8 @@ from raftreg.core.datacenters.writes import publish
 from raftreg.core.expiry import absences
 from raftreg.core.identity import IDENTITY, identity_entry
 from raftreg.core.kv.writes import ALL_KEYS
-from raftreg.core.mesh.connect_ca import Authority
+from raftreg.core.levels import ROOT_DEADLINES
+from raftreg.core.mesh.connect_ca import Authority, AuthoritySet, Root, change
 from raftreg.core.snapshots.lineage import lineage_of, put_lineage
 from raftreg.core.state import State
 from raftreg.model import LOCK_DELAY_S_MAX, Lineage
@@ -63,6 +64,27 @@ def make_successor(
         is_forced=is_forced,
     )
     _begin(state, lineage, now_ms)
+
+
+def replace_mesh_root(state: State, root: Root, *, now_s: int, grace_s: int) -> None:
+    """Give a successor a new active root: the lost cluster may have replaced the saved one.
+
+    Args:
+        state: Changed in place. Its mesh has a root.
+        root: The new root.
+        now_s: Wall time.
+        grace_s: Longest time for which the saved roots stay trusted. Below `ROOT_DEADLINES` their
+            trust ends at once.
+    """
+    is_dated = grace_s > 0 and state.level >= ROOT_DEADLINES
+    command = AuthoritySet(previous=state.connect.roots[0].id, root=root, now_s=now_s * is_dated)
+    rotated, _ = change(state.connect, command, Changes(), index=state.index, time_ms=state.time_ms)
+    former = (
+        msgspec.structs.replace(each, trusted_until=min(each.trusted_until or 0, now_s + grace_s))
+        for each in rotated.roots[1:]
+        if is_dated
+    )
+    state.connect = msgspec.structs.replace(rotated, roots=(rotated.roots[0], *former))
 
 
 def make_drill(state: State, *, cluster_id: str, now_ms: int) -> None:

@@ -16,20 +16,26 @@ from unittest import mock
 import msgspec
 import pytest
 from click.testing import CliRunner, Result
+from cryptography.x509 import load_pem_x509_certificate as load_certificate
 
-from raftreg.config import ServerSettings
+from raftreg.config import AccessSettings, ServerSettings
 from raftreg.core import levels
 from raftreg.core.access.invitations import Invitation
+from raftreg.core.access.records import AclSettings, Mode
 from raftreg.core.commands import KVOp, KVVerb, encode
 from raftreg.core.kv.writes import ALL_KEYS
+from raftreg.core.mesh.connect_ca import AuthoritySet
 from raftreg.core.snapshots.lineage import lineage_of
+from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, Conflict, InvalidRequest, RaftregError
 from raftreg.raft.api import RequestId, Server
 from raftreg.raft.cluster.superseded import Superseded
 from raftreg.raft.entries import Batch, Proposal, encode_batch
 from raftreg.raft.offline import locked, replay
 from raftreg.raft.storage.journal import DurableJournal
+from raftreg.runtime.clock import SystemClock
 from raftreg.server.machine import RegistryMachine
+from raftreg.server.mesh.certificates import new_root
 from raftreg_cli.main import cli
 from raftreg_cli.processes.founding import has_cluster, raft_directory, read_backup
 from raftreg_cli.processes.recovery import restore_once
@@ -323,6 +329,48 @@ async def test_no_invitation_of_a_backup_is_valid_again(servers: Servers) -> Non
     assert read_backup(servers.back_up("a")).state.invitations == {}
 
 
+def _state_of(servers: Servers, name: str) -> State:
+    with locked(raft_directory(servers.settings[name].data_dir)) as disk:
+        replay(disk, machine := RegistryMachine())
+    return machine.state
+
+
+async def test_a_recovery_makes_a_new_mesh_root(servers: Servers) -> None:
+    """The saved one may have been replaced. Only a survivor trusts it for some minutes."""
+    now_s = SystemClock().wall()
+    old = new_root("mesh", now_s=now_s, ttl_s=86_400)
+    await servers.replicas["a"].propose(
+        encode(AuthoritySet(previous="", cluster_id="mesh", root=old)), timeout_s=STEP_S
+    )
+    await eventually(lambda: servers.machines["a"].state.connect.roots, STEP_S)
+    backup = servers.back_up("a")
+    await servers.kill("a", "b", "c")
+    servers.wipe("b")
+    await _recovered(servers, "a")
+    await _restore(servers, "b", backup)
+    recovered, restored = (_state_of(servers, name).connect for name in "ab")
+    assert [root.id == old.id for root in restored.roots] == [False]
+    assert [root.id == old.id for root in recovered.roots] == [False, True]
+    assert now_s < recovered.roots[1].trusted_until <= SystemClock().wall() + 600
+    for authority in (recovered, restored):
+        assert authority.cluster_id == "mesh"
+        link, issuer = (authority.active.cross_signed, old.certificate)
+        load_certificate(link.encode()).verify_directly_issued_by(load_certificate(issuer.encode()))
+
+
+async def test_a_backup_from_before_enforcement_does_not_end_it(servers: Servers) -> None:
+    saved = AclSettings(mode=Mode.AUDIT, allow_by_default=True, modify_index=1)
+    servers.machines["a"].state.acl.put_settings(saved)
+    backup = servers.back_up("a")
+    await servers.kill("a", "b", "c")
+    servers.wipe("a")
+    acl = AccessSettings(enabled=True, enforce=True)
+    servers.settings["a"] = msgspec.structs.replace(servers.settings["a"], acl=acl)
+    await _restore(servers, "a", backup)
+    found = _state_of(servers, "a").acl.settings
+    assert (found.mode, found.allow_by_default) == (Mode.ENFORCE, False)
+
+
 async def test_restore_happens_once(servers: Servers) -> None:
     """The flag may stay, also without its file. Other data and other files are refused."""
     backup = servers.back_up("a")
@@ -343,7 +391,7 @@ async def test_restore_happens_once(servers: Servers) -> None:
     assert files_of(servers.folder) == before
 
 
-@pytest.mark.parametrize("data_format", [1, 2, 3, 4])
+@pytest.mark.parametrize("data_format", [1, 2, 3, 4, 5])
 async def test_data_and_backups_of_released_versions(tmp_path: Path, data_format: int) -> None:
     """Both ways lead to the same keys."""
     with tarfile.open(Path(__file__).parents[2] / f"released/format-{data_format}.tar.gz") as tar:
