@@ -122,7 +122,10 @@ class BackupFiles:
             each.path.unlink(missing_ok=True)
 
     def expire(self, before_s: float) -> None:
-        """Remove the backups from before a wall time."""
+        """Remove the backups from before a wall time, also one that a crash left incomplete."""
+        with suppress(FileNotFoundError, NotADirectoryError):
+            if self._partial.stat().st_mtime < before_s:
+                self._partial.unlink()
         for each in self.all() if self._directory.is_dir() else ():
             if each.saved_s < before_s:
                 each.path.unlink(missing_ok=True)

@@ -2,8 +2,8 @@
 
 The schedule runs on the monotonic clock. The wall clock only tells, once after the start, how old
 the newest file is. A cluster that is restored without its present hosts and CAs locks hosts out,
-and one without its present datacenters admits a removed one again. So a change of these causes an
-extra backup, outside the schedule.
+and one without its present rights and datacenters admits revoked ones again. So a change of these
+causes an extra backup, outside the schedule.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import structlog
 
 from raftreg.config import ServerSettings
 from raftreg.config.authority import read_authority
+from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.state import State
 from raftreg.errors import NoLeader, RaftregError, StoreFull
@@ -34,7 +35,7 @@ RETRY_S: Final = 60.0
 OVERDUE_S: Final = 600.0
 #: Time between two looks for such a change.
 CHANGES_S: Final = 10.0
-#: Largest share of the time for backups after changes of hosts, which may never end.
+#: Largest share of the time for backups after changes of rights, which may never end.
 _EXTRA_SHARE: Final = 0.01
 
 _log = structlog.get_logger("raftreg.server.backups")
@@ -74,10 +75,10 @@ class Backups:
         # Monotonic times: of the newest backup, when the next is due, and of the next attempt.
         self._newest_s: float | None = None
         self._due_s = self._attempt_s = clock.monotonic()
-        # Likewise: of the next look for changes, and from when on those of hosts count.
-        self._look_s = self._hosts_s = self._due_s + CHANGES_S
+        # Likewise: of the next look for changes, and from when on those of rights count.
+        self._look_s = self._rights_s = self._due_s + CHANGES_S
         # Content of the newest backup. After a start it is unknown, and so counts as changed.
-        self._hosts: set[bytes] = set()
+        self._rights: set[object] = set()
         self._authority: dict[str, bytes] = {}
         self._trust: object = None
 
@@ -128,7 +129,7 @@ class Backups:
         if now_s < self._look_s:
             return False
         self._look_s = now_s + CHANGES_S
-        if now_s >= self._hosts_s and self._host_secrets() != self._hosts:
+        if now_s >= self._rights_s and self._present_rights() != self._rights:
             return True
         return self._trusted() != self._trust or await self._read_authority() != self._authority
 
@@ -138,11 +139,19 @@ class Backups:
         joins = {row.secret_hash: row.terms for row in state.datacenters.values()}
         return (joins, state.connect.trust_domain) if directory_of(state.config).name else None
 
-    def _host_secrets(self) -> set[bytes]:
-        """Return the hashes of the tokens that hosts got by `raftreg join`."""
-        tokens = self._machine.state.acl.tokens.values()
+    def _present_rights(self) -> set[object]:
+        """Return the last changes of access control and intentions, but not of logins."""
+        state = self._machine.state
+        acl, logins = state.acl, state.logins
+        tokens = (row for row in acl.written_tokens() if not row.origin.method)
         return {
-            row.secret_hash for row in tokens if row.description.startswith(("host ", "server "))
+            *[acl.settings] * acl.is_on,
+            *((row.secret_hash, row.modify_index) for row in tokens),
+            *((row.id, row.modify_index) for row in acl.written_policies()),
+            *((row.id, row.modify_index) for row in acl.roles.values()),
+            *((row.id, row.modify_index) for row in logins.rules.values()),
+            *((row.name, row.modify_index) for row in logins.methods.values()),
+            *((row.name, row.modify_index) for row in state.config.of_kind(SERVICE_INTENTIONS)),
         }
 
     async def _read_authority(self) -> dict[str, bytes]:
@@ -180,16 +189,16 @@ class Backups:
         settings = self._settings
         await asyncio.to_thread(files.prepare)
         await asyncio.to_thread(files.check_room, self._machine.size_bytes, Path(settings.data_dir))
-        authority, hosts = await self._read_authority(), self._host_secrets()
+        authority, rights = await self._read_authority(), self._present_rights()
         trust = self._trusted()
         meta, chunks = Meta.of(self._replica.status(), self._clock.wall()), self._machine.snapshot()
         path = await in_thread(
             lambda paused: files.write(chunks, meta, authority, paused, extra=extra)
         )
         _log.info("backup_written", file=str(path), index=meta.index)
-        self._authority, self._hosts, self._newest_s = authority, hosts, current_s
+        self._authority, self._rights, self._newest_s = authority, rights, current_s
         self._trust = trust
-        self._hosts_s = current_s + (self._clock.monotonic() - current_s) / _EXTRA_SHARE
+        self._rights_s = current_s + (self._clock.monotonic() - current_s) / _EXTRA_SHARE
         if not extra:
             self._saved_at(current_s)
         await asyncio.to_thread(files.prune, settings.backup.keep)

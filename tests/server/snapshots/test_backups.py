@@ -16,10 +16,12 @@ from raftreg.config import ServerSettings
 from raftreg.config.authority import store_authority, write_authority
 from raftreg.config.backup import BackupSettings
 from raftreg.core import commands, levels
+from raftreg.core.access.commands import AclConfigure, AclPolicySet, AclTokenDelete
 from raftreg.core.access.host_tokens import host_admit
 from raftreg.core.access.invitations import Invitation
+from raftreg.core.access.records import AclPolicy, AclToken, Mode
 from raftreg.core.apply import apply
-from raftreg.core.commands import KVOp, KVVerb
+from raftreg.core.commands import IntentionSet, KVOp, KVVerb
 from raftreg.core.datacenters.records import DatacenterAdd, DatacenterGrant, DatacenterRemove
 from raftreg.core.snapshots import decoding
 from raftreg.errors import NoLeader, RaftregError
@@ -130,6 +132,26 @@ async def test_joins_grants_and_removals_cause_a_backup(host):
         await host.after(CHANGES_S)
         saved = read_backup(max(host.directory.iterdir()), decoding.restore).state
         assert saved.datacenters == host.machine.state.datacenters
+
+
+async def test_each_end_of_trust_causes_a_backup(host):
+    """A recovery from the newest backup would bring it back."""
+    state = host.machine.state
+    state.level = levels.NEWEST
+    state.acl.put_token(AclToken(accessor="t", secret_hash=b"t"))
+    state.acl.put_policy(AclPolicy(id="p", name="p", rules='acl = "write"'))
+    await host.save(1)
+    commands = (
+        AclTokenDelete(accessors=("t",)),
+        AclPolicySet(policy=AclPolicy(id="p", name="p"), update=True),
+        AclConfigure(mode=Mode.ENFORCE, expected_mode=Mode.OFF),
+        IntentionSet(source="web", destination="db", action="deny"),
+    )
+    for value, command in enumerate(commands, 2):
+        apply(state, command, 0)
+        host.put(b"%d" % value)
+        await host.after(CHANGES_S)
+        assert host.saved() == [1, value]
 
 
 async def test_new_cas_cause_a_backup_even_across_a_restart(host):
@@ -297,6 +319,15 @@ async def test_the_file_of_a_crash_is_removed_at_the_start(host):
     host.restart()
     await host.after(1)
     assert host.saved() == [1]
+
+
+def test_the_file_of_a_crash_expires_with_the_others(tmp_path):
+    partial = tmp_path / ".before-restore-partial"
+    partial.write_bytes(b"half")
+    files = backup_files.BackupFiles(tmp_path, "before", "restore")
+    for ahead_s, stays in ((-1, True), (1, False)):
+        files.expire(partial.stat().st_mtime + ahead_s)
+        assert partial.exists() is stays
 
 
 async def test_a_stop_does_not_wait_for_the_backup(host, monkeypatch):
