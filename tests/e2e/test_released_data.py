@@ -40,6 +40,7 @@ ARCHIVES = sorted(ROOT.glob("tests/released/format-*.tar.gz"))
 JOINED = sorted(ROOT.glob("tests/released/joined-*.tar.gz"))
 KINDS = ("proxy-defaults", "service-defaults", "service-intentions", "service-resolver")
 KINDS = (*KINDS, "service-router", "service-splitter")
+BY_NAMES = itemgetter("DestinationName", "SourceName")
 
 
 @pytest.fixture(scope="module", params=ARCHIVES, ids=lambda file: file.name.partition(".")[0])
@@ -102,9 +103,8 @@ async def dump(get: Callable[[str], Awaitable[Any]], old: dict[str, Any]) -> dic
     found["kv"] = sorted(await get("/v1/kv/?recurse&stale"), key=itemgetter("Key"))
     found["versions"] = len(await get("/v1/mesh/config/service-defaults/api/versions?stale"))
     found["intentions"] = await get("/v1/connect/intentions")
-    # The dump has intentions of one precedence by their sources.
-    found["intentions"].sort(key=lambda row: (-row["Precedence"], row["SourceName"]))
-    for entry in found["config/service-intentions"]:
+    found["intentions"].sort(key=BY_NAMES)
+    for entry in found["config/service-intentions"]:  # in the order of the dump
         entry["Sources"].sort(key=lambda row: (-row["Precedence"], row["Name"]))
     found["queries"] = await get("/v1/query")
     found["events"] = await rows("/v1/event/list", "Name", "Payload")
@@ -140,6 +140,7 @@ def recorded(released: Path) -> dict[str, Any]:
     """Read `dump.json`."""
     old: dict[str, Any] = msgspec.json.decode((released / "dump.json").read_bytes())
     old["kv"].sort(key=itemgetter("Key"))
+    old["intentions"].sort(key=BY_NAMES)
     return old
 
 
