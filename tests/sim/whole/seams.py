@@ -34,7 +34,7 @@ from raftreg.raft.node import RaftNode
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.runtime import durable, slices
 from raftreg.server.datacenters import agent_routes
-from raftreg_cli.processes import server_process, survivor
+from raftreg_cli.processes import founding, server_process
 from tests.sim.server import SimJournal
 from tests.sim.whole import taps, udp
 from tests.sim.whole.process import EPOCH_S, SimClock
@@ -93,8 +93,8 @@ def installed(world: WholeWorld) -> Iterator[None]:
             (dns_server, "listening_sockets", _listening_sockets),
             (datagram, "listen", udp.listen),
             (aiohappyeyeballs, "start_connection", _start_connection),
-            (survivor, "new_id", world.clients.new_id),
-            (survivor, "SystemClock", lambda: SimClock(world.clients)),
+            (founding, "new_id", world.clients.new_id),
+            (founding, "SystemClock", lambda: SimClock(world.clients)),
             *_numbered(transport.Connection, http_listener.Connection, pool.Connection),
             *_seeded_certificates(Random(f"{world.seed}/keys")),
             *taps.of_leases(world),
