@@ -40,6 +40,7 @@ ARCHIVES = sorted(ROOT.glob("tests/released/format-*.tar.gz"))
 JOINED = sorted(ROOT.glob("tests/released/joined-*.tar.gz"))
 KINDS = ("proxy-defaults", "service-defaults", "service-intentions", "service-resolver")
 KINDS = (*KINDS, "service-router", "service-splitter")
+BY_NAMES = itemgetter("DestinationName", "SourceName")
 
 
 @pytest.fixture(scope="module", params=ARCHIVES, ids=lambda file: file.name.partition(".")[0])
@@ -102,6 +103,9 @@ async def dump(get: Callable[[str], Awaitable[Any]], old: dict[str, Any]) -> dic
     found["kv"] = sorted(await get("/v1/kv/?recurse&stale"), key=itemgetter("Key"))
     found["versions"] = len(await get("/v1/mesh/config/service-defaults/api/versions?stale"))
     found["intentions"] = await get("/v1/connect/intentions")
+    found["intentions"].sort(key=BY_NAMES)
+    for entry in found["config/service-intentions"]:  # in the order of the dump
+        entry["Sources"].sort(key=lambda row: (-row["Precedence"], row["Name"]))
     found["queries"] = await get("/v1/query")
     found["events"] = await rows("/v1/event/list", "Name", "Payload")
     roots = (await get("/v1/connect/ca/roots"))["Roots"]
@@ -126,6 +130,9 @@ async def dump(get: Callable[[str], Awaitable[Any]], old: dict[str, Any]) -> dic
     if "login" in old:
         methods = [await get("/v1/acl/auth-method/jobs")]
         found["login"] = [await get("/v1/acl/binding-rules"), methods]
+    if "edge" in old:
+        paths = ("catalog/service/pay", "config/ingress-gateway", "config/terminating-gateway")
+        found["edge"] = [await get(f"/v1/{path}") for path in paths]
     return found
 
 
@@ -133,6 +140,7 @@ def recorded(released: Path) -> dict[str, Any]:
     """Read `dump.json`."""
     old: dict[str, Any] = msgspec.json.decode((released / "dump.json").read_bytes())
     old["kv"].sort(key=itemgetter("Key"))
+    old["intentions"].sort(key=BY_NAMES)
     return old
 
 
@@ -231,7 +239,8 @@ async def test_a_snapshot_restores_whole(api: Api, new_cluster: NewCluster, rele
 
     async def restored() -> bool:  # refused until the leader has made the management token
         headers = token_of(released)
-        answer = await api.request("PUT", server, "/v1/snapshot", data=backup, headers=headers)
+        path = "/v1/snapshot?take-mesh-ca"
+        answer = await api.request("PUT", server, path, data=backup, headers=headers)
         assert answer.status == 200, answer.text
         return True
 
