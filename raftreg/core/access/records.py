@@ -38,7 +38,7 @@ class AclSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         allow_by_default: Objects without a matching rule are accessible (`default_policy`).
         bootstrap_index: Index at which the first management token was created; 0: not yet.
         initial_token: Hash of the last management token that was created from the settings of a
-            server, with the id of the cluster. It is not created again after its deletion.
+            server. It is not created again after its deletion.
         datacenter: Public name of this datacenter, by which grants may also name it.
     """
 

@@ -31,6 +31,8 @@ from raftreg.core.access.writes import DELETED_TOGETHER_MAX
 from raftreg.core.apply import DECLARATIONS
 from raftreg.core.commands import Command, QuerySet
 from raftreg.core.identity import identity_of
+from raftreg.core.levels import LASTING_REVOCATIONS
+from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.errors import ConfigurationError
 from raftreg.runtime.clock import Clock
 from raftreg.schema.access.joining import ABSENT_TOGETHER_MAX
@@ -115,14 +117,17 @@ class AccessUpkeep:
     def _initial_token(self, table: AclTable) -> Command | None:
         """Create the configured management token, unless an operator has deleted it.
 
-        The token is created again after the restore of a snapshot, which gives the cluster a new
-        id: the operator must not be locked out.
+        Neither a restore nor a recovery brings it back. Below `LASTING_REVOCATIONS`, its mark has
+        an id that the cluster had at that time.
         """
-        secret_hash, cluster = hash_secret(self._initial), identity_of(self._machine.state)
-        mark = hash_secret(f"{cluster} {self._initial}")
-        known = table.settings.initial_token == mark or table.token_with(secret_hash) is not None
-        if not self._initial or known:
+        state, secret_hash = self._machine.state, hash_secret(self._initial)
+        if not self._initial or table.token_with(secret_hash) is not None:
             return None
+        lineage = lineage_of(state)
+        ids = ("", lineage.id, identity_of(state), *lineage.replaces)
+        if any(table.settings.initial_token == self._mark(each) for each in ids):
+            return None
+        mark = self._mark("" if state.level >= LASTING_REVOCATIONS else lineage.id)
         token = AclToken(
             accessor=self._new_id(),
             secret_hash=secret_hash,
@@ -133,6 +138,9 @@ class AccessUpkeep:
         _log.info("initial_management_token_created", accessor=token.accessor)
         index = table.settings.bootstrap_index
         return AclBootstrap(token=token, reset_index=index, initial_token=mark)
+
+    def _mark(self, cluster: str) -> bytes:
+        return hash_secret(f"{cluster} {self._initial}")
 
     def _expired(self, table: AclTable) -> Command | None:
         now_ms = self._now_ms()

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from raftreg.config import AccessSettings
 from raftreg.core.access.records import ANONYMOUS_ID
-from raftreg.errors import NoLeader
+from raftreg.errors import Conflict, NoLeader
 from raftreg.runtime.clock import SystemClock
 from raftreg.server.access.bootstrap_reset import NAME
 from raftreg_cli.access.rows import find
@@ -162,16 +162,27 @@ async def test_a_failed_revocation_does_not_lose_the_new_token(shell, monkeypatc
     assert (await shell.run("acl", "token", "list")).code == 0
 
 
-async def test_tokens_can_survive_a_restore(shell, tmp_path):
-    """The snapshot of another cluster has tokens that nobody here knows."""
+async def test_a_restore_names_the_deleted_tokens_that_it_leaves_out(shell, tmp_path):
+    file = str(tmp_path / "a.snap")
+    made = await shell.row("acl", "token", "create", "--policy", "global-management")
+    assert (await shell.run("snapshot", "save", file)).code == 0
+    assert (await shell.run("acl", "token", "delete", made["AccessorID"])).code == 0
+    for options, verb, code in (((), "Left out 1 token", 4), (("--replace-tokens",), "valid", 0)):
+        ran = await shell.run("snapshot", "restore", file, "--yes", *options)
+        assert (verb in ran.out, made["AccessorID"] in ran.out) == (True, True)
+        assert (await shell.run("acl", "token", "read", made["AccessorID"])).code == code
+
+
+async def test_an_empty_cluster_needs_an_option_for_the_tokens_of_another(shell, tmp_path):
     file = str(tmp_path / "a.snap")
     assert (await shell.run("snapshot", "save", file)).code == 0
-    made = await shell.row("acl", "token", "create", "--policy", "global-management")
-    path = ("acl", "token", "read", made["AccessorID"])
-    assert (await shell.run("snapshot", "restore", file, "--keep-tokens", "--yes")).code == 0
-    assert (await shell.run(*path)).code == 0
-    assert (await shell.run("snapshot", "restore", file, "--yes")).code == 0
-    assert (await shell.run(*path)).code == 4
+    async with running(SystemClock(), seed=8, server_id="new") as api:
+        new = Shell(api.url, tmp_path)
+        ran = await new.run("snapshot", "restore", file, "--yes")
+        assert (ran.code, "--keep-tokens" in ran.err) == (Conflict.exit_code, True)
+        for option, count in (("--keep-tokens", 0), ("--replace-tokens", 1)):
+            assert (await new.run("snapshot", "restore", file, "--yes", option)).code == 0
+            assert len(api.machine.state.acl.written_tokens()) == count
 
 
 def test_ids_can_be_cut_short():

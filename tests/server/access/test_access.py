@@ -328,14 +328,14 @@ async def test_audit_mode_answers_and_counts(api):
     }
 
 
-async def test_audit_mode_accepts_no_tokens_of_a_snapshot(api):
-    """They would be valid later, when access control is enforced."""
+async def test_audit_mode_opens_no_restore(api):
+    """What it takes would be trusted later, when access control is enforced."""
     await turn_on(api, Mode.AUDIT)
     async with api.http.get(api.url + "/v1/snapshot") as answer:
         archive = await answer.read()
     path = "/v1/snapshot"
     assert (await api.ask("PUT", path, data=archive))[0] == 403
-    assert (await api.ask("PUT", f"{path}?keep-tokens", data=archive))[0] == 200
+    assert (await api.ask("PUT", f"{path}?keep-tokens", data=archive))[0] == 403
     assert (await api.ask("PUT", path, data=archive, **by(MANAGEMENT)))[0] == 200
 
 

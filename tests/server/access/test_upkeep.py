@@ -15,7 +15,9 @@ from raftreg.core.access.records import AclToken, Mode, hash_secret, stored_secr
 from raftreg.core.access.table import AclTable
 from raftreg.core.apply import apply
 from raftreg.core.commands import QuerySet
-from raftreg.core.identity import identity_entry
+from raftreg.core.identity import IDENTITY, identity_entry
+from raftreg.core.snapshots.lineage import lineage_of, put_lineage
+from raftreg.core.snapshots.recovery import make_successor
 from raftreg.errors import ConfigurationError
 from raftreg.model import PreparedQuery, QueryService
 from raftreg.runtime.clock import ManualClock, SystemClock
@@ -99,10 +101,11 @@ def test_expired_tokens_are_deleted() -> None:
     assert upkeep(machine).next_command() == AclTokenDelete(accessors=("b",))
 
 
-def test_a_deleted_initial_token_comes_back_only_after_a_restore() -> None:
-    """An operator deletes it for good. A restore may replace it, and nobody must be locked out."""
+@pytest.mark.parametrize("level", [levels.LASTING_REVOCATIONS - 1, levels.NEWEST])
+def test_a_deleted_initial_token_stays_deleted_after_a_restore_or_recovery(level: int) -> None:
     machine = RegistryMachine()
-    machine.raise_level(levels.NEWEST)
+    machine.raise_level(level)
+    machine.state.config[IDENTITY] = identity_entry("first")
     settings = machine.state.acl.settings
     machine.state.acl.put_settings(type(settings)(mode=Mode.ENFORCE, bootstrap_index=9))
     acl = AccessSettings(enabled=True, tokens=AclTokens(initial_management=SECRET))
@@ -119,9 +122,11 @@ def test_a_deleted_initial_token_comes_back_only_after_a_restore() -> None:
     assert duties.next_command() is None
     table.remove_token("new")
     assert duties.next_command() is None
-    entry = identity_entry("another")
-    machine.state.config[entry.kind, entry.name] = entry
-    create()
+    put_lineage(machine.state, lineage_of(machine.state))
+    machine.state.config[IDENTITY] = identity_entry("restored")
+    assert duties.next_command() is None
+    make_successor(machine.state, {}, recovery_id="recovered", now_ms=0)
+    assert duties.next_command() is None
 
 
 def test_the_initial_token_must_be_random(tmp_path: Path) -> None:
