@@ -37,7 +37,7 @@ FEATURES: Final = {
     "restores",
     4: "deadlines of replaced mesh roots that outlast downtime, times of absent hosts, restores "
     "that keep the mesh CA, intentions by datacenter, grants that hide services",
-    5: "restores that bring back no deleted token",
+    5: "restores that keep denies, outside services that keep their TLS",
 }
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.
 SAME_ENTRY: Final = 1
@@ -110,9 +110,9 @@ SESSION_OWNERS: Final = 4
 CATALOG_ERASURES: Final = 4
 #: Servers were started with settings that hold. Below it, the state may allow what they forbid.
 CLOSED_BY_DEFAULT: Final = 5
-#: Outside services keep their TLS until it is lifted by name.
+#: An outside service keeps its TLS while it has instances.
 LASTING_TLS: Final = 5
-#: A restore brings back no token that was deleted.
+#: A restore can keep the intentions, and keeps the default policy `deny`.
 LASTING_REVOCATIONS: Final = 5
 #: An erasure also ends the files that hold the erased values.
 ERASED_FILES: Final = 5

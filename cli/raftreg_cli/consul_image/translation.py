@@ -22,10 +22,15 @@ from raftreg.config import (
 )
 from raftreg.config.listeners import with_listeners
 from raftreg.config.loader import built
+from raftreg.config.processes import ProcessSettings
 from raftreg.config.sources import Sources, Values
 from raftreg_cli.consul_image.line import Line
 
-_KINDS: Final = {"dev": DevSettings, "server": ServerSettings, "agent": AgentSettings}
+_KINDS: Final[Mapping[str, type[ProcessSettings]]] = {
+    "dev": DevSettings,
+    "server": ServerSettings,
+    "agent": AgentSettings,
+}
 #: Flags even if `config_dir` has them: the image's variables would win, or its health check reads
 #: them.
 _ALWAYS: Final = ("bind", "client", "config_dir", "data_dir", "http_port", "log_format")

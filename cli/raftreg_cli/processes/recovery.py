@@ -70,7 +70,7 @@ def _keep_enforcement(state: State, wanted: AccessSettings) -> None:
         command = AclConfigure(
             mode=Mode.ENFORCE if wanted.enforce else saved.mode,
             expected_mode=saved.mode,
-            allow_by_default=saved.allow_by_default and wanted.default_policy == "allow",
+            allow_by_default=saved.allow_by_default and wanted.default_policy != "deny",
         )
         apply(state, command, state.time_ms)
 

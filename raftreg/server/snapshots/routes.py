@@ -88,6 +88,8 @@ class Snapshots(Endpoints):
     async def save(self, request: web.Request) -> web.StreamResponse:
         """Saves a snapshot of the whole state, as a backup."""
         options = options_of(request)
+        # Audit mode does not open this: the keys of the CAs would be trusted later.
+        authorization_of(request).require(Resource.ACL, "", Level.WRITE, strict=True)
         async with self._saving:
             directory, data = self._context.settings.authority_dir, self._context.settings.data_dir
             authority = (

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Final
 
 from raftreg.core.access.records import ANONYMOUS_ID
 from raftreg.core.config import intentions
@@ -24,6 +25,9 @@ from raftreg.errors import Conflict
 from raftreg.model import SERVER_SERVICE, ConfigEntry
 from raftreg.schema.snapshots import ClusterJson, token_choice
 from raftreg.wording import listed
+
+#: The leader may have written it for `default_intention_policy`.
+_DEFAULT_INTENTION: Final = (SERVICE_INTENTIONS, WILDCARD)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -100,7 +104,10 @@ def _is_empty(state: State) -> bool:
         or state.queries.rows
         or state.datacenters
         or any(row.name != SERVER_SERVICE for row in state.catalog.all_services())
-        or any(key == LINEAGE or key[0] in KINDS for key in state.config)
+        or any(
+            key == LINEAGE or (key[0] in KINDS and key != _DEFAULT_INTENTION)
+            for key in state.config
+        )
     )
 
 
