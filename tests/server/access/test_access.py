@@ -328,10 +328,11 @@ async def test_audit_mode_answers_and_counts(api):
     }
 
 
-async def test_audit_mode_opens_no_restore(api):
-    """What it takes would be trusted later, when access control is enforced."""
+async def test_audit_mode_opens_no_snapshot_and_no_restore(api):
+    """Their keys and tokens would be trusted later, when access control is enforced."""
     await turn_on(api, Mode.AUDIT)
-    async with api.http.get(api.url + "/v1/snapshot") as answer:
+    assert (await api.ask("GET", "/v1/snapshot"))[0] == 403
+    async with api.http.get(api.url + "/v1/snapshot", **by(MANAGEMENT)) as answer:
         archive = await answer.read()
     path = "/v1/snapshot"
     assert (await api.ask("PUT", path, data=archive))[0] == 403
