@@ -466,7 +466,8 @@ class RegistryServer:
             await self.stop()
             raise
         self.port = self._http.port
-        self.recorder.start(self._context.replica.status().id)
+        replica = self._context.replica
+        self.recorder.start(replica.status().id, replica.cluster_time_ms)
         self.overload.watch_loop()
 
     async def connect(self) -> socket.socket:

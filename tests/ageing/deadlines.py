@@ -42,7 +42,7 @@ NOT_VISITED = {
     "a period within one process; see tests/cli/processes/test_collector.py": "*.collector.*",
     "test_return.py waits for it": "mesh.rollout.ending.*",
     "it follows from the date and stored experiments; see tests/server/chaos": "*_between_kills_s",
-    "servers compare the dates in their files; see tests/server/history": "server.history.file.*",
+    "each server counts it for its files; see tests/server/history": "core.history.ages.*",
     "a value for Invitation.expires_ms": "server.datacenters.joining.TTL_MS",
     "a value for AclToken.expires_ms": "server.snapshots.routes.CALLER_MS",
     "reported like the certificate below it": "tls.command._CA_DAYS",

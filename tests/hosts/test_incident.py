@@ -54,4 +54,6 @@ async def test_the_history_explains_an_incident_and_undoes_a_deletion(cluster):
     await damaged.run("sudo systemctl stop raftreg-server")
     await damaged.run("sudo truncate --size 100 /var/lib/raftreg/raft/history/catalog.db")
     await damaged.run("sudo systemctl start raftreg-server")
+    await damaged.until("sudo raftreg status || true", "move that file away")
+    await damaged.run("sudo mv /var/lib/raftreg/raft/history/catalog.db /root/")
     await damaged.until(f"raftreg lookup web --plain --at {before}", then)

@@ -22,7 +22,6 @@ import structlog
 from raftreg.errors import RaftregError
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.raft.metrics import Distribution
-from raftreg.raft.snapshots.compaction import STATE_SHARE
 from raftreg.runtime.clock import Clock
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
 from raftreg.server.history.recorder import Coverage
@@ -86,7 +85,7 @@ class Disks:
             to report.
         quota: Learns how large a store the disks can hold.
         backup: Returns the state of the scheduled backups.
-        history: Returns the state of the history, whose files give way to the store.
+        history: Returns the state of the history.
     """
 
     def __init__(
@@ -185,8 +184,7 @@ class Disks:
         report, syncs = DiskReport(server=self._replica.status().id), self._syncs()
         if syncs is None:
             return report
-        if (room_bytes := await self._replica.measure_disk()) is not None:
-            room_bytes += int(self._history().size_bytes * STATE_SHARE)
+        room_bytes = await self._replica.measure_disk()
         report = msgspec.structs.replace(
             report, fsync_ms=self._times.turn(syncs), store_bytes_max=room_bytes
         )

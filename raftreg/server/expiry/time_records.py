@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 
+from raftreg.core.history.ages import VALUES_MS
 from raftreg.core.state import State
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.machine import RegistryMachine
@@ -24,15 +25,17 @@ async def record_time(replica: ReplicaAPI, machine: RegistryMachine) -> None:
         before_ms = replica.cluster_time_ms()
         await asyncio.sleep(PERIOD_S)
         state, now_ms = machine.state, replica.cluster_time_ms()
-        is_due = now_ms - recorded_ms >= LONG_PERIOD_MS and _has_long_deadline(state)
+        is_due = now_ms - recorded_ms >= LONG_PERIOD_MS and _has_long_deadline(state, now_ms)
         is_due = is_due and replica.status().role is Role.LEADER
         if is_due or _has_deadline_after(state, before_ms):
             recorded_ms = now_ms
             replica.record_time()
 
 
-def _has_long_deadline(state: State) -> bool:
-    return bool(state.critical_since or state.absent_since or state.logins.used_ms)
+def _has_long_deadline(state: State, now_ms: int) -> bool:
+    if state.critical_since or state.absent_since or state.logins.used_ms:
+        return True
+    return state.history.keeps_values and LONG_PERIOD_MS <= now_ms - state.time_ms < VALUES_MS
 
 
 def _has_deadline_after(state: State, time_ms: int) -> bool:

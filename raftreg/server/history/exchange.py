@@ -14,13 +14,14 @@ from typing import Final
 import msgspec
 import structlog
 
+from raftreg.core.history.ages import Mark
 from raftreg.core.history.records import END, PARTS, Part, Stored
-from raftreg.core.history.spans import Span
+from raftreg.core.history.spans import Span, joined
 from raftreg.errors import RaftregError
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.runtime.slices import Busy
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
-from raftreg.server.history.file import HistoryFile
+from raftreg.server.history.file import SPANS_MAX, HistoryFile
 from raftreg.server.history.folder import Folder
 from raftreg.server.history.recorder import Recorder
 from raftreg.server.history.table import between
@@ -39,6 +40,7 @@ class Parcel(msgspec.Struct, frozen=True):
     Attributes:
         below: Of the span's last command, only the records below this position are included.
         erased_index: The erasures up to this index were applied.
+        marks: The sender's `Ages`, so that a copy expires no later than its original.
     """
 
     part: Part
@@ -46,6 +48,7 @@ class Parcel(msgspec.Struct, frozen=True):
     below: int
     erased_index: int
     records: list[Stored]
+    marks: tuple[Mark, ...] = ()
 
 
 class Message(msgspec.Struct, frozen=True):
@@ -90,16 +93,18 @@ class Exchange:
 
 def respond(message: Message, index: int, folder: Folder) -> Message:
     """Store the records of a message, and return the response of a server that is at an index."""
-    if message.parcel is not None:
+    if message.parcel is not None and folder.may_grow:
         _store(folder, message.parcel)
     gaps = [
         (part, max(gap.after, file.head.floor), gap.last, file.partial.get(gap.last, END))
         for part in reversed(PARTS)
         for file in (folder.files[part],)
         for gap in reversed(file.gaps(file.head.floor, index, 0))
+        if folder.may_grow
     ]
     parcels = (_parcel(folder.files[gap[0]], *gap) for gap in message.gaps)
-    return Message(gaps, next(filter(None, parcels), None))
+    parcel = next(filter(None, parcels), None)
+    return Message(gaps, parcel and msgspec.structs.replace(parcel, marks=folder.ages.marks))
 
 
 def _parcel(file: HistoryFile, part: Part, after: int, last: int, below: int) -> Parcel | None:
@@ -133,7 +138,10 @@ def _store(folder: Folder, parcel: Parcel) -> None:
     done, rules = max(parcel.erased_index, span.after), folder.rules.of(parcel.part)
     if parcel.part != "other" and (folder.is_ahead or done < rules.dropped_index):
         raise Busy("one of the two servers has yet to apply erasures")
-    file.begin(rules.after(done), folder.now_ms)
+    if len(joined(file.head.spans, span)) > SPANS_MAX:
+        raise Busy("the history has too many gaps to split one")
+    folder.ages.add(parcel.marks)
+    file.begin(rules.after(done))
     for record, former in parcel.records:
         file.add(record, former)
     file.cover(span)

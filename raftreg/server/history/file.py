@@ -9,6 +9,7 @@ from typing import Final
 import msgspec
 
 from raftreg.core.history import spans
+from raftreg.core.history.ages import Ages, Mark
 from raftreg.core.history.erasures import Erased, erasure_of, without_outputs
 from raftreg.core.history.records import END, Part, Record, Stored
 from raftreg.core.history.rules import ALL_KEYS, Erasure, HistoryRules
@@ -18,8 +19,8 @@ from raftreg.decoding import MsgpackDecoder
 from raftreg.runtime.slices import Busy
 from raftreg.server.history.table import (
     PAGE_BYTES,
-    Damaged,
     Table,
+    Unusable,
     Where,
     between,
     of_keys,
@@ -27,8 +28,6 @@ from raftreg.server.history.table import (
     of_service,
 )
 
-RECORDS_MS: Final = 30 * 86_400_000
-VALUES_MS: Final = 72 * 3_600_000
 SPANS_MAX: Final = 256
 _WAL_BYTES_MAX: Final = 4 << 20
 _CACHE_PAGES_MIN: Final = 32
@@ -53,6 +52,7 @@ class Head(msgspec.Struct):
         missed_index: Unknown erasures lie after `erased_index`, up to this index; 0 for none.
             The values before it are neither erased nor shown.
         listed_index: The erasures after `missed_index` are done up to this one.
+        marks: Those of `Ages`.
     """
 
     owner: str
@@ -64,6 +64,7 @@ class Head(msgspec.Struct):
     has_deleted: bool = False
     missed_index: int = 0
     listed_index: int = 0
+    marks: tuple[Mark, ...] = ()
 
     @property
     def done_index(self) -> int:
@@ -81,25 +82,27 @@ class HistoryFile:
         partial: For commands that are being fetched, the position from which all records are here.
     """
 
-    def __init__(self, directory: Path, part: Part, owner: str) -> None:
+    def __init__(self, directory: Path, part: Part, owner: str, ages: Ages) -> None:
         self.path, self.part = directory / f"{part}.db", part
         self.table = Table(self.path)
         self.head = Head(owner)
         self.partial: dict[int, int] = {}
         self._pages_max = self._wal_bytes = 0
         self._erased: Erased | None = None
-        self._expired_ms = 0
+        self._ages = ages
 
     def open(self) -> None:
         """Read the head of the file."""
         if data := self.table.open():
             try:
                 head = _head_decoder.decode(data)
-            except msgspec.ValidationError as error:
-                raise ValueError(f"{self.path.name} has an unknown format: {error}") from error
-            if head.owner != self.head.owner:
-                raise Damaged(self.path, "it belongs to another server")
-            self.head = head
+            except msgspec.DecodeError as error:
+                raise Unusable(self.path, f"its head can't be decoded: {error}") from error
+            if head.owner == self.head.owner:
+                self.head = head
+                self._ages.add(head.marks)
+            elif self.table.run("SELECT 1 FROM records LIMIT 1"):
+                raise Unusable(self.path, "it belongs to another server")
 
     def gaps(self, after: int, last: int, now_ms: int) -> list[Span]:
         """Return the gaps that have a command after one index, up to and with another."""
@@ -125,10 +128,9 @@ class HistoryFile:
 
     # -- new records ---------------------------------------------------------------------------
 
-    def begin(self, erasures: list[Erasure], now_ms: int) -> None:
+    def begin(self, erasures: list[Erasure]) -> None:
         """Prepare for records to which these erasures were not applied yet."""
         self._erased = Erased(erasures) if erasures else None
-        self._expired_ms = now_ms - VALUES_MS
 
     def add(self, record: Record, former: bytes | None) -> None:
         """Add a record, without a value that must not be kept."""
@@ -137,7 +139,9 @@ class HistoryFile:
         if former and record.kind == "key":
             if record.name.startswith(self.head.skipped):
                 former = b""
-            elif record.time_ms < self._expired_ms or (self._erased and record in self._erased):
+            elif record.index <= self.head.expired_index or (
+                self._erased and record in self._erased
+            ):
                 former = None
         elif self._erased and record.kind != "key" and record in self._erased:
             record, former = without_outputs(record), None if former else former
@@ -151,13 +155,16 @@ class HistoryFile:
         self._commit()
 
     def extend(self, span: Span) -> None:
-        """Add a span to the head in memory. The next commit stores it."""
+        """Add a span to the head in memory. The next commit stores it.
+
+        Above `SPANS_MAX`, the shortest inner span becomes part of a gap. Its records stay.
+        """
         head = self.head
         for new in spans.cut((span,), head.floor, span.to_ms):
             head.spans = spans.joined(head.spans, new)
-        head.expired_index = min(head.expired_index, span.after)
         if len(head.spans) > SPANS_MAX:
-            self.drop(head.spans[1].after, head.spans[1].from_ms)
+            shortest = min(head.spans[1:-1], key=lambda each: each.last - each.after)
+            head.spans = tuple(each for each in head.spans if each != shortest)
 
     def _commit(self) -> None:
         has_grown = self.table.uncommitted_bytes > 0
@@ -166,6 +173,7 @@ class HistoryFile:
             self._trim()
 
     def _save(self) -> None:
+        self.head.marks = self._ages.marks
         self.table.commit(msgspec.msgpack.encode(self.head))
 
     # -- old records ---------------------------------------------------------------------------
@@ -183,7 +191,13 @@ class HistoryFile:
         run(f"PRAGMA wal_autocheckpoint = {step}")
         run(f"PRAGMA journal_size_limit = {wal_bytes}")
         self._trim()
-        for _ in range(pages_max, run("PRAGMA page_count")[0], step):
+        self.release(pages_max)
+
+    def release(self, pages: int = 0) -> None:
+        """Give unused pages back to the disk, until the file has no more than so many."""
+        run, step = self.table.run, self._wal_bytes // PAGE_BYTES
+        excess = min(run("PRAGMA page_count")[0] - pages, run("PRAGMA freelist_count")[0])
+        for _ in range(0, excess, step):
             run(f"PRAGMA incremental_vacuum({step})", is_script=True)
 
     def _trim(self) -> None:
@@ -197,7 +211,7 @@ class HistoryFile:
             self.drop(*oldest)
 
     def drop(self, index: int, time_ms: int) -> None:
-        """Drop the records up to an index, which had this time."""
+        """Drop the records up to an index, which had this time. Nothing else deletes a record."""
         if index > self.head.floor:
             self.head.floor, self.head.spans = index, spans.cut(self.head.spans, index, time_ms)
             self.head.has_deleted = True
@@ -206,31 +220,19 @@ class HistoryFile:
         while self.table.run(oldest, (index,)):
             self.table.run(f"DELETE FROM records WHERE rowid IN ({oldest})", (index,))
 
-    def expire_records(self, now_ms: int) -> None:
-        """Drop the records, and the gaps, that are older than `RECORDS_MS`."""
-        time_ms = now_ms - RECORDS_MS
-        starts = (span.after for span in self.head.spans if span.from_ms < time_ms)
-        self.drop(max((self._last_before(time_ms, 0), *starts)), time_ms)
-
-    def expire_values(self, now_ms: int) -> None:
-        """Erase the values that were replaced more than `VALUES_MS` ago."""
-        done = self.head.expired_index
-        if (last := self._last_before(now_ms - VALUES_MS, done)) > done:
-            self.table.blank([Where("idx > ? AND idx <= ?", (done, last))])
-            self.head.expired_index = last
-            self._save()
-
-    def _last_before(self, time_ms: int, after: int) -> int:
-        """Return the index up to which all records after another index are older than a time.
-
-        A single record from a server whose clock is years behind does not count.
-        """
-        (last,) = self.table.run(
-            "SELECT max(idx) FROM records WHERE idx < coalesce((SELECT idx FROM records "
-            "WHERE idx > ? AND time >= ? ORDER BY idx LIMIT 1), 1 << 62)",
-            (after, time_ms),
+    def expire_records(self, index: int, due_ms: int) -> None:
+        """Drop the records and gaps up to an index. The rest begins at a wall time, or before."""
+        first = self.table.run(
+            "SELECT time FROM records WHERE idx > ? ORDER BY idx LIMIT 1", (index,)
         )
-        return last or 0
+        self.drop(index, min(due_ms, first[0] - 1) if first else due_ms)
+
+    def expire_values(self, index: int) -> None:
+        """Erase the values that were replaced up to an index."""
+        if index > (done := self.head.expired_index):
+            self.table.blank([Where("idx > ? AND idx <= ?", (done, index))])
+            self.head.expired_index = index
+            self._save()
 
     def erase(self, rules: HistoryRules, skipped: tuple[str, ...] = ()) -> None:
         """Erase the values that new erasures, or new prefixes to skip, name."""

@@ -1,15 +1,19 @@
-"""The three files of the history, and their share of the disk. Only its thread uses them."""
+"""The three files of the history, and their share of the disk. Only its thread uses them.
+
+Only age and the size limit remove records, the oldest first. An error or a lack of disk space
+removes nothing: `Recorder` then stops recording, and reports it.
+"""
 
 from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from raftreg.config.history import HistorySettings
 from raftreg.core.changes import Replaced
+from raftreg.core.history.ages import RECORDS_MS, VALUES_MS, Ages
 from raftreg.core.history.origin import Actor, Origin, origin_of
 from raftreg.core.history.records import PARTS, Part, records_of
 from raftreg.core.history.rules import HistoryRules
@@ -19,7 +23,7 @@ from raftreg.server.history.table import check_sqlite
 
 BYTES_DEFAULT: Final = 1 << 30
 BYTES_MIN: Final = 8 << 20
-#: With less free space the files are deleted at once: to shrink, they would need some.
+#: With less free space the files are left alone: an erasure or an expiry would need some.
 FREE_BYTES_MIN: Final = 16 << 20
 _SIXTEENTHS: Final[dict[Part, int]] = {"keys": 8, "catalog": 7, "other": 1}
 _MEASURE_EVERY_MS: Final = 500
@@ -35,8 +39,10 @@ class Folder:
     """The directory of the history; see `Table` for the errors.
 
     Attributes:
-        files: The open files. There are none while `bytes_max` is 0.
+        files: The open files.
+        ages: The ages of all records.
         size_bytes, bytes_max: Size of all files, and its limit, as of the last `measure`.
+        may_change, may_grow: What the free space allows, as of the last `measure`.
         rules, now_ms: The arguments of the last `prepare`.
         is_ahead: The files know of erasures that the log's replay has not reached. A record that
             is added now could bring back an erased value.
@@ -47,53 +53,48 @@ class Folder:
         self.files: dict[Part, HistoryFile] = {}
         self.size_bytes = self.bytes_max = self.now_ms = self._measured_ms = self._expired_ms = 0
         self.rules = HistoryRules()
-        self.is_ahead = False
+        self.ages = Ages()
+        self.is_ahead = self.may_change = self.may_grow = False
         #: Spans without a record that the files have only in memory.
         self._empty: Spans = ()
         self._saved_ms = 0
 
     def measure(self, state_bytes: int, now_ms: int) -> None:
-        """Set the limit, so that the log and two snapshots of a state always have room."""
+        """Measure the disk. The history leaves half of the space, and room for two snapshots."""
         if abs(now_ms - self._measured_ms) < _MEASURE_EVERY_MS:
             return
         usage = shutil.disk_usage(self._path.parent)
         self.size_bytes = sum(path.stat().st_size for path in self._path.glob("*.db*"))
-        wanted = self._settings.bytes_max
-        if wanted is None:
-            wanted = min(BYTES_DEFAULT, (usage.used + usage.free) // 10)
+        wanted = self._settings.bytes_max or min(BYTES_DEFAULT, (usage.used + usage.free) // 10)
+        # The limit never falls: a file system that shares a pool shrinks when that fills up.
+        self.bytes_max = max(wanted >> 20 << 20, BYTES_MIN, self.bytes_max)
         room = (usage.free + self.size_bytes) // 2 - 2 * state_bytes
-        has_room = wanted > 0 and room >= BYTES_MIN and usage.free >= FREE_BYTES_MIN
-        self.bytes_max = max(min(wanted, room) >> 20 << 20, BYTES_MIN) if has_room else 0
+        self.may_change = usage.free >= FREE_BYTES_MIN
+        self.may_grow = self.may_change and room >= max(self.size_bytes, BYTES_MIN)
         self._measured_ms = now_ms
-        if self.size_bytes and not has_room:
-            self.close(delete="*.db")
-            self.size_bytes = 0
 
-    def prepare(self, rules: HistoryRules, floor: int, index: int, now_ms: int) -> None:
+    def prepare(
+        self, rules: HistoryRules, floor: int, index: int, now_ms: int, cluster_ms: int
+    ) -> None:
         """Open the files, and remove all that they must not have, such as records up to `floor`.
 
-        `rules` are those of the state at `index`.
+        `rules` are those of the state at `index`. A file that fails does not keep the erasures and
+        the expiry from the others.
         """
         self.rules, self.now_ms = rules, now_ms
         if not self.files:
             check_sqlite()
-        for part, sixteenths in _SIXTEENTHS.items():
-            if part not in self.files:
-                self._path.mkdir(0o700, exist_ok=True)
-                self.files[part] = HistoryFile(self._path, part, self._owner)
-                self.files[part].open()
-                for span in self._empty:
-                    self.files[part].extend(span)
-            self.files[part].limit(self.bytes_max * sixteenths // 16)
-            if floor > self.files[part].head.floor:
-                self.files[part].drop(floor, now_ms)
-        self.files["keys"].erase(rules, self._settings.skip_values)
-        self.files["catalog"].erase(rules.of("catalog"))
-        if abs(now_ms - self._expired_ms) >= _EXPIRE_EVERY_MS:
-            for file in self.files.values():
-                file.expire_records(now_ms)
-            self.files["keys"].expire_values(now_ms)
-            self._expired_ms = now_ms
+        if expires := abs(cluster_ms - self._expired_ms) >= _EXPIRE_EVERY_MS:
+            self._expired_ms = cluster_ms
+            self.ages.advance(cluster_ms)
+        errors: list[Exception] = []
+        for part in PARTS:
+            try:
+                self._prepare_file(part, floor, expires=expires)
+            except Exception as error:  # noqa: BLE001 - raised below
+                errors.append(error)
+        if errors:
+            raise errors[0]
         self.files["keys"].erase_missed(self.files["other"])
         self.files["catalog"].erase_missed(self.files["other"])
         self.is_ahead = any(
@@ -101,13 +102,36 @@ class Folder:
             for part, file in self.files.items()
         )
 
-    def close(self, delete: str = "") -> None:
-        """Close all files, and delete those whose name has a pattern, with their WAL."""
+    def _prepare_file(self, part: Part, floor: int, *, expires: bool) -> None:
+        if part not in self.files:
+            self._path.mkdir(0o700, exist_ok=True)
+            self.files[part] = HistoryFile(self._path, part, self._owner, self.ages)
+            self.files[part].open()
+            for span in self._empty:
+                self.files[part].extend(span)
+        file = self.files[part]
+        file.limit(self.bytes_max * _SIXTEENTHS[part] // 16)
+        if floor > file.head.floor:
+            file.drop(floor, self.now_ms)
+        if part != "other":
+            file.erase(self.rules.of(part), self._settings.skip_values if part == "keys" else ())
+        if expires:
+            file.expire_records(self.ages.older_than(RECORDS_MS), self.now_ms - RECORDS_MS)
+            if part == "keys":
+                file.expire_values(self.ages.older_than(VALUES_MS))
+            if not self.may_grow:
+                file.release()
+
+    def close(self) -> None:
+        """Close all files."""
         files, self.files = self.files, {}  # after an error, their heads may differ from the disk
         for file in files.values():
             file.table.close()
-        for path in sorted(self._path.glob(f"{delete}*"), reverse=True) if delete else ():
-            with suppress(OSError):
+
+    def limit_to_zero(self) -> None:
+        """Apply the size limit 0. No erasure would reach files that stayed."""
+        for part in PARTS:
+            for path in sorted(self._path.glob(f"{part}.db*"), reverse=True):
                 path.unlink()
 
     def write(self, commands: list[Captured]) -> None:
@@ -115,7 +139,7 @@ class Folder:
         files, unknown = self.files, Origin(self.now_ms, Actor())
         for run in self._runs(commands):
             for part, file in files.items():
-                file.begin(self.rules.of(part).after(run[0][0]), self.now_ms)
+                file.begin(self.rules.of(part).after(run[0][0]))
             is_empty = True
             for _, index, command, replaced, keeps_values in run:
                 origin = origin_of(command) or unknown

@@ -13,13 +13,14 @@ from typing import Any, Final
 
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
+from raftreg.core.history.ages import VALUES_MS
 from raftreg.core.history.records import Record, Stored
 from raftreg.core.kv.key_ranges import KeyRange
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import Gone, TooLarge
 from raftreg.model import Check, KVEntry, Node, ServiceInstance
 from raftreg.schema.config.author import UNDO_AUTHOR
-from raftreg.server.history.file import VALUES_MS, HistoryFile
+from raftreg.server.history.file import HistoryFile
 from raftreg.server.history.table import Table, Where, of_keys, of_nodes, of_service, present_at
 
 ROWS_MAX: Final = 100_000
@@ -99,7 +100,11 @@ def undone_since(table: Table, keys: Iterable[str], index: int, now: int) -> dic
 
 
 def former_entry(record: Record, row: bytes | None, now_ms: int) -> KVEntry | str:
-    """Return the entry that a change has replaced, or the end of "its former value …"."""
+    """Return the entry that a change has replaced, or the end of "its former value …".
+
+    The files keep a value by cluster time, which stands still while the cluster is down. So the
+    wall clock decides here, where a wrong one destroys nothing.
+    """
     if record.time_ms < now_ms - VALUES_MS:
         return f"has expired after {VALUES_MS // 3_600_000} h"
     if not row:
@@ -113,7 +118,8 @@ def _all(table: Table, conditions: Iterable[Where]) -> list[Stored]:
     found: list[Stored] = []
     room_bytes = BYTES_MAX
     for where in conditions:
-        rows, is_cut = table.select(where, "by_name", "name", ROWS_MAX + 1 - len(found), room_bytes)
+        limit = ROWS_MAX + 1 - len(found)
+        rows, is_cut = table.select(where, "by_name", "name, idx, pos", limit, room_bytes)
         room_bytes -= sum(len(row or b"") for _, row in rows)
         if is_cut or room_bytes <= 0:
             raise TooLarge(

@@ -1,8 +1,8 @@
 """Passes applied commands and queries to the thread that owns the history's files.
 
-The event loop only appends to a queue, and never waits for that thread. If the thread is slow or
-fails, commands are dropped, which leaves a gap in the spans of the files. Erasures wait apart from
-that queue. After an error a file is deleted only if its damage is proven.
+The event loop only appends to a queue, and never waits for that thread. While the thread is slow or
+can't write, commands wait there. A full queue is dropped, which leaves a gap in the spans of the
+files. Erasures wait apart from that queue.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ from raftreg.runtime.clock import Clock
 from raftreg.runtime.slices import Busy
 from raftreg.server.history.file import WITHHELD
 from raftreg.server.history.folder import Captured, Folder
-from raftreg.server.history.table import Damaged, Suspect, is_corrupt
 from raftreg.server.machine import RegistryMachine
 
 _T = TypeVar("_T")
@@ -43,13 +42,12 @@ QUERIES_MAX: Final = 8
 QUERY_S: Final = 2.0
 #: A failed query is reported for this long: other queries may succeed without reading its records.
 FAILED_QUERY_S: Final = 600.0
-#: The check of a suspect file reads all of it.
-_CHECK_EVERY_S: Final = 60.0
 _COMMAND_BYTES: Final = 512
 #: An idle thread still measures the disk, and shows that it is not stuck.
 _IDLE_S: Final = 1.0
 _STUCK_S: Final = 10.0
 _OFF: Final = "history is off: see the setting history.bytes_max"
+_NO_ROOM: Final = "the disk has no room for the history: free space, or lower history.bytes_max"
 
 _log = structlog.get_logger(__name__)
 
@@ -103,7 +101,8 @@ class Recorder:
         self._has_work = threading.Event()
         self._backlog = Backlog()
         self._failed_query, self._failed_s = "", 0.0
-        self._next_check_s: dict[Path, float] = {}
+        self._refusal = ""
+        self._cluster_ms: Callable[[], int] = int
         self._jobs: SimpleQueue[tuple[Callable[[Folder], Any], Future[Any]] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._coverage, self._alive_s = Coverage(), clock.monotonic()
@@ -111,8 +110,14 @@ class Recorder:
             machine.on_apply, machine.on_snapshot = self._capture, self._save_all
             machine.on_change(lambda _topics, _deltas, index: setattr(self, "_index", index))
 
-    def start(self, owner: str) -> None:
-        """Start the thread for the server with this id. A disk that hangs can't delay the exit."""
+    def start(self, owner: str, cluster_ms: Callable[[], int] = int) -> None:
+        """Start the thread. A disk that hangs can't delay the exit.
+
+        Args:
+            owner: Id of the server.
+            cluster_ms: Returns the cluster time, in that thread. Without it nothing expires.
+        """
+        self._cluster_ms = cluster_ms
         if self._directory is not None:
             folder = Folder(self._directory, self._settings, owner)
             self._thread = threading.Thread(None, self._work, "history", (folder,), daemon=True)
@@ -138,7 +143,7 @@ class Recorder:
         """Run a query in the thread, after all commands that were applied before this call.
 
         Raises:
-            Busy: Too many queries wait, this one took too long, or a file was damaged.
+            Busy: Too many queries wait, this one took too long, or it has failed.
             Gone: The history is off, or its files can't be used.
         """
         if not self.is_on:
@@ -176,8 +181,14 @@ class Recorder:
     # -- in the thread -------------------------------------------------------------------------
 
     def _work(self, folder: Folder) -> None:
+        if not self.is_on:
+            try:
+                folder.limit_to_zero()
+            except OSError as error:
+                self._publish(folder, 0, _problem_of(error))
+            return
         self._catch_up(folder)
-        while self.is_on:
+        while True:
             if not self._queue and self._jobs.empty():
                 self._has_work.wait(_IDLE_S)
             self._has_work.clear()
@@ -195,8 +206,8 @@ class Recorder:
             folder.close()
 
     def _catch_up(self, folder: Folder) -> None:
-        """Write the queue, and publish the coverage. Each deleted file costs an attempt."""
-        index, problem = self._index, ""
+        """Write the queue, and publish the coverage."""
+        index = self._index
         with self._lock:
             state = self._machine.state
             applied = state.index - 1  # the event loop may be within the last command
@@ -204,28 +215,28 @@ class Recorder:
             rules, size_bytes = self._backlog.rules(), self._queued_bytes
             commands, self._queue, self._queued_bytes = self._queue, [], 0
         now_ms = int(self._clock.wall() * 1000)
-        for _ in range(4):
-            try:
-                folder.measure(state.size_bytes, now_ms)
-                problem = "" if folder.bytes_max else "the disk has no room for the history"
-                if folder.bytes_max:
-                    folder.prepare(rules, self._floor, applied, now_ms)
-                    self._write(folder, commands, size_bytes)
-                break
-            except Exception as error:  # noqa: BLE001 - nothing here may stop the server
-                problem, is_deleted = self._recover(folder, error)
-                if not is_deleted:
-                    break
-        if self.is_on:
-            self._publish(folder, index, problem)
-
-    def _write(self, folder: Folder, commands: list[Captured], size_bytes: int) -> None:
-        """Write commands, or put them back until the log's replay has reached their erasures."""
-        if folder.is_ahead:
+        folder.ages.add([(max(index, commands[-1][1] if commands else 0), state.time_ms)])
+        self._refusal, waits = _NO_ROOM, True
+        try:
+            folder.measure(state.size_bytes, now_ms)
+            if folder.may_change:
+                folder.prepare(rules, self._floor, applied, now_ms, self._cluster_ms())
+                self._refusal = ""
+            # An erasure that the log's replay has not reached may name these commands.
+            if folder.may_grow and not folder.is_ahead:
+                waits = False
+                self._write(folder, commands)
+        except Exception as error:  # noqa: BLE001 - nothing here may stop the server
+            self._refusal = _close_after(folder, error)
+            # Any other error of a write may be caused by a command, and would come again.
+            waits = waits or isinstance(error, OSError) or hasattr(error, "sqlite_errorname")
+        if waits:
             with self._lock:
                 self._queue[:0] = commands
                 self._queued_bytes += size_bytes
-            return
+        self._publish(folder, index, self._refusal or ("" if folder.may_grow else _NO_ROOM))
+
+    def _write(self, folder: Folder, commands: list[Captured]) -> None:
         folder.write(commands)
         folder.save_empty(self._needed_index)
         with self._lock:
@@ -247,46 +258,28 @@ class Recorder:
         self._alive_s = self._clock.monotonic()
 
     def _answer(self, folder: Folder, query: Callable[[Folder], _T], result: Future[_T]) -> None:
-        if self._coverage.problem:
-            result.set_exception(Gone(self._coverage.problem))
+        if self._refusal:
+            result.set_exception(Gone(self._refusal))
             return
         try:
             result.set_result(query(folder))
         except RaftregError as error:
             result.set_exception(error)
         except Exception as error:  # noqa: BLE001 - as above
-            problem, is_deleted = self._recover(folder, error)
-            if not is_deleted:
-                if problem != self._failed_query:
-                    _log.warning("history_not_read", reason=problem)
-                self._failed_query, self._failed_s = problem, self._clock.monotonic()
-                self._coverage = msgspec.structs.replace(self._coverage, read_problem=problem)
+            problem = _close_after(folder, error)
+            if problem != self._failed_query:
+                _log.warning("history_not_read", reason=problem)
+            self._failed_query, self._failed_s = problem, self._clock.monotonic()
+            self._coverage = msgspec.structs.replace(self._coverage, read_problem=problem)
             result.set_exception(Busy(f"{problem}; retry later"))
 
-    def _recover(self, folder: Folder, error: Exception) -> tuple[str, bool]:
-        """Close the files after an error, and delete a file whose damage is proven.
 
-        Returns:
-            A text for operators, and whether a file was deleted.
-        """
-        path, reason = error.args if isinstance(error, Damaged | Suspect) else (None, error)
-        is_deleted = False
-        try:
-            folder.close()
-            if path and (isinstance(error, Damaged) or self._is_corrupt(path)):
-                folder.close(delete=path.name)
-                is_deleted = not path.exists()
-        except Exception as later:  # noqa: BLE001 - as above
-            reason = later
-        if is_deleted:
-            self._next_check_s.clear()
-            _log.warning("history_file_deleted", file=str(path), reason=reason)
-        text = str(reason) or type(reason).__name__
-        return f"the history's files can't be used: {text}", is_deleted
+def _close_after(folder: Folder, error: Exception) -> str:
+    """Close the files, so that the next attempt opens them anew. Return a text for operators."""
+    with suppress(Exception):
+        folder.close()
+    return _problem_of(error)
 
-    def _is_corrupt(self, path: Path) -> bool:
-        now_s = self._clock.monotonic()
-        if now_s < self._next_check_s.get(path, now_s):
-            return False
-        self._next_check_s[path] = now_s + _CHECK_EVERY_S
-        return is_corrupt(path)
+
+def _problem_of(error: Exception) -> str:
+    return f"the history's files can't be used: {str(error) or type(error).__name__}"

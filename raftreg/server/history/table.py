@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from itertools import chain, islice
 from pathlib import Path
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 import msgspec
@@ -27,7 +27,8 @@ from raftreg.runtime.durable import sync_data
 
 PAGE_BYTES: Final = 16_384
 #: The index by name begins with the number of a block of records. So new records change only the
-#: few pages of the last block, which saves most writes to the disk of the log.
+#: few pages of the last block, which saves most writes to the disk of the log. Blocks and rowids
+#: follow the arrival of records, which differs among servers: no result may depend on them.
 _BLOCK_RECORDS: Final = 8192
 _STATEMENT_BYTES_MAX: Final = 256 * 1024
 _TABLE_LEAF: Final = 0x0D
@@ -62,16 +63,15 @@ _CORRUPT: Final = ("SQLITE_CORRUPT", "SQLITE_NOTADB")
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = MsgpackDecoder[list[Any]](list[tuple[Record, tuple[int, bytes] | None]]).decode
-_decode_any: Final = MsgpackDecoder[Any]().decode
 _NOT_KEPT: Final = _encode((0, b""))
 
 
-class Damaged(Exception):
-    """A file is proven useless, and must be deleted. The arguments are its path and the reason."""
+class Unusable(Exception):
+    """The content of a file can't be used. The arguments are its path and the reason."""
 
-
-class Suspect(Exception):
-    """SQLite calls a file corrupt; see `is_corrupt`. The arguments are those of `Damaged`."""
+    def __str__(self) -> str:
+        path, reason = self.args
+        return f"{path}: {reason}; if this lasts, stop the server and move that file away"
 
 
 class Where(NamedTuple):
@@ -140,7 +140,7 @@ def _search_columns(record: Record) -> tuple[str, int, int]:
 
 
 class Table:
-    """An open history file. Of the errors of its methods, only `Damaged` proves damage.
+    """An open history file. Its methods raise `Unusable`, `OSError` and the errors of SQLite.
 
     Args:
         path: The file; None for a table in memory.
@@ -167,8 +167,6 @@ class Table:
         self.run(_SCHEMA, is_script=True)
         self._count = self.run("SELECT max(rowid) FROM records")[0] or 0
         head: bytes = self.run("SELECT max(data) FROM head")[0] or b""
-        if head:
-            self._well_formed(head, "its head")
         return head
 
     def close(self) -> None:
@@ -182,7 +180,7 @@ class Table:
             return cursor.fetchone()
         except self._db.DatabaseError as error:
             if getattr(error, "sqlite_errorname", "").startswith(_CORRUPT):
-                raise Suspect(self._path, str(error)) from error
+                raise Unusable(self._path, error) from error
             raise
 
     # -- writes --------------------------------------------------------------------------------
@@ -289,7 +287,7 @@ class Table:
         Args:
             where: The condition.
             by: The SQL index to use: "by_place", "by_name" or "by_mark".
-            order: The order, in SQL.
+            order: The order, in SQL. It must end with `idx` and `pos`, so that it has no ties.
             limit: Largest number of records.
             bytes_max: No record is added beyond this size. 0 leaves out the replaced rows.
         """
@@ -323,22 +321,21 @@ class Table:
         """Return the last record with each mark, up to an index."""
         ids = self.run(
             "SELECT json_group_array((SELECT rowid FROM records WHERE mark > 0 AND mark = value "
-            "AND idx <= ? ORDER BY idx DESC LIMIT 1)) FROM json_each(?)",
+            "AND idx <= ? ORDER BY idx DESC, pos DESC LIMIT 1)) FROM json_each(?)",
             (newest, str(marks)),
         )
         return [each for each, _ in self._load([*filter(None, msgspec.json.decode(ids[0]))], False)]
 
     def last_of_keys(self, after: int, ends: Mapping[str, int]) -> Iterator[Record]:
         """Yield the last record of each key between an index and the key's index in `ends`."""
-        first = self.run("SELECT block FROM records WHERE idx >= ? ORDER BY idx LIMIT 1", (after,))
         pairs = iter(ends.items())
-        while first and (some := [*islice(pairs, _PAIRS_MAX)]):
+        while some := [*islice(pairs, _PAIRS_MAX)]:
             (ids,) = self.run(
                 f"WITH wanted(key, until) AS (VALUES {','.join(['(?,?)'] * len(some))}) "
                 "SELECT json_group_array((SELECT rowid FROM records INDEXED BY by_name WHERE "
-                f"block IN ({_BLOCKS} AND n >= ?) AND name = key AND idx > ? AND idx < until "
+                f"block IN ({_BLOCKS}) AND name = key AND idx > ? AND idx < until "
                 "ORDER BY idx DESC LIMIT 1)) FROM wanted",
-                (*chain.from_iterable(some), first[0], after),
+                (*chain.from_iterable(some), after),
             )
             yield from (
                 row for row, _ in self._load([*filter(None, msgspec.json.decode(ids))], False)
@@ -356,36 +353,11 @@ class Table:
         try:
             pairs = _decode(b"\xdd" + len(ids).to_bytes(4) + bytes.fromhex(data or ""))
         except msgspec.DecodeError as error:
-            self._fail(ids, str(error))
+            raise Unusable(self._path, f"a record can't be decoded: {error}") from error
         for record, former in pairs:
             if former and crc32(former[1]) != former[0]:
-                self._fail(ids, "wrong checksum")
+                raise Unusable(self._path, "a row has a wrong checksum")
             yield record, former and former[1]
-
-    def _fail(self, ids: list[int], reason: str) -> NoReturn:
-        """Raise the error of a failed `_load`, after reading its records in the plainest way.
-
-        Raises:
-            Damaged: The stored bytes are wrong.
-            ValueError: They may have a newer format, or the fault is in `_load` or in SQLite.
-        """
-        sql = "SELECT CAST(body AS BLOB), CAST(former AS BLOB) FROM records WHERE rowid = ?"
-        for each in ids:
-            body, former = self.run(sql, (each,)) or (None, None)
-            if not (body and former):
-                raise Suspect(self._path, "a record is missing")
-            self._well_formed(body, "a record")
-            match former[0] and self._well_formed(former, "a row"):
-                case [int(checksum), bytes(row)] if crc32(row) != checksum:
-                    raise Damaged(self._path, "a row has a wrong checksum")
-        raise ValueError(f"a record of {self._path.name} can't be decoded: {reason}")
-
-    def _well_formed(self, data: bytes, name: str) -> Any:
-        """Decode msgpack of any type, which a newer format is too. Raises `Damaged`."""
-        try:
-            return _decode_any(data)
-        except (msgspec.DecodeError, TypeError) as error:
-            raise Damaged(self._path, f"{name} can't be decoded") from error
 
 
 def check_sqlite() -> None:
@@ -403,24 +375,6 @@ def check_sqlite() -> None:
             raise RuntimeError(f"{failure}: {error}") from error
     if found != [stored]:
         raise RuntimeError(failure)
-
-
-def is_corrupt(path: Path) -> bool:
-    """Return whether a closed file fails SQLite's check, although the disk returns all its bytes.
-
-    SQLite also reports a read that fails with EIO as corruption. Raises the error of such a read.
-    """
-    for each in path.parent.glob(f"{path.name}*"):
-        with each.open("rb") as file:
-            while file.read(_STATEMENT_BYTES_MAX):
-                pass
-    with closing(Table(path)) as table:
-        try:
-            table.run("PRAGMA locking_mode = EXCLUSIVE")
-            verdict: str = table.run("PRAGMA integrity_check(1)")[0]
-        except Suspect:
-            return True
-    return verdict != "ok"
 
 
 def _batches(ids: list[int], sizes: list[int], bytes_max: int) -> Iterator[list[int]]:

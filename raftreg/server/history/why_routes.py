@@ -111,7 +111,7 @@ def _recorded(name: str, entries: list[ServiceEntry], now: Present, folder: Fold
 
     def of_last_day(mark: int) -> tuple[list[Record], bool]:
         where = Where("mark > 0 AND mark = ? AND idx <= ?", (mark, newest))
-        rows, is_cut = file.table.select(where, "by_mark", "idx DESC", _RECORDS_READ_MAX)
+        rows, is_cut = file.table.select(where, "by_mark", "idx DESC, pos DESC", _RECORDS_READ_MAX)
         records = [file.shown(record) for record, _ in rows if record.time_ms >= day_ms]
         return records, is_cut and len(records) == len(rows)
 

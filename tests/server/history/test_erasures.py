@@ -5,10 +5,11 @@ from random import Random
 import pytest
 
 from raftreg.core.history import erasures, rules
+from raftreg.core.history.ages import VALUES_MS
 from raftreg.core.history.rules import HistoryConfigure, HistoryErase
 from raftreg.runtime.slices import Busy
 from raftreg.server.history import exchange, recorder
-from raftreg.server.history.file import VALUES_MS, WITHHELD
+from raftreg.server.history.file import WITHHELD
 from tests.server.history.rig import KEYS, blocked, delete_tree, key_command, on_disk, put
 from tests.server.history.test_files import exchange_all, server
 from tests.support.properties import examples

@@ -1,14 +1,14 @@
-"""An error that proves no damage deletes no file, and is reported."""
+"""An error deletes no file, and is reported."""
 
 import errno
 import sqlite3
 from contextlib import closing
-from pathlib import Path
 from unittest.mock import Mock
 
 import msgspec
 import pytest
 
+from raftreg.core.history.rules import HistoryErase
 from raftreg.errors import Gone
 from raftreg.runtime.slices import Busy
 from raftreg.server.history import recorder, table
@@ -22,7 +22,7 @@ def full_disk(file):
 
 
 def failed_read(file):
-    raise table.Suspect(file.path, "database disk image is malformed")
+    raise table.Unusable(file.path, "database disk image is malformed")
 
 
 @pytest.mark.parametrize(
@@ -53,8 +53,8 @@ async def keys_file(tmp_path):
     return tmp_path / "keys.db"
 
 
-async def assert_refused_and_kept(keys_file, reason):
-    async with server(keys_file.parent) as refusing:
+async def assert_refused_and_kept(keys_file, reason, **options):
+    async with server(keys_file.parent, **options) as refusing:
         with pytest.raises((Busy, Gone), match=reason):
             await refusing.content()
         assert reason in refusing.recorder.coverage().failure
@@ -93,11 +93,29 @@ async def test_a_bug_in_reading_is_no_damage(api, monkeypatch):
     assert await texts(api, "key=a") == ["created key a"]
 
 
-async def test_a_file_that_the_disk_does_not_return_is_kept(keys_file, monkeypatch):
-    keys_file.write_bytes(b"garbage" * 100)
+async def test_the_file_of_another_server_is_kept(keys_file):
+    await assert_refused_and_kept(keys_file, "keys.db: it belongs to another server", owner="s2")
+
+
+async def test_empty_files_of_another_server_are_used(tmp_path):
+    for owner in ("waited", "restored"):
+        async with server(tmp_path, owner) as one:
+            assert await one.content() == ([], [])
+
+
+async def test_a_damaged_file_keeps_no_erasure_from_the_others(keys_file):
+    keys_file.with_name("catalog.db").write_bytes(b"garbage" * 100)
+    async with server(keys_file.parent) as one:
+        one.apply(put("a", b"precious"), put("a"), HistoryErase(key="a", recurse=False))
+        with pytest.raises(Gone, match=r"catalog\.db"):
+            await one.content()
+        assert b"precious" not in on_disk(keys_file.parent)
+
+
+async def test_commands_wait_until_a_write_succeeds_again(api, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(Path, "open", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
-        async with server(keys_file.parent) as refusing:
-            with pytest.raises(Gone):
-                await refusing.content()
-    assert keys_file.read_bytes() == b"garbage" * 100
+        patch.setattr(table.Table, "commit", Mock(side_effect=OSError(errno.EIO, "I/O error")))
+        await api.server.write(put("a"))
+        assert (await api.ask("GET", "/v1/history"))[0] == 410
+    assert await texts(api, "key=a") == ["created key a"]
+    assert not api.server.recorder.coverage().failure

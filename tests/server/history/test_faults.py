@@ -3,8 +3,10 @@
 import asyncio
 import shutil
 
+import pytest
+
 from raftreg.server.history import recorder
-from tests.server.history.rig import blocked, put, texts
+from tests.server.history.rig import blocked, delete_tree, on_disk, put, texts
 from tests.server.history.test_why import sync, why
 
 
@@ -46,25 +48,51 @@ async def test_too_many_queries_are_refused_at_once(api):
         assert (await api.ask("GET", "/v1/history"))[0] == 429
 
 
-async def test_the_history_leaves_a_full_disk_and_returns(api, tmp_path, monkeypatch):
-    await api.server.write(put("before"))
-    assert await texts(api)
-    usage = shutil.disk_usage(tmp_path)._replace(used=500 << 20, free=1 << 20)
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+@pytest.mark.parametrize(("free_mib", "status"), [(1, 410), (12, 410), (17, 200)])
+async def test_a_lack_of_disk_space_loses_nothing(api, tmp_path, monkeypatch, free_mib, status):
+    for number in range(50):
+        await api.server.write(put("large", b"%d" % number * 250_000))
+    old = (await api.server.write(put("key", b"precious"))).index
+    before = await texts(api, "prefix=")
+    with monkeypatch.context() as patch:
+        usage = shutil.disk_usage(tmp_path)._replace(used=50 << 20, free=free_mib << 20)
+        patch.setattr(shutil, "disk_usage", lambda _: usage)
+        api.advance(1)
+        await api.json("DELETE", "/v1/kv/key")
+        assert (await api.ask("GET", "/v1/history"))[0] == status
+        assert "has no room" in (await api.json("GET", "/v1/history/status"))["Problem"]
     api.advance(1)
-    await api.json("PUT", "/v1/kv/during")
-    assert (await api.ask("GET", "/v1/history"))[:2] == (
-        410,
-        "the disk has no room for the history",
-    )
-    assert not list((tmp_path / "history").iterdir())
+    assert await texts(api, "prefix=") == [*before, "deleted key key"]
+    assert await api.json("GET", f"/v1/kv/key?raw&at={old}") == "precious"
+    assert not api.server.recorder.coverage().failure
 
-    usage = usage._replace(free=500 << 20)
-    api.advance(1)
-    assert await texts(api) == []
-    await api.json("PUT", "/v1/kv/after")
-    assert await texts(api) == ["created key after"]
-    assert (await api.json("GET", "/v1/history/status"))["BytesMax"] == 100 << 20
+
+async def test_a_clock_that_is_ahead_for_a_while_loses_nothing(api):
+    old = (await api.server.write(put("key", b"precious"))).index
+    await api.server.write(put("key", b"second"))
+    api.clock.jump_wall(40 * 86_400)
+    api.advance(100)
+    assert len(await texts(api, "key=key")) == 2
+    api.clock.jump_wall(-40 * 86_400)
+    assert await api.json("GET", f"/v1/kv/key?raw&at={old}") == "precious"
+
+
+async def test_a_record_from_a_wrong_clock_delays_no_expiry(api, tmp_path):
+    api.clock.jump_wall(40 * 86_400)
+    await api.server.write(put("key", b"hunter2"))
+    await api.server.write(delete_tree(""))
+    api.clock.jump_wall(-40 * 86_400)
+    for hours, is_kept in ((71.9, True), (0.2, False)):
+        api.advance(hours * 3600)
+        await api.server.recorder.run(bool)
+        assert (b"hunter2" in on_disk(tmp_path / "history")) is is_kept
+
+
+async def test_no_value_is_shown_after_72_hours_of_downtime(api):
+    old = (await api.server.write(put("key", b"hunter2"))).index
+    await api.server.write(delete_tree(""))
+    api.clock.jump_wall(73 * 3600)
+    assert (await api.ask("GET", f"/v1/kv/key?at={old}"))[0] == 410
 
 
 async def test_a_server_without_a_leader_says_up_to_when_it_knows(api, monkeypatch):

@@ -1,7 +1,7 @@
 """The files of servers that restart, lose records, and exchange them."""
 
 import shutil
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import partial
 from random import Random
 from typing import get_args
@@ -15,6 +15,7 @@ from raftreg.core import commands, levels
 from raftreg.core.history.origin import signed
 from raftreg.core.history.rules import HistoryConfigure, HistoryErase
 from raftreg.core.identity import identity_entry
+from raftreg.errors import Gone
 from raftreg.runtime.clock import ManualClock
 from raftreg.runtime.slices import Busy
 from raftreg.server.history import exchange
@@ -150,22 +151,37 @@ async def test_a_full_file_keeps_its_newest_records_and_no_copy_of_erased_ones(t
     ],
     ids=["garbage", "cut", "zeros", "changed value", "changed record"],
 )
-async def test_a_damaged_file_is_replaced_from_another_server(tmp_path, damage):
+async def test_a_damaged_file_stays_and_is_filled_again_once_it_is_moved(tmp_path, damage):
     log, file = [put("a", b"value %d" % n) for n in range(500)], tmp_path / "a" / "keys.db"
     async with server(file.parent) as before:
         before.apply(*log)
     file.write_bytes(damage(file.read_bytes()))
+    size_bytes = file.stat().st_size
     async with server(file.parent) as damaged, server(tmp_path / "b") as other:
         damaged.apply(*log, is_recorded=False)
         other.apply(*log)
-        with suppress(Busy):
-            assert await damaged.content() == ([], [])
-        assert await damaged.content("other") == await other.content("other")
-        await exchange_all(damaged, other)
-        assert await damaged.content() == await other.content()
+        with pytest.raises((Busy, Gone), match=r"keys\.db: .* move that file away"):
+            await damaged.content()
+        assert "keys.db" in damaged.recorder.coverage().failure
+        await damaged.recorder.stop()
+        assert file.rename(tmp_path / "moved").stat().st_size == size_bytes
+        async with server(file.parent) as again:
+            again.apply(*log, is_recorded=False)
+            await exchange_all(again, other)
+            assert await again.content() == await other.content()
 
 
-@pytest.mark.parametrize("change", [{"owner": "s2"}, {"bytes_max": 0}, {"skip_values": ("pass",)}])
+async def test_many_gaps_remove_no_record(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftreg.server.history.file.SPANS_MAX", 3)
+    async with server(tmp_path) as one:
+        for _ in range(6):
+            one.apply(put("lost"), is_recorded=False)
+            one.apply(delete_tree(""))
+        spans, rows = await one.content()
+    assert (len(spans), len(rows)) == (3, 6)
+
+
+@pytest.mark.parametrize("change", [{"bytes_max": 0}, {"skip_values": ("pass",)}])
 async def test_a_restart_with_other_settings_removes_values(tmp_path, change):
     async with server(tmp_path / "a") as before:
         before.apply(put("password", b"hunter2"), delete_tree(""))

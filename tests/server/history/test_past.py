@@ -136,6 +136,7 @@ async def test_the_past_ends_at_a_restore_and_the_timeline_remains(api):
 
 async def test_records_end_after_30_days(api):
     await api.server.write(put("old"))
+    assert len(await texts(api, "prefix=")) == 1
     api.advance(29 * 86_400)
     await api.server.write(put("young"))
     assert len(await texts(api, "prefix=")) == 2
