@@ -115,6 +115,11 @@ class StateMachine(Protocol):
         """Approximate size of the state. Cheap. The log is shortened after it has fallen."""
         ...
 
+    @property
+    def erased_index(self) -> int:
+        """A number that rises with each erasure; 0 before the first. Older files then go."""
+        ...
+
     def raise_level(self, level: int) -> None:
         """Set the feature level for the following commands. The level may be unchanged."""
         ...
@@ -148,6 +153,10 @@ class StateMachine(Protocol):
 
     def has_ended(self, owner: str) -> bool:
         """Return whether an owner of request ids can send no more requests, by the state alone."""
+        ...
+
+    def has_data(self, result: Any) -> bool:
+        """Return whether a result of `apply` has data that an erasure may name."""
         ...
 
     def result_bytes(self, result: Any) -> int:

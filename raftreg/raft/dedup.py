@@ -9,8 +9,8 @@ table, so that it can't displace the recent requests of the others. Servers have
 neither have clients whose requests a version without owners has proposed. Their limits are those of
 that version, which must come to the same table. The proposers of an owner end some time after it.
 
-The limit in bytes only replaces results by `Forgotten`. The request stays known, so servers need
-not agree on this.
+The limit in bytes and erasures only replace results by `Forgotten`. The request stays known, so
+servers need not agree on this.
 """
 
 from __future__ import annotations
@@ -163,6 +163,14 @@ class AppliedRequests:
             if 0 < group.ended_ms <= now_ms - ENDED_KEPT_MS:
                 for proposer in list(group.proposers):
                     self._delete(proposer)
+
+    def forget(self, is_unwanted: Callable[[Any], bool]) -> None:
+        """Replace some results by `Forgotten`."""
+        for proposer, known in self._proposers.items():
+            for sequence, result in known.results.items():
+                if not isinstance(result, Forgotten) and is_unwanted(result):
+                    known.results[sequence] = Forgotten()
+                    self._large_bytes -= self._large.pop((proposer, sequence), 0)
 
     def _add(self, proposer: str) -> _Proposer:
         """Add a proposer without results. One with an owner then needs `_use_owned`."""

@@ -38,9 +38,14 @@ class ReplicatedState:
         self._proposals = proposals
         self._metrics = metrics
         self._requests = AppliedRequests()
+        #: The kept results have no data from before this erasure.
+        self._erased_index = 0
 
     def capture(self) -> tuple[int, Iterable[Row], Iterable[bytes]]:
         """Copy cluster time, applied requests and machine for a snapshot."""
+        if self._erased_index != self._machine.erased_index:
+            self._erased_index = self._machine.erased_index
+            self._requests.forget(self._machine.has_data)
         rows = self._requests.rows(self._machine.encode_result)
         return self._time.stamp_ms, rows, self._machine.snapshot()
 

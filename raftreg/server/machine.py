@@ -14,7 +14,7 @@ from raftreg.core.changes import ALL, Replaced, Topic
 from raftreg.core.expiry import absences
 from raftreg.core.history.rules import HistoryRules
 from raftreg.core.identity import is_new
-from raftreg.core.results import Outcome, Refused, decode_outcome
+from raftreg.core.results import Outcome, Refused, TxnResult, decode_outcome
 from raftreg.core.snapshots import decoding, encoding
 from raftreg.core.state import State
 from raftreg.core.view.delta import CatalogDelta
@@ -67,6 +67,12 @@ class RegistryMachine:
     def size_bytes(self) -> int:
         """Size of the state, as the quota counts it."""
         return self.state.size_bytes
+
+    @property
+    def erased_index(self) -> int:
+        """Registry index of the newest erasure of former values or rows; 0 if there was none."""
+        rules = self.state.history
+        return max(rules.erased_index, rules.of("catalog").erased_index)
 
     def on_change(self, listener: Listener, *, ignores_keys: bool = False) -> None:
         """Add a listener, called on the event loop after each log entry that changed something.
@@ -175,6 +181,11 @@ class RegistryMachine:
         state = self.state
         is_unknown = state.level >= levels.ENDED_OWNERS and owner not in state.acl.tokens
         return is_unknown and is_uuid(owner)
+
+    def has_data(self, result: Outcome) -> bool:
+        """Return whether a result has the value of a key, or a row of the catalog."""
+        items = result.result.results if isinstance(result.result, TxnResult) else ()
+        return any(item.kv is None or item.kv.value for item in items)
 
     def result_bytes(self, result: Outcome) -> int:
         """Return an upper bound for the size of an encoded result."""

@@ -29,7 +29,7 @@ class CountingMachine:
     """Counts the writes of each key."""
 
     newest_level = 0
-    size_bytes = 0
+    size_bytes = erased_index = 0
 
     def __init__(self, applied: Callable[[str], None]) -> None:
         self._applied = applied
@@ -60,6 +60,10 @@ class CountingMachine:
 
     def has_ended(self, owner: str) -> bool:
         """Owners of request ids last."""
+        return False
+
+    def has_data(self, result: int) -> bool:
+        """No erasure names a number."""
         return False
 
     def result_bytes(self, result: int) -> int:

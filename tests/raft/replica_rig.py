@@ -28,7 +28,7 @@ class Words:
     """State machine that holds the list of all commands."""
 
     newest_level = 0
-    size_bytes = 0
+    size_bytes = erased_index = 0
 
     def __init__(self) -> None:
         self.words: list[bytes] = []
@@ -62,6 +62,10 @@ class Words:
 
     def has_ended(self, owner: str) -> bool:
         """Owners of request ids last."""
+        return False
+
+    def has_data(self, result: int) -> bool:
+        """No erasure names a number."""
         return False
 
     def result_bytes(self, result: int) -> int:

@@ -130,7 +130,7 @@ class Invariants:
         if (durable := journal.durable_index) > index:
             self._durable[name] = (durable, journal.term_at(durable))
         self._check_configuration(name, node.configuration, journal.last_index, journal.last_term)
-        if (meta := node._compaction._newest) is not None:
+        if (meta := node._compaction.newest) is not None:
             self._check_configuration(name, node._compaction.configuration, meta.index, meta.term)
 
     def _check_configuration(self, name: str, used: Configuration, index: int, term: int) -> None:

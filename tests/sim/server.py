@@ -38,7 +38,7 @@ class ListMachine:
     """State machine that keeps every command, so that order and repetitions are visible."""
 
     newest_level = 0
-    size_bytes = 0
+    size_bytes = erased_index = 0
 
     def __init__(self, world: World, name: str) -> None:
         self._world = world
@@ -83,6 +83,10 @@ class ListMachine:
 
     def has_ended(self, owner: str) -> bool:
         """Owners of request ids last."""
+        return False
+
+    def has_data(self, result: int) -> bool:
+        """No erasure names a number."""
         return False
 
     def result_bytes(self, result: int) -> int:

@@ -191,6 +191,16 @@ class SnapshotTransfers:
         received, self._received, self.is_storing = self._received, None, False
         return received
 
+    def abandon_before(self, meta: SnapshotMeta) -> bool:
+        """Discard the received parts of an older snapshot; return True once there are none."""
+        if self._writes_since_s is not None or self.is_storing:
+            return False
+        if self._receiver is None or self._receiver.name >= meta.name:
+            return True
+        self._writes_since_s = self._clock()
+        self._worker.run(self._drop_receiver, self._written)
+        return False
+
     def is_stalled(self, now: float) -> bool:
         """Return True if the write of received parts may never end."""
         return self._writes_since_s is not None and now - self._writes_since_s > STALL_S

@@ -62,6 +62,8 @@ class DurableJournal(Journal):
 
     Attributes:
         commit_floor: Highest index known to be committed. It never decreases.
+        rolled_index: A compaction to this index removes all segments from before the last `roll`,
+            and no other segment has their entries. 0 if there is no such index.
     """
 
     def __init__(self) -> None:
@@ -72,7 +74,7 @@ class DurableJournal(Journal):
         self._required_first: int | None = None
         self._wal: Wal
         self._noted_commit = 0
-        self.commit_floor = 0
+        self.commit_floor = self.rolled_index = 0
 
     @classmethod
     def open(
@@ -250,10 +252,25 @@ class DurableJournal(Journal):
         This frees the space of a segment in which few entries are still needed. The entries keep
         their LSNs: they are as durable as before.
         """
+        self.rolled_index = 0
         self._wal.begin_anew(
             (RecordKind.ENTRY, _ENTRY.pack(index, term) + command)
             for command, index, term in self._log.entries
         )
+
+    def roll(self) -> None:
+        """Write further entries to a new segment."""
+        self._wal.roll()
+        self.rolled_index = self._log.last_index + 1
+
+    def forget_through(self, index: int) -> None:
+        """Remove the commands up to `index` from memory and disk, by a `rewrite` of the rest.
+
+        Two stubs stay. All snapshots on the disk must cover them.
+        """
+        self.compact_to(index - 1)
+        self._log.replace_through(index, STUB)
+        self.rewrite()
 
     def limit_segments(self, size_bytes: int) -> None:
         """Keep further segments below a size, if that is less than the usual one."""
@@ -304,7 +321,7 @@ class DurableJournal(Journal):
 
     @property
     def begins_with_stubs(self) -> bool:
-        """True if the first two entries may be those of `reset_to`. Real no-ops look the same."""
+        """True if the first two entries may be stubs. Real no-ops look the same."""
         entries = self._log.entries
         return len(entries) > 1 and entries[0][0] == entries[1][0] == STUB and entries[0][1] > 1
 

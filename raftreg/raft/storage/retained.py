@@ -97,6 +97,15 @@ class RetainedLog:
         del self._lsns[:position]
         self._keep_config([entry for entry in self.config_entries if entry[0] >= index])
 
+    def replace_through(self, index: int, command: bytes) -> None:
+        """Give the entries up to `index` another command, which is no configuration."""
+        for position, (former, at, term) in enumerate(
+            self.entries[: max(index + 1 - self.first_index, 0)]
+        ):
+            self.entries[position] = (command, at, term)
+            self.size_bytes += len(command) - len(former)
+        self._keep_config([entry for entry in self.config_entries if entry[0] > index])
+
     def clear(self) -> None:
         """Remove everything."""
         self.entries.clear()

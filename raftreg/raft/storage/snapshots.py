@@ -41,6 +41,7 @@ LEFT_FREE_BYTES = 8 << 20
 READ_BYTES = 1 << 20
 #: Largest snapshot that is accepted from a peer.
 RECEIVE_BYTES_MAX = 64 << 30
+PURGED_FILE = "purged-index"
 
 _HEADER = struct.Struct("<8sIII")
 _HEADER_FIXED = struct.Struct("<8sII")
@@ -186,6 +187,16 @@ class SnapshotStore:
         """Remove all snapshots that are older than an intact one."""
         self._remove([name for name in self.names() if name < meta.name])
 
+    def purged_index(self) -> int:
+        """Return the index of the last `note_purged`; 0 if it is unknown."""
+        with contextlib.suppress(ValueError):
+            return int(self._disk.read(PURGED_FILE)) if PURGED_FILE in self._disk.list() else 0
+        return 0
+
+    def note_purged(self, erased_index: int) -> None:
+        """Record that no file from before an erasure is left."""
+        self._disk.write_durably(PURGED_FILE, b"%d" % erased_index)
+
     def _remove(self, names: list[str]) -> None:
         for name in names:
             # A writer and a receiver may prune at the same time, in two threads.
@@ -313,7 +324,7 @@ class SnapshotReceiver:
     def __init__(self, store: SnapshotStore, disk: Disk, name: str, size_bytes_max: int) -> None:
         self._store = store
         self._disk = disk
-        self._name = name
+        self.name = name
         self._size_bytes_max = size_bytes_max
         # A writer may be writing the same snapshot under its own temporary name.
         self._temporary = temporary_name(f"{name}.received")
@@ -329,7 +340,7 @@ class SnapshotReceiver:
         """
         if self.received_bytes + len(data) > self._size_bytes_max:
             reason = f"the peer sent more than {self._size_bytes_max} bytes"
-            raise CorruptSnapshot(self._name, self.received_bytes, reason)
+            raise CorruptSnapshot(self.name, self.received_bytes, reason)
         self._file.write(data)
         self.received_bytes += len(data)
 
@@ -342,7 +353,7 @@ class SnapshotReceiver:
         """
         self._file.sync()
         try:
-            reader = _Reader(self._disk, self._temporary, self._name)
+            reader = _Reader(self._disk, self._temporary, self.name)
             for _ in reader.chunks():
                 pass
         except CorruptSnapshot:

@@ -205,6 +205,11 @@ class Wal:
             self._plan_segment()
         return self._enqueue(_Place.HERE, kind, parts, size)
 
+    def roll(self) -> None:
+        """Start a segment. Raises `DiskFailure`; see `append`."""
+        self._check_usable()
+        self._plan_segment()
+
     def begin_anew(self, records: Iterable[tuple[int, bytes]]) -> None:
         """Start a segment, and remove all older ones once it is durable.
 
@@ -215,9 +220,8 @@ class Wal:
         Raises:
             DiskFailure: See `append`.
         """
-        self._check_usable()
         first_lsn = self._lsn + 1
-        self._plan_segment()
+        self.roll()
         for kind, payload in records:
             self._enqueue(_Place.PREAMBLE, kind, (payload,), len(payload))
         self.drop_before(first_lsn)
