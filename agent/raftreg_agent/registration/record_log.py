@@ -52,6 +52,7 @@ class RecordLog:
         #: True if nothing may be appended: the file is missing or damaged, or a write to it failed,
         #: so that its content is unknown.
         self._rewrite = True
+        self._has_obsolete = False
 
     def load(self) -> tuple[dict[Key, bytes], list[bytes]]:
         """Read the file.
@@ -123,10 +124,22 @@ class RecordLog:
             self._append(lines)
         self._rewrite = False
 
+    @property
+    def live_bytes(self) -> int:
+        """Size of the file without its obsolete records."""
+        return self._live_bytes
+
+    def drop_obsolete(self) -> None:
+        """Rewrite the file if it has replaced or removed records. After an error they stay."""
+        if self._has_obsolete:
+            with contextlib.suppress(OSError):
+                self.prove()
+
     def _keep(self, key: Key, value: bytes | None) -> None:
         old = self._live.pop(key, None)
         if old is not None:
             self._live_bytes -= _size(key, old)
+            self._has_obsolete |= old != value
         if value is not None:
             self._live[key] = value
             self._live_bytes += _size(key, value)
@@ -143,7 +156,7 @@ class RecordLog:
 
     def _write_new_file(self) -> None:
         write_durably(self._path, b"".join(_line(*item) for item in self._live.items()))
-        self._file_bytes = self._live_bytes
+        self._file_bytes, self._has_obsolete = self._live_bytes, False
 
 
 def _line(key: Key, value: bytes | None) -> bytes:

@@ -9,7 +9,8 @@
     data_dir/restarting           empty; its time is that of the last planned restart
     data_dir/whole-host-name      empty; see `raftreg.config.node_name`
 
-Only the agent's user can read these files, since they hold secrets.
+Only the agent's user can read these files, since they hold secrets. For that reason a replaced or
+removed line soon leaves `registrations.log`.
 Changes that arrive while a group is being written form the next group (group commit). A line that
 is damaged is moved to `registrations.corrupt` and logged. An intact line of another version stays.
 The agent starts without either.
@@ -56,6 +57,8 @@ RESULTS_NAME = "results.log"
 RESTART_NAME = "restarting"
 #: Longest wait for a write. The disk then counts as not writable.
 WRITE_S = 10.0
+#: Obsolete lines go after this time, or as late as this average rate of writes demands.
+TIDY_S, TIDY_BYTES_PER_S = 30.0, 2_000
 _NOT_WRITABLE = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS})
 _T = TypeVar("_T")
 
@@ -151,6 +154,7 @@ class Store:
         self._written = 0
         self._is_writing = False
         self._wait: _Wait | None = None
+        self._tidying: asyncio.TimerHandle | None = None
         self._closed = False
         # One thread, so that groups reach the disk in the order in which they were formed.
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="agent-store")
@@ -317,6 +321,13 @@ class Store:
             self._end(job.exception())
 
         job.add_done_callback(written)
+        if self._tidying is None:
+            pause_s = max(TIDY_S, self._log.live_bytes / TIDY_BYTES_PER_S)
+            self._tidying = loop.call_later(pause_s, self._tidy)
+
+    def _tidy(self) -> None:
+        self._tidying = None
+        asyncio.get_running_loop().run_in_executor(self._writer, self._log.drop_obsolete)
 
     def _end(self, error: BaseException | None) -> None:
         """End the wait of the present callers."""
@@ -336,8 +347,10 @@ class Store:
             await self.flush()
         except OSError as error:
             log.warning("registrations_not_written", dir=str(self.directory), error=str(error))
+        if self._tidying is not None:
+            self._tidying.cancel()
         # The thread may still write a group that took too long.
-        await asyncio.get_running_loop().run_in_executor(self._writer, _nothing)
+        await asyncio.get_running_loop().run_in_executor(self._writer, self._log.drop_obsolete)
         self._writer.shutdown(wait=False)
 
     def _unusable(self, error: OSError) -> ConfigurationError:
@@ -380,10 +393,6 @@ def _move_aside(path: Path, error: Exception) -> None:
     log.error("damaged_file_moved", path=str(path), aside=str(aside), error=str(error))
     with contextlib.suppress(OSError):
         path.replace(aside)
-
-
-def _nothing() -> None:
-    """Do nothing: a job for the thread that ends after all others."""
 
 
 def _write_group(records: RecordLog, results: RecordLog, group: dict[Key, bytes | None]) -> None:

@@ -22,6 +22,7 @@ from raftreg_agent.registration.persistence import RegistrationPersistence
 from raftreg_agent.registration.record_log import Key, RecordLog
 from raftreg_agent.registration.state import KnownStatus
 from raftreg_agent.registration.store import Store, Table
+from tests.support.waiting import eventually
 
 CHECK = CheckDefinition(
     check_id="c",
@@ -371,3 +372,18 @@ def test_a_bad_definition_names_file_and_field(tmp_path: Path, text: str, says: 
     with pytest.raises(ConfigurationError, match=says) as caught:
         load(tmp_path, "n")
     assert "bad.json" in str(caught.value)
+
+
+@pytest.mark.parametrize("end", ["pause", "close"])
+async def test_a_replaced_record_leaves_the_file(tmp_path: Path, monkeypatch, end: str) -> None:
+    monkeypatch.setattr("raftreg_agent.registration.store.TIDY_S", 0.0 if end == "pause" else 1e6)
+    store, file = Store(tmp_path), tmp_path / "registrations.log"
+    store.open()
+    for output in ("hunter2", "fine"):
+        store.put(Table.STATUSES, "c", KnownStatus("c", Status.PASSING, output))
+        await store.flush()
+    if end == "close":
+        await store.close()
+    await eventually(lambda: b"hunter2" not in file.read_bytes())
+    await store.close()
+    assert [each.output for each in Store(tmp_path).open().statuses] == ["fine"]
