@@ -8,17 +8,20 @@ belongs to the whole process, and so does the set of fast paths.
 from __future__ import annotations
 
 import logging
+import re
 from typing import Protocol
 from weakref import WeakSet
 
 import structlog
 
-from raftreg.http.access.redaction import without_credentials, without_secrets
+from raftreg.http.access.redaction import HIDDEN, without_credentials, without_secrets
 
 #: Consul's name of this logger, which log filters use.
 _NAME = "agent.http"
 _level = logging.getLogger(_NAME)
 _log = structlog.get_logger(_NAME)
+#: The output of a TTL check, and the reason for maintenance.
+_FREE_TEXT = re.compile(r"([?&](?:note|reason)=)[^&]+")
 
 
 class FastPath(Protocol):
@@ -57,7 +60,7 @@ def log_request(method: str, target: str, peer: str, seconds: float) -> None:
         peer: Address of the client as host:port.
         seconds: Duration of the request.
     """
-    url = without_credentials(without_secrets(target))
+    url = without_credentials(without_secrets(_FREE_TEXT.sub(rf"\1{HIDDEN}", target)))
     fields = {"url": url, "from": peer, "latency": go_duration(seconds)}
     _log.debug("Request finished", method=method, **fields)
 

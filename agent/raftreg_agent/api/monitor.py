@@ -18,7 +18,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from raftreg.errors import InvalidRequest
-from raftreg.http.access.redaction import HIDDEN, is_secret, without_secrets
+from raftreg.http.access.redaction import HIDDEN, is_secret, traceback_text, without_secrets
 from raftreg.http.error_responses import TooManyWatches
 from raftreg.http.request_log import level_changed
 
@@ -209,7 +209,7 @@ def _parts(record: logging.LogRecord) -> tuple[str, dict[str, Any]]:
 def _trace(record: logging.LogRecord) -> dict[str, Any]:
     if not record.exc_info:
         return {}
-    return {"exception": logging.Formatter().formatException(record.exc_info)}
+    return {"exception": traceback_text(record.exc_info[1])}
 
 
 def _time(record: logging.LogRecord) -> str:

@@ -1,8 +1,13 @@
-"""Logs each change of a check's status with its reason, at a limited rate."""
+"""Logs each change of a check's status with its reason, at a limited rate.
+
+An output may have any text of a program, and so a secret. The log gets only phrases from a list.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 import re
 from collections import Counter
 from itertools import islice
@@ -10,7 +15,6 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from raftreg.config.url_secrets import HIDDEN
 from raftreg.model import Status
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 
@@ -18,12 +22,24 @@ PERIOD_S: Final = 10.0
 #: Lines in a period, for one check and for all.
 CHECK_LINES: Final = 5
 ALL_LINES: Final = 500
-_REASON_CHARS: Final = 300
-#: Shorter values of headers are no secrets, and would match other text.
-_SECRET_CHARS: Final = 6
-#: The reason ends before the body of a response, which may repeat the secrets of the request.
-_ENDS: Final = {CheckKind.HTTP: " Output: ", CheckKind.ALIAS: ": "}
-_QUERY: Final = re.compile(r"\?.*?(?=: |\Z)", re.S)
+#: Phrases with which the agent begins an output.
+_BEGINNING: Final = re.compile(
+    r"TTL expired|ended\Z|its result before the restart is too old|Timed out \([0-9.]{1,9}s\)"
+    r"|All checks passing|No checks found|Aliased check"
+)
+_HTTP_STATUS: Final = re.compile(r"HTTP \S+ \S+: ([0-9]{3}) ")
+#: Results of a probe over the network.
+_RESULT: Final = re.compile(
+    "|".join(
+        (
+            r"no (?:answer|address)(?: in [0-9.]{1,9}s)?|closed without an answer",
+            r"the answer is not HTTP|certificate verify failed|Name or service not known",
+            r"NOT_SERVING|SERVICE_UNKNOWN|UNAVAILABLE|UNIMPLEMENTED|DEADLINE_EXCEEDED",
+            *(re.escape(os.strerror(code).lower()) for code in errno.errorcode),
+        )
+    )
+)
+_PROBES: Final = {CheckKind.HTTP, CheckKind.TCP, CheckKind.UDP, CheckKind.GRPC, CheckKind.H2PING}
 
 _log = structlog.get_logger(__name__)
 
@@ -82,15 +98,14 @@ class ChangeLog:
 
 
 def _reason(check: CheckDefinition, output: str) -> str:
-    """Return the start of an output, without the query, headers and response of an HTTP check."""
-    if end := _ENDS.get(check.kind):
-        output = _QUERY.sub("", output.partition(end)[0])
-    for value in (value for values in check.headers.values() for value in values):
-        if len(value) >= _SECRET_CHARS:
-            output = output.replace(value, HIDDEN)
-    if not output and check.kind is CheckKind.TTL:
-        return "set by its owner"
-    return _printable(output.strip()[:_REASON_CHARS])
+    """Return the known phrase of an output; "" if it has none."""
+    if known := _BEGINNING.match(output):
+        return known[0]
+    if check.kind not in _PROBES:
+        return "set by its owner" if check.kind is CheckKind.TTL else ""
+    if status := _HTTP_STATUS.match(output):
+        return f"status {status[1]}"
+    return known[0] if (known := _RESULT.search(output)) else ""
 
 
 def _printable(text: str) -> str:

@@ -270,7 +270,7 @@ class Registrar:
             if change.health:
                 status, output = change.health
                 await self._agent.update_check(state_check_id(key), status, output=output)
-                _log.info("instance_changed", instance=key, status=status.value, output=output)
+                _log.info("instance_changed", instance=key, status=status.value)
         except (Forbidden, InvalidRequest, Rejected, TooLarge) as error:
             return Mistake(change.subject, f"the agent refuses it: {error.message}")
         return None

@@ -12,7 +12,7 @@ import click
 import structlog
 from structlog.typing import EventDict, Processor
 
-from raftreg.http.access.redaction import HIDDEN, is_secret, without_secrets
+from raftreg.http.access.redaction import HIDDEN, is_secret, traceback_text, without_secrets
 from raftreg.runtime import stderr
 
 _LEVELS = {
@@ -38,7 +38,7 @@ def configure(log_format: Literal["text", "json"], log_level: str) -> None:
         structlog.stdlib.add_log_level,
         structlog.stdlib.add_logger_name,
         _add_time,
-        structlog.processors.format_exc_info,
+        structlog.processors.ExceptionRenderer(lambda info: traceback_text(info[1])),
         structlog.processors.UnicodeDecoder(),
         _hide_secrets,
     ]
@@ -65,6 +65,7 @@ def configure(log_format: Literal["text", "json"], log_level: str) -> None:
         )
     )
     logging.getLogger().handlers[:] = [handler]
+    logging.getLogger("asyncio").addFilter(_without_arguments)
     use_level(log_level)
 
 
@@ -114,12 +115,19 @@ def _gap_line(render: Processor, count: int) -> str:
 def _hide_secrets(logger: object, method: str, event: EventDict) -> EventDict:
     """Replace tokens and other secrets in the fields of a log line."""
     del logger, method
-    for name, value in event.items():
-        if is_secret(name):
-            event[name] = HIDDEN
-        elif isinstance(value, str):
-            event[name] = without_secrets(value)
-    return event
+    return {name: HIDDEN if is_secret(name) else _shown(value) for name, value in event.items()}
+
+
+def _shown(value: object) -> object:
+    if isinstance(value, list | tuple):
+        return [_shown(each) for each in value]
+    return without_secrets(value) if isinstance(value, str) else value
+
+
+def _without_arguments(record: logging.LogRecord) -> bool:
+    """Cut a message of asyncio before the arguments, results and errors that it quotes."""
+    record.msg, record.args = record.getMessage().partition("\n")[0].partition("(")[0], ()
+    return True
 
 
 def _renderer(log_format: Literal["text", "json"]) -> Processor:

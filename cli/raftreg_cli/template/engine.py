@@ -68,9 +68,10 @@ class Waiting(msgspec.Struct, frozen=True):
 
 
 class Failed(msgspec.Struct, frozen=True):
-    """The template failed with these results."""
+    """The template failed with these results. Unlike `message`, `logged` quotes no value."""
 
     message: str
+    logged: str
     used: frozenset[Query]
 
 
@@ -128,7 +129,7 @@ class Template:
         except Exception as error:  # noqa: BLE001  # templates can raise any error
             if queries.missing:  # the empty results may have caused the error
                 return Waiting(frozenset(queries.used), frozenset(queries.missing))
-            return Failed(self._explained(error), frozenset(queries.used))
+            return Failed(*self._explained(error), frozenset(queries.used))
         if queries.missing:
             return Waiting(frozenset(queries.used), frozenset(queries.missing))
         return Complete(text, frozenset(queries.used))
@@ -144,15 +145,18 @@ class Template:
                 raise ValueError(f"the text is longer than {TEXT_BYTES_MAX} bytes")
         return b"".join(parts)
 
-    def _explained(self, error: Exception) -> str:
-        """Describe an error with the file and line of the template that caused it."""
+    def _explained(self, error: Exception) -> tuple[str, str]:
+        """Describe an error with its file and line: in full, and for the log."""
         if isinstance(error, jinja2.TemplateSyntaxError):
-            return _syntax_error(error)
+            return _syntax_error(error), _syntax_error(error)
         where = str(self._source)
         for frame in traceback.extract_tb(error.__traceback__):
             if Path(frame.filename).is_relative_to(self._root):
                 where = f"{frame.filename}:{frame.lineno}"
-        return f"{where}: {error}" if str(error) else f"{where}: {type(error).__name__}"
+        text = f"{where}: {str(error) or type(error).__name__}"
+        if type(error) is LookupError or isinstance(error, jinja2.TemplateError):
+            return text, text
+        return text, f"{where}: {type(error).__name__}; --once shows its text"
 
     # -- functions for templates ------------------------------------------------------------------
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from random import Random
 from typing import assert_never
@@ -20,7 +20,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.retry import Backoff
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.runtime.clock import Clock
-from raftreg_cli.supervise.invoke import invoke
+from raftreg_cli.supervise.invoke import Ended, invoke
 from raftreg_cli.template import files
 from raftreg_cli.template.engine import Complete, Failed, Template, Waiting
 from raftreg_cli.template.follow import Follower
@@ -259,7 +259,7 @@ class Loop:
                 job.complete = True
                 if self._once:
                     raise ConfigurationError(found.message)
-                _log.error("not_rendered", file=str(job.spec.destination), reason=found.message)
+                _log.error("not_rendered", file=str(job.spec.destination), reason=found.logged)
             case Complete():
                 job.complete = True
                 job.text = found.text
@@ -312,13 +312,20 @@ class Loop:
     async def _check(self, spec: Spec, staged: str) -> None:
         """Run the check of a file with the new text.
 
-        A failure is a ConfigurationError with its output.
+        A failure is a ConfigurationError.
         """
         arguments = [part.replace(CANDIDATE, staged) for part in spec.check]
-        ended = await invoke(arguments, timeout_s=spec.command_timeout_s, capture=True)
+        ended = await self._invoke(arguments, spec.command_timeout_s)
         if ended.timed_out or ended.code:
             reason = "timed out" if ended.timed_out else f"ended with {ended.code}"
-            raise ConfigurationError(f"the check {reason}: {ended.output.strip()}")
+            raise ConfigurationError(f"the check {reason}; --once shows its output")
+
+    async def _invoke(self, arguments: Sequence[str], timeout_s: float) -> Ended:
+        """Run a program. Its output may have secrets, so only a single run shows it, on failure."""
+        ended = await invoke(arguments, timeout_s=timeout_s, capture=True)
+        if self._once and (ended.code or ended.timed_out):
+            sys.stderr.write(f"{ended.output.strip()}\n")
+        return ended
 
     async def _run_commands(self) -> bool:
         """Run the commands that are due, once each for all files; return False when one failed."""
@@ -326,8 +333,8 @@ class Loop:
         for command, (timeout_s, attempts) in list(self._commands.items()):
             if attempts.due_at > self._clock.monotonic():
                 continue
-            ended = await invoke(command, timeout_s=timeout_s, capture=True)
-            fields = {"command": list(command), "code": ended.code, "output": ended.output.strip()}
+            ended = await self._invoke(command, timeout_s)
+            fields = {"program": command[0], "code": ended.code}
             if ended.code == 0 and not ended.timed_out:
                 del self._commands[command]
                 for job in self._jobs:

@@ -39,19 +39,22 @@ async def test_a_ttl_and_maintenance(address, lines):
     for _ in range(2):
         await put(address, "/v1/agent/check/pass/c")
     await eventually(lambda: len(changes(lines, "c")) == 2)
-    await put(address, "/v1/agent/check/update/c", {"Status": "warning", "Output": "a\r\n\x1b[0m"})
+    await put(address, "/v1/agent/check/update/c", {"Status": "warning", "Output": "password=1"})
     assert changes(lines, "c") == [
         ("passing", "set by its owner"),
         ("critical", "TTL expired"),
-        ("warning", "a   [0m"),
+        ("warning", "set by its owner"),
     ]
     for enable in ("true", "false"):
         await put(address, f"/v1/agent/maintenance?enable={enable}&reason=kernel")
-    assert changes(lines, "_node_maintenance") == [("critical", "kernel"), ("passing", "ended")]
+    assert changes(lines, "_node_maintenance") == [
+        ("critical", "set by its owner"),
+        ("passing", "ended"),
+    ]
 
 
 async def test_an_http_check_and_its_alias_show_no_secret(address, lines):
-    statuses = [b"200 OK", b"503 Down"]
+    statuses = [b"200 OK", b"503 hunter4"]
 
     async def echo(reader, writer):
         head = await reader.readuntil(b"\r\n\r\n")
@@ -66,9 +69,21 @@ async def test_an_http_check_and_its_alias_show_no_secret(address, lines):
         await put(address, REGISTER, {"Name": "web", "Check": check})
         await put(address, "/v1/agent/check/register", {"Name": "alias", "AliasService": "web"})
         await eventually(lambda: len(changes(lines, "c")) == 3)
-    assert changes(lines, "c")[1] == ("critical", f"HTTP GET http://<redacted>@{place}: 503 Down")
+    assert changes(lines, "c")[1] == ("critical", "status 503")
     assert "critical" in dict(changes(lines, "alias"))
     assert "hunter" not in str(lines)
+
+
+@pytest.mark.parametrize("kind", CheckKind)
+@pytest.mark.parametrize(
+    "output", ["hunter2", "TTL expired: hunter2", "hunter2: connection refused hunter2"]
+)
+async def test_no_kind_of_check_logs_its_output(lines, kind, output):
+    check = CheckDefinition(check_id="c", name="", kind=kind)
+    ChangeLog("changed").changed("n1", check, Status.CRITICAL, output)
+    assert "hunter" not in str(lines)
+    if kind is CheckKind.TCP and "refused" in output:
+        assert lines[0]["reason"] == "connection refused"
 
 
 async def test_above_the_limits_the_last_status_follows_and_all_changes_are_counted(lines):
@@ -76,9 +91,9 @@ async def test_above_the_limits_the_last_status_follows_and_all_changes_are_coun
     ids = ["flapping"] * 100 + [f"c{number}" for number in range(3 * ALL_LINES)]
     for number, check_id in enumerate(ids):
         check = CheckDefinition(check_id=check_id, name="", kind=CheckKind.TTL)
-        log.changed("n1", check, Status.CRITICAL, str(number))
+        log.changed("n1", check, Status.WARNING if number == 99 else Status.CRITICAL, "")
     assert (len(lines), len(changes(lines, "flapping"))) == (ALL_LINES, CHECK_LINES)
     await asyncio.sleep(3 * PERIOD_S)
-    assert changes(lines, "flapping")[-1] == ("critical", "99")
+    assert changes(lines, "flapping")[-1] == ("warning", "set by its owner")
     assert len(lines) == 2 * ALL_LINES + 1
     assert sum(line.get("count", 1) + line.get("skipped", 0) for line in lines) == len(ids)

@@ -300,3 +300,19 @@ def test_a_missing_jinja_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     found = CliRunner().invoke(cli, ["template", "--template", "a:b"])
     assert found.exit_code == 2
     assert "pip install 'raftreg[template]'" in found.output
+
+
+async def test_the_log_has_no_value_and_no_output(
+    dev: Dev, client: RegistryClient, tmp_path: Path
+) -> None:
+    (tmp_path / "t.j2").write_text("{{ kv('logged') }}\n")
+    (tmp_path / "u.j2").write_text("{{ ('{:' ~ kv('logged') ~ '}').format(1) }}\n")
+    await client.kv.put("logged", b"hunter2")
+    for options, last in (
+        (("t.j2:a", "--check", "sh -c 'cat {}; false'"), "not_written"),
+        (("t.j2:b:sh -c 'cat b; false' hunter3",), "command_failed"),
+        (("u.j2:c",), "not_rendered"),
+    ):
+        async with running(dev.http, tmp_path, "--template", *options) as process:
+            await process.says(last)
+    assert "hunter" not in (tmp_path / "log").read_text()

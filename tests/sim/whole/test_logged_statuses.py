@@ -26,7 +26,7 @@ def test_the_leader_logs_what_clients_write_for_a_host_without_an_agent(world):
         write("critical", "still full")
         write("passing", "")
     assert changes(lines) == [
-        ("external_check_changed", "critical", "disk full"),
+        ("external_check_changed", "critical", "set by its owner"),
         ("external_check_changed", "passing", "set by its owner"),
     ]
 
@@ -37,4 +37,4 @@ def test_only_its_agent_logs_the_check_of_a_host(world):
     with capture_logs() as lines:
         assert world.request(agent, "PUT", "agent/check/fail/c", note="down").status == 200
         world.run_while(lambda: not world.json(agent, "GET", "health/state/critical"), "the sync")
-    assert changes(lines) == [("check_changed", "critical", "down")]
+    assert changes(lines) == [("check_changed", "critical", "set by its owner")]
