@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+from contextlib import suppress
 
 from tests.e2e.api import Api
 from tests.e2e.conftest import NewCluster
@@ -48,3 +49,50 @@ async def test_files_are_private_and_a_backup_has_no_token(
     }
     for secret, places in ((admin, []), (web, ["registrations.log"])):
         assert [name for name, data in contents.items() if secret.encode() in data] == places
+
+
+async def test_an_erased_secret_is_in_no_file_of_any_host(
+    api: Api, new_cluster: NewCluster
+) -> None:
+    """That includes the logs of the processes, and a server that was down meanwhile."""
+    cluster, secret = new_cluster(servers=3, agents=1), "hunter2-of-the-test"
+    cluster.start()
+    leader = await api.settled(cluster)
+    (agent,), absent = cluster.agents, next(it for it in cluster.servers if it is not leader)
+
+    async def holders() -> set[str]:
+        found = set()
+        for member in cluster.members:
+            for path in member.directory.rglob("*"):
+                with suppress(OSError):  # a directory, or removed meanwhile
+                    data = path.read_bytes()
+                    found |= {f"{member.name}: {path.name}"} if secret.encode() in data else set()
+        return found
+
+    async def has_output() -> bool:
+        return secret in (await api.get(absent, "/v1/health/checks/web?stale")).text
+
+    async def is_gone(path: str) -> bool:
+        return secret not in (await api.get(leader, path)).text
+
+    await api.kv_put(leader, "password", secret.encode())
+    check = {"CheckID": "c", "TTL": "1h", "Status": "passing"}
+    service = {"Name": "web", "Meta": {"password": secret}, "Check": check}
+    await api.put(agent, "/v1/agent/service/register", service)
+    await api.put(agent, "/v1/agent/check/update/c", {"Status": "critical", "Output": secret})
+    await until("the output at each server", has_output)
+    assert f"{agent.name}: registrations.log" in await holders()
+    assert await absent.stop() == 0
+
+    await api.put(agent, "/v1/agent/service/deregister/web")
+    await until("the deregistration", lambda: is_gone("/v1/health/service/web"))
+    for path in ("kv/password", "history/values/password", "history/catalog?service=web"):
+        assert (await api.request("DELETE", leader, f"/v1/{path}")).status == 200
+    assert await agent.stop() == 0  # or it would take 30 s
+    cluster.start()
+
+    async def is_in_no_file() -> bool:
+        assert await holders() == set()
+        return True
+
+    await until("the end of all copies", is_in_no_file, limit_s=60, poll_s=0.5)

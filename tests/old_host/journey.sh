@@ -27,4 +27,4 @@ index=$(raftreg kv delete --recurse app/ 2>&1 | grep -Po 'kv undo \K\d+')
 raftreg kv undo "$index"
 shows hello raftreg kv get app/greeting
 shows "2 of 2 alive" raftreg status
-if grep -E 'Traceback|history_file_deleted' server.log agent.log; then exit 1; fi
+if grep -E 'Traceback|history_not_re' server.log agent.log; then exit 1; fi

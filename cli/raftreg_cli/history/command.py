@@ -13,13 +13,11 @@ from raftreg.client.options import Read, segment
 from raftreg.errors import Forbidden, RaftregError
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.history import reading
+from raftreg_cli.history.copies import note_copies
 from raftreg_cli.kv.slash import warn_of_slash
 from raftreg_cli.lazy import CreatingGroup
 from raftreg_cli.output import Output, columns, confirm, printable, yes_option
 
-_RETAINED = (
-    "Warning: Raft's files, logs and backups may retain erased values. Replace a leaked secret."
-)
 _limit_option = click.option(
     "--limit",
     type=click.IntRange(min=1),
@@ -127,7 +125,7 @@ async def erase(
     subject = f"all keys under {key!r}" if recurse else repr(key)
     data = {"key": key, "erased": True, "recurse": recurse}
     call.show(data, f"Erased the former values of {subject}.")
-    reading.note(_RETAINED)
+    await note_copies(call)
     if key.endswith("/") and not recurse:
         reading.note("The keys below it keep their former values, unless you add --recurse.")
     with suppress(RaftregError):
@@ -153,14 +151,14 @@ async def values(call: Call, state: str | None, yes: bool) -> None:
         await call.client.history.settings(keeps_values=keeps)
     call.show({"keeps_values": keeps}, f"Former values of keys are {'' if keeps else 'not '}kept.")
     if state == "off":
-        reading.note(_RETAINED)
+        await note_copies(call)
 
 
 async def _erase_catalog(call: Call, kind: str, name: str) -> None:
     names = await call.client.history.erase_catalog(**{kind: name})
     text = f"Erased the former rows and check outputs of {' and '.join(map(repr, names))}."
     call.show({kind: name, "erased": True, "names": names}, text)
-    reading.note(_RETAINED)
+    await note_copies(call)
     if kind == "service" and not names[-1].endswith("-sidecar-proxy"):
         reading.note("The token may not write its sidecar, which may have the same metadata.")
     with suppress(RaftregError):

@@ -363,6 +363,8 @@ def _add_disk(server: ServerHealthJson, disk: DiskReport | None) -> None:
         server["QuotaByMemory"] = disk.store.by_memory
     if disk.history_problem:
         server["HistoryProblem"] = disk.history_problem
+    if disk.undo_files:
+        server["UndoFiles"] = disk.undo_files
     if disk.backup is not None:
         age_s = None if disk.backup.age_s is None else int(disk.backup.age_s)
         server["Backup"] = {"AgeSeconds": age_s, "Problem": disk.backup.problem}

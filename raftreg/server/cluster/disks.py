@@ -14,6 +14,7 @@ import sys
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -53,6 +54,7 @@ class DiskReport(msgspec.Struct, frozen=True, kw_only=True):
         store: Size and quota of the store at this server; None: unknown.
         backup: Its scheduled backups; None: they are off, or unknown.
         history_problem: Lasting failure of its history; "" for none.
+        undo_files: Number of the states that it has saved before restores.
     """
 
     server: str
@@ -64,6 +66,7 @@ class DiskReport(msgspec.Struct, frozen=True, kw_only=True):
     store: StoreUsage | None = None
     backup: BackupReport | None = None
     history_problem: str = ""
+    undo_files: int = 0
 
 
 class _Known(msgspec.Struct, frozen=True):
@@ -189,13 +192,20 @@ class Disks:
             report, fsync_ms=self._times.turn(syncs), store_bytes_max=room_bytes
         )
         try:
-            usage = await asyncio.to_thread(shutil.disk_usage, self._directory)
+            free, total, undo_files = await asyncio.to_thread(self._read_directory)
         except OSError as error:
             _log.debug("disk_not_measured", reason=error.strerror)
             return report
+        return msgspec.structs.replace(
+            report, free_bytes=free, total_bytes=total, undo_files=undo_files
+        )
+
+    def _read_directory(self) -> tuple[int, int, int]:
+        """Return the free and the total bytes of the disk, and the number of undo files."""
+        usage = shutil.disk_usage(self._directory)
+        undo_files = len([*Path(self._directory, "undo").glob("*.snap")])
         # Blocks that only root can use are no part of the total.
-        total = usage.used + usage.free
-        return msgspec.structs.replace(report, free_bytes=usage.free, total_bytes=total)
+        return usage.free, usage.used + usage.free, undo_files
 
     async def _take(self, report: DiskReport) -> _Known:
         """Keep a report on the leader; return all recent ones."""

@@ -56,7 +56,8 @@ class ServerHealthJson(TypedDict):
     `feature_level_max` holds the cluster. `SyncMs` is the time that its log syncs take now, and
     `RoundTripMs` that of a message from the leader and back. `ReachedThrough` names the server that
     passes these on while the direct path is cut. `HistoryProblem` says why its history fails.
-    `DialFailure` is `refused` or `unreachable` while no connection to it can be opened.
+    `DialFailure` is `refused` or `unreachable` while no connection to it can be opened. `UndoFiles`
+    is the number of the states that it has saved before restores.
     """
 
     ID: str
@@ -86,6 +87,7 @@ class ServerHealthJson(TypedDict):
     Overload: NotRequired[str]
     Backup: NotRequired[BackupJson]
     HistoryProblem: NotRequired[str]
+    UndoFiles: NotRequired[int]
     FeatureLevelHeld: NotRequired[int]
 
 

@@ -225,7 +225,7 @@ class HistoryRoutes(HistoryEndpoints):
     async def erase(self, request: web.Request) -> Reply:
         """Erases the former values of a key on all servers.
 
-        The Raft log, its snapshots and backups may still have them.
+        Soon after, their files no longer have them. Backups keep them.
         """
         # Each server applies the erasure to its files before its next query.
         key, params = split_target(request, _VALUES)
@@ -248,7 +248,7 @@ class HistoryRoutes(HistoryEndpoints):
     async def erase_catalog(self, request: web.Request) -> Reply:
         """Erases the former rows of a service or host, and outputs of its checks, on all servers.
 
-        Returns the erased names. The Raft log, its snapshots and backups may still have the rows.
+        Returns the erased names. Backups keep the rows.
         """
         params, access = query_of(request), authorization_of(request)
         kind: Literal["service", "node"] = "node" if "node" in params else "service"

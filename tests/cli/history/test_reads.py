@@ -74,7 +74,7 @@ async def test_former_values_until_they_are_erased(shell, client):
     assert await shell.row("kv", "list", "a/", "--keys", at) == ["a/b"]
     assert [row["Value"] for row in await shell.row("kv", "list", at)] == ["b2xk"]
     ran = await shell.run("history", "erase", "a/", "--recurse")
-    assert re.search("backups may retain.*\n.*still has a present value", ran.err)
+    assert re.search("snapshots that you have saved.*\n.*still has a present value", ran.err)
     ran = await shell.run("kv", "get", "a/b", at)
     assert (ran.code, ran.out, "erased" in ran.err) == (4, "", True)
     assert "present value" not in (await shell.run("history", "erase", "none")).err
