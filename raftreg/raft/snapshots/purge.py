@@ -18,6 +18,7 @@ from raftreg.raft.snapshots.compaction import Compaction
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.snapshots import SnapshotStore, Worker
 
+IDLE_S: Final = 1.0
 STEP_S: Final = 0.25
 #: Followers get the entries up to the erasure meanwhile. Afterwards they would need the snapshot.
 DELAY_S: Final = 2.0
@@ -68,7 +69,7 @@ class Purge:
         while True:
             erased_index, index = self._position()
             if erased_index <= purged_index:
-                yield STEP_S
+                yield IDLE_S
                 continue
             self._journal.roll()
             yield DELAY_S

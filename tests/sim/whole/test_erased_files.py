@@ -84,7 +84,7 @@ def test_a_server_that_was_down_follows(make_world):
     assert_gone_and_restartable(world)
 
 
-@pytest.mark.parametrize("after_s", [0.1, 1.0, 2.3, 2.6, 2.9, 3.2])
+@pytest.mark.parametrize("after_s", [0.1, 1.5, 2.6, 3.0, 3.4, 3.8])
 def test_a_loss_of_power_in_any_step_only_delays_it(make_world, after_s):
     world = make_world(size=1)
     leak(world)
