@@ -14,6 +14,7 @@ import sys
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -22,7 +23,6 @@ import structlog
 from raftreg.errors import RaftregError
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.raft.metrics import Distribution
-from raftreg.raft.snapshots.compaction import STATE_SHARE
 from raftreg.runtime.clock import Clock
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
 from raftreg.server.history.recorder import Coverage
@@ -54,6 +54,7 @@ class DiskReport(msgspec.Struct, frozen=True, kw_only=True):
         store: Size and quota of the store at this server; None: unknown.
         backup: Its scheduled backups; None: they are off, or unknown.
         history_problem: Lasting failure of its history; "" for none.
+        undo_files: Number of the states that it has saved before restores.
     """
 
     server: str
@@ -65,6 +66,7 @@ class DiskReport(msgspec.Struct, frozen=True, kw_only=True):
     store: StoreUsage | None = None
     backup: BackupReport | None = None
     history_problem: str = ""
+    undo_files: int = 0
 
 
 class _Known(msgspec.Struct, frozen=True):
@@ -86,7 +88,7 @@ class Disks:
             to report.
         quota: Learns how large a store the disks can hold.
         backup: Returns the state of the scheduled backups.
-        history: Returns the state of the history, whose files give way to the store.
+        history: Returns the state of the history.
     """
 
     def __init__(
@@ -185,19 +187,25 @@ class Disks:
         report, syncs = DiskReport(server=self._replica.status().id), self._syncs()
         if syncs is None:
             return report
-        if (room_bytes := await self._replica.measure_disk()) is not None:
-            room_bytes += int(self._history().size_bytes * STATE_SHARE)
+        room_bytes = await self._replica.measure_disk()
         report = msgspec.structs.replace(
             report, fsync_ms=self._times.turn(syncs), store_bytes_max=room_bytes
         )
         try:
-            usage = await asyncio.to_thread(shutil.disk_usage, self._directory)
+            free, total, undo_files = await asyncio.to_thread(self._read_directory)
         except OSError as error:
             _log.debug("disk_not_measured", reason=error.strerror)
             return report
+        return msgspec.structs.replace(
+            report, free_bytes=free, total_bytes=total, undo_files=undo_files
+        )
+
+    def _read_directory(self) -> tuple[int, int, int]:
+        """Return the free and the total bytes of the disk, and the number of undo files."""
+        usage = shutil.disk_usage(self._directory)
+        undo_files = len([*Path(self._directory, "undo").glob("*.snap")])
         # Blocks that only root can use are no part of the total.
-        total = usage.used + usage.free
-        return msgspec.structs.replace(report, free_bytes=usage.free, total_bytes=total)
+        return usage.free, usage.used + usage.free, undo_files
 
     async def _take(self, report: DiskReport) -> _Known:
         """Keep a report on the leader; return all recent ones."""
