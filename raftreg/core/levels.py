@@ -114,5 +114,3 @@ CLOSED_BY_DEFAULT: Final = 5
 LASTING_TLS: Final = 5
 #: A restore can keep the intentions, and keeps the default policy `deny`.
 LASTING_REVOCATIONS: Final = 5
-#: An erasure also ends the files that hold the erased values.
-ERASED_FILES: Final = 5

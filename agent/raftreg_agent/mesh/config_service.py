@@ -26,7 +26,7 @@ from raftreg.core.datacenters.directory import directory_of
 from raftreg.errors import InvalidRequest, NoLeader, NotFound, NotProposed, RaftregError
 from raftreg.http.access.permissions import UNCHECKED, Authorization
 from raftreg.http.reads.watch import WatchHub
-from raftreg.mesh.proxy_config import ERROR_CHARS_MAX, ConfigRequest, ProxyConfig
+from raftreg.mesh.proxy_config import ConfigRequest, ProxyConfig
 from raftreg.mesh.reach.endpoints import CoverageJson, coverage
 from raftreg.model import Node, ServiceInstance
 from raftreg.runtime import slices
@@ -145,7 +145,7 @@ class ProxyConfigService:
                 service=request.service,
                 proxy=request.proxy_id or request.instance[:TEXT_CHARS_MAX],
                 revision=request.refused[:TEXT_CHARS_MAX],
-                reason=request.error[:ERROR_CHARS_MAX],
+                remedy="`raftreg status` shows the reason",
             )
         rests_until_s = self._roster.request_started(request, self._local.now())
         revision = ""

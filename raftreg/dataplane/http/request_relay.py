@@ -553,7 +553,7 @@ class RequestRelay:
             assert self._send is not None
             self._connect(self._send)
         else:
-            self._log_failure(why)
+            self._log_failure(why.partition(": ")[0] if self._rejected else why)
             self._fail_attempt(Failure.RESET, upstream.cause if upstream else None)
 
     def set_receiving(self, on: bool) -> None:

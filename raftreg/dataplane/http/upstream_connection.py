@@ -213,7 +213,7 @@ class UpstreamConnection(asyncio.Protocol):
                 self._receive_unexpected(data)
         except ProtocolError as error:
             self.rejected, self.cause = error.message, Cause.PROTOCOL
-            self._pool.response_rejected(error.message)
+            self._pool.response_rejected(error.message.partition(": ")[0])  # without its quote
             self._fail(error.message, response_began=True)
 
     def eof_received(self) -> None:

@@ -200,7 +200,8 @@ async def test_why_an_answer_is_refused(reason: str) -> None:
     assert reason in (field(head, "x-raftreg-detail") or "")
     assert reason in body.decode()
     (logged,) = [each for each in told if each["event"] == "answer_refused"]
-    assert logged["reason"] == reason
+    assert logged["reason"] == reason.partition(": ")[0]
+    assert not any("'5'" in str(each) for each in told)
 
 
 @pytest.mark.parametrize("more", [b"", b"Date: Tue, 01 Jan 2030 00:00:00 GMT\r\n"])

@@ -280,7 +280,7 @@ class EnvoySession:
         except Exception as error:  # noqa: BLE001 - a fault in one configuration must not end the agent
             known = error.message if isinstance(error, RaftregError) else ""
             _log.error(
-                "envoy_config_invalid", proxy=self._node.proxy_id, reason=known or repr(error)
+                "envoy_config_invalid", proxy=self._node.proxy_id, reason=known, exc_info=not known
             )
             self._error = known or "internal error: see the log of the agent"
             return
