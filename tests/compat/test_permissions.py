@@ -90,13 +90,11 @@ def ask(side: Side, method: str, path: str, body: Any = None, secret: str = "") 
 
 
 def _is_enforced(side: Side) -> bool:
-    """Bootstrap a side. raftreg begins in audit mode, which Consul does not have."""
+    """Bootstrap a side."""
     answer = side.request("PUT", "/v1/acl/bootstrap")
     if answer.status == 200:
         side.kept["secret"] = orjson.loads(answer.body)["SecretID"]
-    if "secret" not in side.kept:
-        return False
-    return side.name == "consul" or ask(side, "PUT", "acl/mode", {"Mode": "enforce"})[0] == 200
+    return "secret" in side.kept
 
 
 def fill(side: Side) -> None:
@@ -111,6 +109,9 @@ def fill(side: Side) -> None:
     ask(side, "POST", "query", {"Name": "q", "Service": {"Service": "web"}})
     intention = {"SourceName": "web", "DestinationName": "db", "Action": "allow"}
     ask(side, "POST", "connect/intentions", intention)
+    # With the default policy `deny`, raftreg has this intention already.
+    default = {"SourceName": "*", "DestinationName": "*", "Action": "deny"}
+    ask(side, "POST", "connect/intentions", default)
     for method, path, body in WRITES[:-1]:
         ask(side, method, path, body)
 
