@@ -201,7 +201,7 @@ class AgentApp:
         self.local.problems.add_source(
             partial(host_problems, self.local, self.view, join=lambda: self.servers.seeds)
         )
-        self.local.problems.add_source(self.access.problems)
+        self.local.problems.add_source(partial(self.access.problems, self.settings))
         self.local.problems.add_source(self._rights.problems)
         self.local.problems.add_source(HeldTokens(self.local, lambda: self.view.acl).problems)
         self.local.problems.add_source(partial(narrowed_tokens, self.access))

@@ -215,7 +215,7 @@ class LocalAgent:
         self._stopping: list[Callable[[], None]] = []
         self.watch = ProcessWatch(settings, self.state, self.registrations, self.now)
         self.scheduler.aimed = self.watch.addresses.aimed
-        for part in (self.watch, self.requests.programs, self.certificates):
+        for part in (self.watch, self.registrations, self.requests.programs, self.certificates):
             self.problems.add_source(part.problems)
 
     @property

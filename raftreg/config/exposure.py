@@ -31,29 +31,30 @@ def exposed_api(settings: ProcessSettings) -> str:
 def default_token_is_local(settings: ProcessSettings) -> bool:
     """Return whether callers on the network do not get the default token.
 
-    An agent in a container gives its token for lookups to the other containers.
+    That also holds for one that was set by the API. An agent that has joined in a container gives
+    its token for lookups to the other containers.
     """
     if settings.acl.default_token_local is None:
-        return isinstance(settings, ServerSettings) and bool(exposed_api(settings))
+        is_shared = isinstance(settings, AgentSettings) and _default_file(settings) == LOOKUP_TOKEN
+        return bool(exposed_api(settings)) and not is_shared
     return settings.acl.default_token_local
 
 
-def require_closed(settings: ProcessSettings) -> None:
-    """Refuse the start of a process that would admit strangers. `raftreg dev` implies `acl.open`.
+def refusal(settings: ProcessSettings) -> str:
+    """Return why a process would admit strangers, and in a second line what to set; else "".
 
-    Raises:
-        ConfigurationError: The first line says what is unprotected, the second what to set.
+    `raftreg dev` implies `acl.open`.
     """
     if isinstance(settings, DevSettings) or not (found := list(_openings(settings))):
-        return
+        return ""
     facts, remedies = zip(*found, strict=True)
-    new = "Run `raftreg init` or `raftreg join` instead; or set"
+    new = "For a new host, run `raftreg init` or `raftreg join`. Otherwise set"
     start = "Set" if _has_access_control(settings) else new
-    raise ConfigurationError(f"{'; '.join(facts)}.\n{start} {', and '.join(remedies)}; {OR_ACCEPT}")
+    return f"{'; '.join(facts)}.\n{start} {', and '.join(remedies)}; {OR_ACCEPT}"
 
 
 def require_local_sidecar(client: str, *, is_open: bool) -> None:
-    """Refuse the start of a sidecar through which strangers could call; see `require_closed`."""
+    """Refuse the start of a sidecar through which strangers could call; see `refusal`."""
     if not (is_loopback(client) or is_open):
         raise ConfigurationError(
             f"client is {client}: whoever reaches that address can call as this service.\n"
@@ -70,7 +71,10 @@ def _openings(settings: ProcessSettings) -> Iterator[tuple[str, str]]:
         and not (settings.acl.open or settings.raft_is_protected)
         and (raft := _first([settings.bind], settings.raft_port))
     ):
-        yield f"Raft at {raft} has no key: anybody can join as a server", "encrypt_key_file"
+        yield (
+            f"Raft at {raft} has no key: anybody can join as a server",
+            "encrypt_key_file on all servers at once",
+        )
 
 
 def _gaps(settings: ProcessSettings) -> Iterator[tuple[str, str]]:
@@ -83,9 +87,11 @@ def _gaps(settings: ProcessSettings) -> Iterator[tuple[str, str]]:
             yield f"is in audit mode: {_EVERYTHING}", "acl.enforce = true"
         if acl.default_policy == "allow":
             yield f"allows by default: {_EVERYTHING}", 'acl.default_policy = "deny"'
-        if 0 < len(acl.tokens.initial_management) < _SECRET_CHARS_MIN:
-            yield "has a management token that can be guessed", "that token to a UUID"
-    has_default = acl.tokens.default or Path(acl.default_token_file).name not in {"", LOOKUP_TOKEN}
+    own = ("initial_management",) if isinstance(settings, ServerSettings) else ()
+    for name in (*own, "agent_recovery"):
+        if 0 < len(getattr(acl.tokens, name)) < _SECRET_CHARS_MIN:
+            yield "has a token that can be guessed", f"acl.tokens.{name} to a UUID"
+    has_default = acl.tokens.default or _default_file(settings) not in {"", LOOKUP_TOKEN}
     if has_default and acl.default_token_local is None:
         remedy = "acl.default_token_local = true (false, if that is meant)"
         yield "gives the default token to whoever reaches it", remedy
@@ -98,6 +104,10 @@ def _has_access_control(settings: ProcessSettings) -> bool:
         has_token = acl.agent_token_file or acl.tokens.agent or settings.invitation_file
         return acl.enabled or bool(has_token)
     return acl.enabled
+
+
+def _default_file(settings: ProcessSettings) -> str:
+    return Path(settings.acl.default_token_file).name
 
 
 def _first(hosts: Iterable[str], port: int) -> str:

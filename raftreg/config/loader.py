@@ -19,9 +19,8 @@ from typing import Any, TypeVar, get_type_hints
 
 import msgspec
 
-from raftreg.config import consul, consul_unused
+from raftreg.config import consul, consul_unused, exposure
 from raftreg.config.addresses import split_host_port
-from raftreg.config.exposure import require_closed, require_local_sidecar
 from raftreg.config.host_address import with_host_address
 from raftreg.config.listeners import with_listeners
 from raftreg.config.node_name import default_name
@@ -63,7 +62,7 @@ def load(
     source = Sources(kind, warn)
     values = source.read_all(flags, env, file, base_file)
     if not issubclass(kind, ProcessSettings):  # a sidecar
-        require_local_sidecar(
+        exposure.require_local_sidecar(
             values.get("client", "127.0.0.1"), is_open=values.get("acl.open", False)
         )
         return built(kind, values)
@@ -75,12 +74,11 @@ def load(
     settings = built(kind, with_listeners(values, warn))
     _check(settings)
     settings = with_host_address(settings, has_bind="bind" in values, warn=warn)
-    if refusal := consul_unused.refusal(source.unused, settings):
-        if starts:
-            raise ConfigurationError(refusal)
-        warn(refusal)
-    if starts:
-        require_closed(settings)
+    lost = consul_unused.refusal(source.unused, settings)
+    if starts and (refusals := list(filter(None, (lost, exposure.refusal(settings))))):
+        raise ConfigurationError("\nAlso, ".join(refusals))
+    if lost:
+        warn(lost)
     is_wildcard = "0.0.0.0" in settings.http_hosts + settings.https_hosts
     if isinstance(settings, ServerSettings) and is_wildcard and not settings.public_http:
         warn(f"agents can't reach {settings.address}: 0.0.0.0 means IPv4; write :: instead")

@@ -41,6 +41,7 @@ def load(tmp_path: Path):
         (ServerSettings, f'{API} acl {{ enabled = true default_policy = "allow" }}', "allows by"),
         (AgentSettings, f'{API} acl {{ tokens {{ agent = "a" default = "b" }} }}', "default token"),
         (ServerSettings, f'{API} {ENABLED} acl_master_token = "root"', "can be guessed"),
+        (AgentSettings, f'{API} {ENABLED} acl_agent_master_token = "root"', "agent_recovery"),
         (ServerSettings, f"{RAFT} {ENABLED}", "Raft at 10.0.0.5:8300 has no key"),
         (ServerSettings, 'bind = "::" advertise = "fd00::5"', "Raft at [::]:8300"),
         (ServerSettings, f"{API} {RAFT}", "everything; Raft at"),
@@ -51,7 +52,7 @@ def test_an_open_port_needs_acl_open(load, kind, text, unprotected):
     with pytest.raises(ConfigurationError) as refusal:
         load(kind, text)
     fact, remedy = refusal.value.message.split("\n")
-    assert unprotected in fact
+    assert unprotected in fact + remedy
     assert "RAFTREG_ACL_OPEN=true" in remedy
     assert load(kind, text, env={"RAFTREG_ACL_OPEN": "true"}).acl.open
 
@@ -83,6 +84,16 @@ def test_a_server_keeps_its_token_for_lookups_from_the_network(load):
     text = f'{ENABLED} acl {{ default_token_file = "/etc/raftreg/lookup-token" }}'
     assert default_token_is_local(load(ServerSettings, f"{API} {text}"))
     assert not default_token_is_local(load(ServerSettings, text))
+    assert not default_token_is_local(load(AgentSettings, f"{API} {text}"))
+
+
+def test_a_default_token_from_the_api_is_local(load):
+    assert default_token_is_local(load(AgentSettings, f"{API} {ENABLED}"))
+
+
+def test_one_refusal_names_all_gaps(load):
+    with pytest.raises(ConfigurationError, match=r"(?s)encrypt:.*Also, the API .* Raft at"):
+        load(ServerSettings, f'{API} {RAFT} encrypt = "c2VjcmV0"')
 
 
 @pytest.mark.parametrize(

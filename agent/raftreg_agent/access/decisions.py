@@ -24,6 +24,7 @@ from raftreg.dns.visible_view import DnsRights, VisibleView
 from raftreg.errors import NoLeader, RaftregError
 from raftreg.http.access.authorizer import Authorizer, Token
 from raftreg.http.access.denials import Missing
+from raftreg.http.access.exposure import BOOTSTRAP_PATH, open_api, require_this_host
 from raftreg.http.access.permissions import Authorization, PermissionDenied
 from raftreg.problems import Problem
 from raftreg.remote.view.catalog_view import CatalogView
@@ -152,13 +153,17 @@ class AgentAuthorizer(Authorizer):
         allows = self._demand is Demand.DENYING and self.settings.allow_by_default
         return allows or self.settings.mode is Mode.OFF
 
-    def problems(self) -> Iterator[Problem]:
-        """Yield a problem while the agent refuses all requests because its cluster is open."""
-        if self._is_cluster_open() and not self._view.refusal:
+    def problems(self, settings: AgentSettings) -> Iterator[Problem]:
+        """Yield a problem while the cluster is open: the agent refuses all requests, or audits."""
+        if not self.lacks_tables():
+            yield from open_api(settings, self.settings)
+        elif self._is_cluster_open() and not self._view.refusal:
             yield _CLUSTER_IS_OPEN
 
     async def admit(self, request: web.Request) -> None:
         """See `Authorizer.admit`. A cluster that may be open gets no forwarded request."""
+        if request.path == BOOTSTRAP_PATH:  # the server would see the address of this agent
+            require_this_host(request)
         is_forwarded = request.path.startswith("/v1/") and not request.path.startswith(_OWN_PATHS)
         if is_forwarded and self._is_demanding and self.lacks_tables() and not self._view.refusal:
             await self.authorize(self.token_of(request))

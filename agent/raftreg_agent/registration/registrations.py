@@ -7,7 +7,7 @@ for disk or network. `RegistrationRequests` starts the sync and waits if the cal
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 import structlog
@@ -17,10 +17,12 @@ from raftreg.config import AgentSettings
 from raftreg.dns.labels import NameWarnings
 from raftreg.errors import ConfigurationError, InvalidRequest, Rejected, TooLarge
 from raftreg.model import ServiceInstance, Status
+from raftreg.problems import Problem
 from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg.schema.catalog.proxies import SIDECAR_PORT_MAX, SIDECAR_PORT_MIN, sidecar_id
 from raftreg.schema.catalog.service_definition import ServiceDefinition, with_port
+from raftreg.wording import listed
 from raftreg_agent.checks.alias import AliasChecks
 from raftreg_agent.checks.grpc import require_grpc
 from raftreg_agent.checks.machine import CheckResult
@@ -67,6 +69,8 @@ class Registrations:
         self._changed = changed
         self._from_files = definitions.Definitions()
         self._names = NameWarnings()
+        #: Reasons by the ids of checks.
+        self._not_run: dict[str, str] = {}
 
     @property
     def defined_tokens(self) -> Mapping[str, str]:
@@ -174,11 +178,20 @@ class Registrations:
 
     def _forget_check(self, check_id: str) -> None:
         """Stop a check that was removed from the state, and delete its stored record."""
+        self._not_run.pop(check_id, None)
         self._aliases.remove(check_id)
         self._scheduler.remove(check_id)
         self._persistence.drop_check(check_id)
 
     def _schedule(self, check: CheckDefinition) -> None:
+        """Run a check, unless it is a stored one that this host may no longer run."""
+        self._not_run.pop(check.check_id, None)
+        try:
+            self.admit(check, self._state.checks[check.check_id].source)
+        except InvalidRequest as error:
+            self._not_run[check.check_id] = error.message
+            self._scheduler.remove(check.check_id)
+            return
         self._scheduler.put(check)
         machine = self._state.checks[check.check_id].machine
         self._scheduler.expect(check.check_id, machine.ttl_deadline_s)
@@ -313,7 +326,7 @@ class Registrations:
         """Register what API clients had registered, except for ids that the files define.
 
         The records of these ids are deleted, as in Consul. Checks that this host may not run now
-        are left out, and stay stored.
+        keep their last status.
         """
         self._persistence.recall(stored, self._clock, self._settings.restart_lease_s)
         self._persistence.recall_tokens({row.key: row.secret for row in stored.tokens})
@@ -321,15 +334,12 @@ class Registrations:
             if service.service.id in files.services:
                 self._persistence.drop_service(service.service.id)
             else:
-                checks = tuple(check for check in service.checks if self._runs_here(check))
-                kept = ServiceDefinition(service.service, checks, service.sidecar_of)
+                kept = ServiceDefinition(service.service, service.checks, service.sidecar_of)
                 self._put_service(kept, Source.API, replace_checks=False)
         defined = {check.check_id for check in files.all_checks()}
         for check in stored.checks:
             if check.check_id in defined:
                 self._persistence.drop_check(check.check_id)
-                continue
-            if not self._runs_here(check):
                 continue
             if check.service_id in files.services:
                 self._put_service(
@@ -342,14 +352,12 @@ class Registrations:
                 self._persistence.drop_check(check.check_id)
         self._persistence.recall_places(stored.services, stored.checks)
 
-    def _runs_here(self, check: CheckDefinition) -> bool:
-        """Return whether this host may run a stored check; log the reason if not."""
-        try:
-            self.admit(check)
-        except InvalidRequest as error:
-            log.warning("stored_check_ignored", check=check.check_id, error=error.message)
-            return False
-        return True
+    def problems(self) -> Iterator[Problem]:
+        """Yield a problem for the stored checks that this host may not run."""
+        for reason in sorted(set(self._not_run.values())):
+            names = listed(sorted(name for name, why in self._not_run.items() if why == reason))
+            fact = f"These checks are not run, and keep their last status: {names}."
+            yield Problem("check_not_run", fact, f"{reason}.", part=reason)
 
 
 def with_free_port(

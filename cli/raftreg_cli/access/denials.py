@@ -96,8 +96,10 @@ async def enforce(call: Call, off: bool, force: bool, yes: bool) -> None:
     await call.client.request(
         "PUT", "/v1/acl/mode", params={"force": flag(force)}, json={"Mode": mode}
     )
-    refused = "No request is" if off else "Requests without permission are"
-    call.show({"Mode": mode}, f"{refused} refused from now on.")
+    opened = "No request is refused from now on: whoever reaches the API can change everything."
+    call.show(
+        {"Mode": mode}, opened if off else "Requests without permission are refused from now on."
+    )
 
 
 def _of_token(rows: list[Row], given: str) -> list[Row]:

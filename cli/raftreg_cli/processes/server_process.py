@@ -24,13 +24,14 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
 from raftreg.errors import ConfigurationError, RaftregError
+from raftreg.http.access.exposure import open_api
 from raftreg.http.metrics.metrics_page import MetricsPage
 from raftreg.problems import Problem
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.remote.forwarding.other_datacenters import DatacenterClient
 from raftreg.runtime.background import keep_running, watch_crashes
 from raftreg.runtime.clock import Clock, new_id
-from raftreg.server.access.exposure import open_api, require_no_surprise
+from raftreg.server.access.start_check import require_no_surprise
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.access.decisions import DnsIdentity

@@ -11,7 +11,7 @@ import math
 import msgspec
 from aiohttp import web
 
-from raftreg.config.exposure import exposed_api
+from raftreg.config.processes import DEV_DIRECTORY_SUFFIX
 from raftreg.core.access.commands import AclBootstrap, AclTokenDelete, AclTokenSet
 from raftreg.core.access.records import (
     ANONYMOUS_ID,
@@ -27,14 +27,13 @@ from raftreg.core.access.writes import bootstrap_refusal
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.authorizer import token_of as token_of_request
+from raftreg.http.access.exposure import require_this_host
 from raftreg.http.access.permissions import (
     BY_HANDLER,
     PUBLIC,
     AclNotFound,
-    PermissionDenied,
     authorization_of,
 )
-from raftreg.http.connection_kind import is_from_this_host
 from raftreg.http.operation import Param
 from raftreg.http.reply import Reply
 from raftreg.http.request_body import json_body
@@ -105,9 +104,9 @@ class Tokens(AclEndpoints):
     async def bootstrap(self, request: web.Request) -> Reply:
         """Creates the first management token.
 
-        It works once, and only from the server's own host, unless that has `acl.open` or demands
-        client certificates. After the loss of all management tokens, `raftreg acl reset` on the
-        host of a server allows another bootstrap at that server.
+        It works once, and only from the server's own host, except with `raftreg dev`. After the
+        loss of all management tokens, `raftreg acl reset` on the host of a server allows another
+        bootstrap at that server.
         """
         # The request id is ignored: everybody may call this, and a repetition must not return the
         # secret again.
@@ -123,10 +122,8 @@ class Tokens(AclEndpoints):
             created_ms=self._now_ms(),
         )
         settings = self.table.settings
-        if exposed_api(self._context.settings) and not is_from_this_host(request.transport):
-            raise PermissionDenied(
-                "Permission denied: whoever bootstraps gets all rights, so run this on a server"
-            )
+        if not self._context.settings.data_dir.endswith(DEV_DIRECTORY_SUFFIX):
+            require_this_host(request)
         reset_index = self._reset.take(settings.bootstrap_index)
         refused = bootstrap_refusal(settings, reset_index)
         if refused is not None:  # before it is proposed: everybody can call this

@@ -19,6 +19,7 @@ from raftreg.core.access.commands import AclConfigure, AclTokenDelete
 from raftreg.core.access.records import Mode
 from raftreg.core.commands import Register
 from raftreg.core.snapshots.encoding import snapshot
+from raftreg.http.access import exposure
 from raftreg.http.access.permissions import UNDECLARED
 from raftreg.http.operation import needs_of
 from raftreg.model import Node, ServiceInstance, Status
@@ -356,3 +357,12 @@ async def test_an_agent_that_needs_access_control_is_closed_without_it(
         await turn_on(found)
         await eventually(lambda: not app.access.lacks_tables())
         assert await http("PUT", "kv/a", MANAGEMENT) == (200, "true")
+
+
+@pytest.mark.parametrize("path", ["acl/bootstrap", "acl/boot%73trap", "acl//bootstrap"])
+async def test_an_agent_forwards_no_bootstrap_of_another_host(found, monkeypatch, path):
+    asked = []
+    monkeypatch.setattr(exposure, "is_from_this_host", asked.append)
+    async with agent(found, MANAGEMENT) as (app, http):
+        assert (await http("PUT", path))[0] == 403
+        assert [each.get_extra_info("sockname")[1] for each in asked] == [app.http_port]

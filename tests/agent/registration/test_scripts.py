@@ -36,3 +36,20 @@ async def test_only_one_setting_lets_the_api_run_programs(tmp_path, eventually, 
         await eventually(
             lambda: (row := catalog.check("n1", "file")) and row.status is Status.PASSING
         )
+
+
+async def test_a_stored_script_that_may_no_longer_run_keeps_its_status(tmp_path, eventually):
+    failing = {"CheckID": "db", "Args": ["sh", "-c", "echo down; exit 2"], "Interval": "1s"}
+    async with registry() as found:
+        catalog, given = found.machine.state.catalog, {"data_dir": str(tmp_path)}
+        async with (
+            running(agent_of(found, enable_script_checks=True, **given)) as app,
+            aiohttp.ClientSession(f"http://{app.http_address}") as http,
+        ):
+            await http.put("/v1/agent/service/register", json={"Name": "db", "Check": failing})
+            await eventually(lambda: (row := catalog.check("n1", "db")) and "down" in row.output)
+        async with running(agent_of(found, enable_local_script_checks=True, **given)) as app:
+            await eventually(lambda: catalog.check("n1", "db"))
+            assert app.local.state.checks["db"].machine.status is Status.CRITICAL
+            assert "db" not in app.local.scheduler._definitions
+            assert "check_not_run" in [each.code for each in app.local.problems.all()]

@@ -31,9 +31,9 @@ async def test_suggested_rules_end_the_denials_of_a_token(shell: Shell) -> None:
     assert (await shell.row("acl", "enforce", "--yes")) == {"Mode": "enforce"}
     assert await read_keys(shell, token["SecretID"]) == [0, 0]
     assert await read_keys(shell, "") == [3, 3]
-    assert (
-        await shell.run("acl", "enforce", "--off")
-    ).out == "No request is refused from now on.\n"
+    assert (await shell.run("acl", "enforce", "--off")).out.startswith(
+        "No request is refused from now on: whoever"
+    )
     assert await read_keys(shell, "") == [0, 0]
 
 

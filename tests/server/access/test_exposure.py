@@ -8,12 +8,16 @@ from raftreg import config
 from raftreg.config import AccessSettings, ServerSettings
 from raftreg.core import levels
 from raftreg.core.access.records import AclSettings, Mode
+from raftreg.core.apply import apply
+from raftreg.core.commands import Register
 from raftreg.core.config.intentions import exact
 from raftreg.core.state import State
 from raftreg.errors import ConfigurationError
+from raftreg.http.access import exposure
+from raftreg.http.access.exposure import open_api
 from raftreg.http.connection_kind import is_from_this_host
-from raftreg.server.access import tokens
-from raftreg.server.access.exposure import open_api, require_no_surprise
+from raftreg.model import Node, ServiceInstance
+from raftreg.server.access.start_check import require_no_surprise
 from tests.server.access_rig import MANAGEMENT, by
 from tests.server.process_rig import server_process
 from tests.support.waiting import eventually
@@ -54,11 +58,11 @@ async def test_consuls_file_denies_keys_and_calls(tmp_path):
 
 
 async def test_another_host_cant_bootstrap(tmp_path, monkeypatch):
-    monkeypatch.setattr(tokens, "exposed_api", lambda _: "10.0.0.5:8500")
-    async with server_process(tmp_path, acl=AccessSettings(enabled=True)) as (parts, http):
+    acl = AccessSettings(enabled=True, enforce=False, open=True)
+    async with server_process(tmp_path, acl=acl) as (parts, http):
         await eventually(lambda: parts.machine.state.acl.is_on)
         with monkeypatch.context() as other_host:
-            other_host.setattr(tokens, "is_from_this_host", lambda _: False)
+            other_host.setattr(exposure, "is_from_this_host", lambda _: False)
             assert (await http.put("/v1/acl/bootstrap")).status == 403
         assert (await http.put("/v1/acl/bootstrap")).status == 200
 
@@ -103,3 +107,14 @@ def test_an_upgrade_does_not_begin_to_deny():
     state.connect = SimpleNamespace(roots=("a root",))
     with pytest.raises(ConfigurationError, match="intention create --deny"):
         require_no_surprise(denying, state)
+
+
+def test_a_cluster_in_use_must_choose_between_audit_mode_and_enforcement():
+    state = stored(AclSettings(), levels.NEWEST)
+    require_no_surprise(exposed(), state)
+    web = ServiceInstance(node="n1", id="web", name="web")
+    apply(state, Register(node=Node(name="n1", address="10.0.0.6"), service=web), 0)
+    with pytest.raises(ConfigurationError, match="would refuse them all"):
+        require_no_surprise(exposed(), state)
+    for enforce in (True, False):
+        require_no_surprise(exposed(enforce=enforce), state)

@@ -2,41 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from raftreg.config import ServerSettings
-from raftreg.config.exposure import OR_ACCEPT, exposed_api
 from raftreg.core import levels
-from raftreg.core.access.records import AclSettings, Mode
 from raftreg.core.config.intentions import exact
 from raftreg.core.state import State
 from raftreg.errors import ConfigurationError
-from raftreg.problems import Problem
-
-
-def open_api(settings: ServerSettings, access: AclSettings) -> Iterator[Problem]:
-    """Yield a problem if other hosts need no token at this server, which has no `acl.open`."""
-    api = exposed_api(settings)
-    if api and (access.mode is Mode.AUDIT or access.allow_by_default):
-        is_audit = access.mode is Mode.AUDIT
-        cause = "access control is in audit mode" if is_audit else "the default policy is `allow`"
-        step = "Run `raftreg acl enforce`" if is_audit else 'Set acl.default_policy = "deny"'
-        fact = f"Whoever reaches {api} can read and change everything: {cause}."
-        yield Problem("api_open", fact, f"{step}; {OR_ACCEPT}.")
+from raftreg.http.access.exposure import open_api
+from raftreg.model import SERVER_SERVICE
 
 
 def require_no_surprise(settings: ServerSettings, state: State) -> None:
     """Refuse stored data that allow what the settings forbid, unless an operator has chosen that.
 
-    Below `CLOSED_BY_DEFAULT` these settings had no effect. The cluster would stay open, or its next
-    leader would lock out programs that work.
+    Either the cluster would stay open, or its next leader would lock out programs that work. Below
+    `CLOSED_BY_DEFAULT`, some settings had no effect, and audit mode was the default.
 
     Raises:
         ConfigurationError: The text names both ways, which work while the other servers run.
     """
+    acl, access = settings.acl, state.acl.settings
+    if acl.starts_closed and acl.enforce is None and not state.acl.is_on and _is_in_use(state):
+        raise ConfigurationError(
+            "programs use this cluster without tokens, and acl.enabled would refuse them all.\n"
+            "Begin with audit mode: acl.enforce = false, and on the network acl.open = true; or "
+            "write acl.enforce = true"
+        )
     if state.level >= levels.CLOSED_BY_DEFAULT:
         return
-    acl, access = settings.acl, state.acl.settings
     if acl.enabled and acl.default_policy == "deny" and access.allow_by_default:
         raise ConfigurationError(
             'this cluster allows by default, and acl.default_policy = "deny" would change that.\n'
@@ -51,3 +43,8 @@ def require_no_surprise(settings: ServerSettings, state: State) -> None:
             "Run `raftreg intention create --deny '*' '*'`, or set "
             'default_intention_policy = "allow"'
         )
+
+
+def _is_in_use(state: State) -> bool:
+    services = state.catalog.all_services()
+    return bool(state.kv.rows) or any(row.name != SERVER_SERVICE for row in services)
