@@ -11,6 +11,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Callable, Generator, Hashable, Iterable, Iterator
 from copy import copy
+from itertools import chain
 from typing import Final, Generic, Self, TypeVar
 
 import msgspec
@@ -203,7 +204,7 @@ class PackedTable(Generic[_R]):
 
     def _count(self, data: bytes, by: int) -> int:
         """Change the number of rows with the dictionary of a packed row, and return its number."""
-        number = data[0] << 8 | data[1]
+        number = _number(data)
         if uses := self._uses.pop(number, 0) + by:
             self._uses[number] = uses
         return number
@@ -238,6 +239,33 @@ class PackedTable(Generic[_R]):
         self.nodes[node] = NodeRows(old.hashes + hashes, (*old.pages, page))
         return rows
 
+    def exported(self) -> tuple[list[bytes], Iterator[tuple[str, bytes]]]:
+        """Return dictionaries, and pages with their nodes, that have nothing of former rows.
+
+        A dictionary that is no present row may have an erased secret. The first of its rows takes
+        its place, and these rows are compressed again.
+        """
+        old, fresh = self.dictionaries, dict[int, bytes]()
+        for rows in self.nodes.values():
+            for data in chain.from_iterable(map(_split, rows.pages)):
+                number = _number(data)
+                if fresh.get(number) != old[number]:
+                    row = _inflated(data, old)[:_DICTIONARY_BYTES_MAX]
+                    if number not in fresh or row == old[number]:
+                        fresh[number] = row
+        new = [fresh.get(number, b"") for number in range(len(old))]
+
+        def repacked(data: bytes) -> bytes:
+            number = _number(data)
+            is_same = new[number] == old[number]
+            return data if is_same else _deflated(_inflated(data, old), number, new)
+
+        return new, (
+            (node, _encode([*map(repacked, _split(page))]))
+            for node, rows in self.nodes.items()
+            for page in rows.pages
+        )
+
     def _hashes(self, row: _R) -> str:
         return "".join([_hash(column, key(row)) for column, key in enumerate(self._columns)])
 
@@ -250,18 +278,30 @@ class PackedTable(Generic[_R]):
                 self._numbers[family] = at
                 self.dictionaries[at : at + 1] = [_exact(data[:_DICTIONARY_BYTES_MAX])]
         number = self._numbers.get(family, DICTIONARIES_MAX - 1)
-        packer = zlib.compressobj(wbits=-_WINDOW_BITS, memLevel=3, zdict=self.dictionaries[number])
-        packed = number.to_bytes(2) + packer.compress(data) + packer.flush()
+        packed = _deflated(data, number, self.dictionaries)
         self._count(packed, 1)
         return packed
 
     def _unpack(self, node: str, data: bytes) -> tuple[_R, int]:
         """Return a row, and its encoded size."""
-        dictionary = self.dictionaries[data[0] << 8 | data[1]]
-        data = zlib.decompressobj(-_WINDOW_BITS, dictionary).decompress(data[2:])
+        data = _inflated(data, self.dictionaries)
         row = self._decode(data)
         force_setattr(row, "node", node)
         return row, len(data)
+
+
+def _number(data: bytes) -> int:
+    """Return the number of the dictionary of a packed row."""
+    return data[0] << 8 | data[1]
+
+
+def _deflated(data: bytes, number: int, dictionaries: list[bytes]) -> bytes:
+    packer = zlib.compressobj(wbits=-_WINDOW_BITS, memLevel=3, zdict=dictionaries[number])
+    return number.to_bytes(2) + packer.compress(data) + packer.flush()
+
+
+def _inflated(data: bytes, dictionaries: list[bytes]) -> bytes:
+    return zlib.decompressobj(-_WINDOW_BITS, dictionaries[_number(data)]).decompress(data[2:])
 
 
 def _hash(column: int, key: str) -> str:

@@ -55,9 +55,9 @@ def packed_frames(catalog: PackedCatalog) -> Iterator[bytes]:
 
 
 def _entries(table: PackedTable[Any], *, of_checks: bool) -> Iterator[_Dictionary | _Page]:
-    yield from (_Dictionary(of_checks, data) for data in table.dictionaries)
-    for node, rows in table.nodes.items():
-        yield from (_Page(of_checks, node, page) for page in rows.pages)
+    dictionaries, pages = table.exported()
+    yield from (_Dictionary(of_checks, data) for data in dictionaries)
+    yield from (_Page(of_checks, node, page) for node, page in pages)
 
 
 def restore_frame(catalog: PackedCatalog, entries: msgspec.Raw) -> None:

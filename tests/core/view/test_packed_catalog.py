@@ -176,3 +176,24 @@ def test_a_lookup_in_steps_fills_the_cache(large, monkeypatch):
     assert len(list(lookups(large)[0])) > 1000
     monkeypatch.delattr(packed_table.PackedTable, "_unpack")
     assert len(sidecars.health_service(large, "web").value) == 500
+
+
+@pytest.mark.parametrize("others", [0, 40])
+def test_a_saved_catalog_has_nothing_of_a_former_row(others):
+    """The first row of a service is the dictionary of the others."""
+    server, packed = Catalog(), PackedCatalog()
+
+    def put(row_id, **meta):
+        at = (server.index + 1, changes := Changes())
+        server.put_node(Node(name="n1", address=""), *at)
+        server.put_service(ServiceInstance(node="n1", id=row_id, name="web", meta=meta), *at)
+        server.commit(changes, at[0])
+        packed.apply_deltas(decode_deltas(encode_deltas(changes.deltas)))
+
+    put("first", password="hunter2")
+    for number in range(others):
+        put(f"other-{number}")
+    put("first")
+    saved = restored(packed)
+    assert b"hunter2" not in b"".join(saved.packed_instances.dictionaries)
+    assert saved.instances("web") == server.instances("web")

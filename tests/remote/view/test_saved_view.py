@@ -116,9 +116,12 @@ async def test_a_cut_file_is_ignored(tmp_path: Path, upgraded: Agent) -> None:
 
 @pytest.mark.parametrize("dictionaries", [[], [b"short"], [bytes(500)]])
 async def test_invalid_rows_are_noticed_at_the_start_despite_a_valid_checksum(
-    tmp_path: Path, upgraded: Agent, dictionaries: list[bytes]
+    tmp_path: Path, upgraded: Agent, dictionaries: list[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    upgraded.view.catalog.packed_checks.dictionaries = dictionaries
+    _, pages = upgraded.view.catalog.packed_checks.exported()
+    monkeypatch.setattr(
+        upgraded.view.catalog.packed_checks, "exported", lambda: (dictionaries, pages)
+    )
     await upgraded.saved.save()
     assert (await started(tmp_path, ManualClock())).view.age_s is None
 

@@ -271,7 +271,7 @@ class ServerProcess(Process):
             dns_port=8600 if world.with_dns else -1,
             acl=AccessSettings(
                 enabled=bool(world.operator),
-                enforce=True,
+                open=not world.operator,
                 tokens=AclTokens(
                     initial_management=world.operator, agent=world.operator, dns=world.operator
                 ),
@@ -355,7 +355,9 @@ class AgentProcess(Process):
             join=tuple(f"{address}:8500" for address in world.server_addresses()),
             dns_port=8600 if world.with_dns else -1,
             data_dir=str(self.directory),
-            acl=AccessSettings(tokens=AclTokens(agent=world.operator, dns=world.operator)),
+            acl=AccessSettings(
+                open=not world.operator, tokens=AclTokens(agent=world.operator, dns=world.operator)
+            ),
         )
         self.app = AgentApp(msgspec.structs.replace(settings, **self.settings), SimClock(self), rng)
         await _run_agent(self.app, None)
