@@ -17,6 +17,7 @@ from raftreg.raft.api import Server
 from raftreg.runtime.clock import SystemClock, new_id
 from raftreg.server.mesh.certificates import new_root
 from raftreg.server.snapshots import archive
+from raftreg.wording import duration_text
 from raftreg_cli.output import printable
 
 #: File in the Raft directory with the path of the backup from which it was founded.
@@ -90,6 +91,16 @@ def recover_state(
             mesh.cluster_id, now_s=now_s, ttl_s=mesh.root_ttl_s, bits=saved.key_bits, previous=saved
         )
         replace_mesh_root(state, root, now_s=int(now_s), grace_s=root_grace_s)
+
+
+def losses(backup: Backup) -> list[str]:
+    """Return lines about the age of a backup, and about the trust that its recovery changes."""
+    age_s = SystemClock().wall() - backup.saved_s
+    age = f"{duration_text(age_s)} old" if backup.saved_s > 0 and age_s >= 0 else "of unknown age"
+    lines = [f"The backup is {age}. Tokens revoked and denies added since then are undone."]
+    if backup.state.connect.active is not None:
+        lines.append("The mesh has a new root. If you had imported your own, import it again.")
+    return lines
 
 
 def paused_joins(state: State) -> list[str]:

@@ -24,6 +24,7 @@ from raftreg_cli.processes.founding import (
     directory_taken,
     found_cluster,
     has_cluster,
+    losses,
     paused_joins,
     raft_directory,
     read_backup,
@@ -56,6 +57,7 @@ async def restore_once(settings: ServerSettings) -> None:
     _keep_enforcement(backup.state, settings.acl)
     found_cluster(settings, backup.state, source=source)
     _log.info("cluster_restored", backup=source, index=backup.state.index)
+    _log.warning("later_changes_lost", detail=" ".join(losses(backup)))
     if lines := paused_joins(backup.state):
         _log.warning("datacenters_paused", remedy=" ".join(lines))
 

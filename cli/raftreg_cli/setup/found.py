@@ -31,6 +31,7 @@ from raftreg_cli.processes.founding import (
     Backup,
     found_cluster,
     has_cluster,
+    losses,
     paused_joins,
     read_backup,
     restored_from,
@@ -97,7 +98,9 @@ async def found(
         systemd.give_to_user(layout.data / "raft")
         systemd.give_to_user(layout.data)
     host.finish(welcome)
-    return word, _drill_lines(saved) if saved and drill else paused_joins(state)
+    if saved is None:
+        return word, []
+    return word, _drill_lines(saved) if drill else [*losses(saved), *paused_joins(state)]
 
 
 def _drill_lines(saved: Backup) -> list[str]:

@@ -3,11 +3,15 @@
 import tomllib
 
 import pytest
+from structlog.testing import capture_logs
 
+from raftreg.config import ServerSettings
 from raftreg.core.access.host_tokens import accessors_of
 from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, Conflict
 from raftreg.raft.network.probe import Found
+from raftreg.runtime.clock import SystemClock
+from raftreg_cli.processes import recovery
 from raftreg_cli.processes.founding import Backup
 from raftreg_cli.setup import found, join
 from raftreg_cli.setup.host import Host
@@ -16,6 +20,7 @@ from raftreg_cli.setup.leave import leave
 from raftreg_cli.setup.texts import parsed_pairs
 from tests.cli.setup.test_join import files_of
 from tests.server.access_rig import MANAGEMENT, by
+from tests.server.conftest import running
 from tests.support.ports import free_port
 from tests.support.waiting import LIMIT_S
 
@@ -38,6 +43,24 @@ async def test_a_restore_that_is_refused_leaves_no_file(tmp_path, monkeypatch):
     with pytest.raises(Conflict, match="s2 still has a majority"):
         await found.found(host, tmp_path / "backup")
     assert files_of(host) == {}
+
+
+async def test_a_restore_says_what_it_undoes(tmp_path, monkeypatch):
+    async def find_servers(*_, **__):
+        return Found(majority=[], refusing=[])
+
+    monkeypatch.setattr("raftreg_cli.processes.recovery.find_servers", find_servers)
+    path = tmp_path / "backup"
+    async with running(SystemClock()) as api:
+        await api.json("GET", "/v1/connect/ca/roots")
+        async with api.http.get(f"{api.url}/v1/snapshot") as response:
+            path.write_bytes(await response.read())
+    _, (age, root) = await found.found(first_server(tmp_path / "new"), path)
+    assert " old. Tokens revoked and denies added since then are undone." in age
+    assert "new root" in root
+    with capture_logs() as logs:
+        await recovery.restore_once(ServerSettings(data_dir=str(tmp_path / "d"), restore=str(path)))
+    assert all(each in str(logs) for each in ("are undone", root))
 
 
 async def test_no_cluster_is_founded_that_no_host_could_join(tmp_path):
