@@ -190,7 +190,7 @@ class SnapshotAPI:
         *,
         keep_tokens: bool = False,
         replace_tokens: bool = False,
-        replace_intentions: bool = False,
+        replace_entries: bool = False,
         take_mesh_ca: bool = False,
         deadline_s: float = 600.0,
     ) -> RestoreReport | None:
@@ -201,7 +201,7 @@ class SnapshotAPI:
             keep_tokens: Keep the present tokens, policies and roles, also for another cluster's
                 snapshot. They stay by default, unless the cluster is empty.
             replace_tokens: Take those of the snapshot, also tokens that were deleted.
-            replace_intentions: Take its intentions, even if they allow calls that are denied now.
+            replace_entries: Take its configuration entries, even if they end a denial or TLS.
             take_mesh_ca: Take the CA and the trust domain of the snapshot's mesh.
             deadline_s: Time limit in seconds.
 
@@ -214,7 +214,7 @@ class SnapshotAPI:
             params={
                 "keep-tokens": flag(keep_tokens),
                 "replace-tokens": flag(replace_tokens),
-                "replace-intentions": flag(replace_intentions),
+                "replace-entries": flag(replace_entries),
                 "take-mesh-ca": flag(take_mesh_ca),
                 "report": flag(True),
             },

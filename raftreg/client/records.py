@@ -512,8 +512,9 @@ class RestoreReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
         lacked_tokens: Accessor and description of the first tokens that only the snapshot had.
             They were left out, unless it took the tokens.
         lacked_token_count: Number of all those tokens.
-        still_denied: The first calls that only the snapshot allows, if the intentions stayed.
-        denies_calls: The restored intentions deny calls that were allowed.
+        kept_protections: The first protections that the snapshot lacks, if the present
+            configuration entries stayed.
+        adds_protections: The restored entries have protections that the former ones lacked.
     """
 
     took_mesh_ca: bool = msgspec.field(name="TookMeshCA")
@@ -523,5 +524,5 @@ class RestoreReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     took_tokens: bool = False
     lacked_tokens: tuple[str, ...] = ()
     lacked_token_count: int = 0
-    still_denied: tuple[str, ...] = ()
-    denies_calls: bool = False
+    kept_protections: tuple[str, ...] = ()
+    adds_protections: bool = False

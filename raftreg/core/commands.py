@@ -383,7 +383,7 @@ class RestoreChunk(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
         sha256: Hex digest of all parts together; only read with the last part.
         keep_acl: Keep the present settings, tokens, policies and roles. This and the following
             attributes are only read with the last part.
-        keep_intentions: Keep the present intentions, with their versions.
+        keep_entries: Keep the present configuration entries of users, with their versions.
         take_mesh_ca: Take the CA and the trust domain of the snapshot's mesh.
         is_copy: The snapshot is of another cluster, so its hosts don't report here.
         caller: Accessor of a token that must be able to undo the restore.
@@ -400,7 +400,7 @@ class RestoreChunk(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     is_copy: bool = False
     caller: str = ""
     caller_until_ms: int = 0
-    keep_intentions: bool = False
+    keep_entries: bool = False
 
 
 class SharedKeysSet(

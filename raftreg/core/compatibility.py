@@ -53,7 +53,7 @@ FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
     KVOp: {"ranges": READABLE_TREES},
     RestoreChunk: {
         "keep_acl": 1,
-        "keep_intentions": LASTING_REVOCATIONS,
+        "keep_entries": LASTING_REVOCATIONS,
         **dict.fromkeys(("take_mesh_ca", "is_copy", "caller", "caller_until_ms"), OWN_IDENTITY),
     },
     Root: {"trusted_until": ROOT_DEADLINES},

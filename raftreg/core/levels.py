@@ -37,7 +37,7 @@ FEATURES: Final = {
     "restores",
     4: "deadlines of replaced mesh roots that outlast downtime, times of absent hosts, restores "
     "that keep the mesh CA, intentions by datacenter, grants that hide services",
-    5: "restores that keep denies, outside services that keep their TLS",
+    5: "restores that keep protections, outside services that keep their TLS",
 }
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.
 SAME_ENTRY: Final = 1
@@ -112,5 +112,5 @@ CATALOG_ERASURES: Final = 4
 CLOSED_BY_DEFAULT: Final = 5
 #: An outside service keeps its TLS while it has instances.
 LASTING_TLS: Final = 5
-#: A restore can keep the intentions, and keeps the default policy `deny`.
+#: A restore can keep the configuration entries, and keeps the default policy `deny`.
 LASTING_REVOCATIONS: Final = 5

@@ -66,6 +66,6 @@ class MeshShell(Shell):
 @pytest.fixture
 async def sh(tmp_path):
     with capture_logs():  # they would be mixed into the output of a command
-        async with running(SystemClock()) as api:
+        async with running(SystemClock(), undo_dir=tmp_path / "undo") as api:
             await api.json("GET", "/v1/connect/ca/roots")  # the first use of the mesh is a write
             yield MeshShell(api, tmp_path)

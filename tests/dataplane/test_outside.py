@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import ssl
 from contextlib import asynccontextmanager
+from hashlib import sha256
 
 import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
-from raftreg.core.commands import ConfigDelete, Register
+from raftreg.core.commands import ConfigDelete, Register, RestoreChunk
+from raftreg.core.snapshots.encoding import snapshot
 from raftreg.dataplane.http.pools import OUTSIDE_AGE_S
 from raftreg.mesh.outside import TLS_MARK
 from raftreg.model import Check, Node, ServiceInstance, Status
@@ -103,6 +105,18 @@ async def test_the_api_gets_its_own_name_and_nothing_of_the_mesh(tmp_path):
         shop.list_with_tls(DisableAutoHostRewrite=True)
         await shop.call()
         assert field(shop.requests[1], "host") == "127.0.0.1:9300"
+
+
+async def test_a_restored_plaintext_instance_gets_no_request_while_the_entries_stay(tmp_path):
+    async with shop_of(tmp_path) as shop:
+        former = Shop(shop.authority)
+        former.list()
+        former.place("external-api", "api", shop.plain_port)
+        data = b"".join(snapshot(former.state))
+        last = {"last": True, "sha256": sha256(data).hexdigest(), "keep_entries": True}
+        assert shop.run(RestoreChunk(restore_id="r", sequence=0, data=data, **last)) is True
+        assert (await shop.call())[0] == 502
+        assert shop.leaked.startswith(b"\x16\x03")  # a handshake of TLS
 
 
 async def test_a_failed_request_is_retried(tmp_path):

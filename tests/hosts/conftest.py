@@ -68,6 +68,6 @@ async def pair(shared_hosts):
     await deregister_all(shared_hosts["host-1"])
     await shared_hosts["host-1"].run("sudo rm -f /etc/raftreg/tokens/*")
     await shared_hosts["server-1"].run(
-        "sudo raftreg snapshot restore --replace-tokens --replace-intentions first.snap"
+        "sudo raftreg snapshot restore --replace-tokens --replace-entries first.snap"
     )
     await shared_hosts["host-1"].until("raftreg status; true", "2 of 2 alive")

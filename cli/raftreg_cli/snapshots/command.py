@@ -84,9 +84,10 @@ async def save(call: Call, file: Path, read: Read) -> None:
     "again, and hosts whose tokens it lacks are locked out.",
 )
 @click.option(
-    "--replace-intentions",
+    "--replace-entries",
     is_flag=True,
-    help="Take the intentions of an own snapshot, even if they allow calls that are denied now.",
+    help="Take the snapshot's configuration entries, even if they allow denied calls, or end TLS "
+    "or a JWT requirement. Without it, such a restore keeps all present entries.",
 )
 @click.option(
     "--take-mesh-ca",
@@ -129,7 +130,8 @@ async def restore(call: Call, /, file: Path, yes: bool, **choices: bool) -> None
     if report is not None:
         data |= msgspec.structs.asdict(report)
         lines += map(printable, _consequences(report))
-    lines += map(printable, await _rollouts(call))
+    if report is None or not report.kept_protections:
+        lines += map(printable, await _rollouts(call))
     call.show(data, "\n".join(lines))
 
 
@@ -182,17 +184,17 @@ def _tokens(report: RestoreReport) -> Iterator[str]:
 def _consequences(report: RestoreReport) -> Iterator[str]:
     """Yield what a restore has changed or left out besides the data, and the way back."""
     yield from _tokens(report)
-    if report.still_denied:
+    if report.kept_protections:
         yield (
-            "Left out its intentions, which allow denied calls (see --replace-intentions): "
-            f"{listed(report.still_denied)}."
+            "Kept ALL present configuration entries (see --replace-entries). The snapshot's would "
+            f"end: {listed(report.kept_protections)}."
         )
     if report.took_mesh_ca:
         yield "The CA and the trust domain of the mesh are now those of the snapshot."
     if report.undo_file:
         options = (
             " --replace-tokens" * report.took_tokens
-            + " --replace-intentions" * report.denies_calls
+            + " --replace-entries" * report.adds_protections
             + " --take-mesh-ca" * report.took_mesh_ca
         )
         yield f"To go back, run as root on {report.server} within 7 days and 10 restores:"

@@ -25,7 +25,9 @@ from raftreg.core.access.records import (
 from raftreg.core.catalog.registration import end_leases
 from raftreg.core.changes import ALL, Changes, Note
 from raftreg.core.commands import RestoreChunk
-from raftreg.core.config.entries import SERVICE_INTENTIONS
+from raftreg.core.config.entries import KINDS
+from raftreg.core.config.entries.chaos import EXPERIMENT
+from raftreg.core.config.entries.rollout import ROLLOUT
 from raftreg.core.config.entry_history import History
 from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.datacenters.writes import publish
@@ -50,6 +52,8 @@ from raftreg.core.state import State
 
 #: Steps of `restoring` that an empty part does.
 STEPS_OF_PART: Final = 16
+#: Kinds that `keep_entries` keeps. Rollouts and experiments depend on the entries of users.
+_KEPT_KINDS: Final = frozenset((*KINDS, ROLLOUT, EXPERIMENT))
 
 
 def stage(state: State, chunk: RestoreChunk, changes: Changes) -> bool | Refused:
@@ -144,22 +148,25 @@ def _keep_lineage(state: State, restored: State) -> None:
 
 
 def _keep_denials(state: State, restored: State, last: RestoreChunk) -> None:
-    """Give the restored tables the default policy `deny`, and the intentions if they must stay."""
+    """Give the restored tables the default policy `deny`, and the entries if they must stay."""
     saved = restored.acl.settings
     if state.level >= LASTING_REVOCATIONS and ends_default_deny(state.acl.settings, saved):
         restored.acl.put_settings(msgspec.structs.replace(saved, allow_by_default=False))
-    if last.keep_intentions:
-        _keep_intentions(state, restored)
+    if last.keep_entries:
+        _keep_entries(state, restored)
 
 
-def _keep_intentions(state: State, restored: State) -> None:
-    """Give the restored tables the present intentions and their versions."""
-    for name in restored.config.names(SERVICE_INTENTIONS):
-        del restored.config[SERVICE_INTENTIONS, name]
-    for entry in state.config.of_kind(SERVICE_INTENTIONS):
-        restored.config[SERVICE_INTENTIONS, entry.name] = entry
-    versions = [row for row in restored.config_history.rows() if row.kind != SERVICE_INTENTIONS]
-    versions += (row for row in state.config_history.rows() if row.kind == SERVICE_INTENTIONS)
+def _keep_entries(state: State, restored: State) -> None:
+    """Give the restored tables the present entries of `_KEPT_KINDS`, and their versions."""
+    table = state.config.fork()
+    for key in [key for key in table if key[0] not in _KEPT_KINDS]:
+        del table[key]
+    for key, entry in restored.config.items():
+        if entry.kind not in _KEPT_KINDS:
+            table[key] = entry
+    restored.config = table
+    versions = [row for row in restored.config_history.rows() if row.kind not in _KEPT_KINDS]
+    versions += (row for row in state.config_history.rows() if row.kind in _KEPT_KINDS)
     restored.config_history = History(versions)
 
 

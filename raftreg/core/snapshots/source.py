@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from raftreg.core.access.records import AclSettings, AclToken
-from raftreg.core.config.entries import KINDS, SERVICE_INTENTIONS
 from raftreg.core.mesh.connect_ca import Authority
 from raftreg.core.snapshots.tables import Rows, Table
 from raftreg.model import SERVER_SERVICE, ConfigEntry
@@ -16,11 +15,10 @@ class Source:
     """The rows of a snapshot that tell its cluster, and whom it trusts.
 
     Attributes:
-        entries: The internal configuration entries, by kind and name.
+        entries: The configuration entries, by kind and name.
         servers: Names of the servers.
         access: Settings of access control.
         tokens: The tokens.
-        intentions: The entries of intentions.
         mesh_ca: The CA of its mesh.
     """
 
@@ -28,14 +26,12 @@ class Source:
     servers: set[str] = field(default_factory=set)
     access: AclSettings = field(default_factory=AclSettings)
     tokens: list[AclToken] = field(default_factory=list)
-    intentions: list[ConfigEntry] = field(default_factory=list)
     mesh_ca: Authority = field(default_factory=Authority)
 
     def note(self, table: Table, rows: Rows) -> None:
         """Keep the needed rows of a frame."""
         if table is Table.CONFIG:
-            self.entries |= {(row.kind, row.name): row for row in rows if row.kind not in KINDS}
-            self.intentions += (row for row in rows if row.kind == SERVICE_INTENTIONS)
+            self.entries |= {(row.kind, row.name): row for row in rows}
         elif table is Table.SERVICES:
             self.servers.update(row.node for row in rows if row.name == SERVER_SERVICE)
         elif table is Table.ACL_SETTINGS and rows:

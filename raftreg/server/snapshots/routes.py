@@ -49,12 +49,12 @@ PART_ATTEMPTS = 6
 SEND_BYTES = 256 * 1024
 #: Lifetime of the caller's token, if a restore keeps it with more rights than it had.
 CALLER_MS = 86_400_000
-#: Most tokens, and most calls, that a report names.
+#: Most tokens, and most protections, that a report names.
 NAMED_MAX = 50
 _RESTORE_QUERY = (
     Param("keep-tokens", "keep the present tokens, also for another cluster's snapshot", Flag),
     Param("replace-tokens", "take the snapshot's tokens, also those that were deleted", Flag),
-    Param("replace-intentions", "take its intentions, even if they allow denied calls", Flag),
+    Param("replace-entries", "take its configuration entries, even if they protect less", Flag),
     Param("take-mesh-ca", "take the CA and the trust domain of the snapshot's mesh", Flag),
     Param("report", "answer with a report instead of an empty body", Flag),
 )
@@ -119,7 +119,7 @@ class Snapshots(Endpoints):
         """Restores a snapshot, which replaces all data.
 
         Tokens, policies and roles stay, unless the cluster is empty. The CA of the mesh stays. So
-        do the intentions, if an earlier snapshot of this cluster would allow a denied call.
+        do all configuration entries, if those of the snapshot would end a denial or TLS.
         """
         options_of(request)
         query = query_of(request)
@@ -149,15 +149,15 @@ class Snapshots(Endpoints):
         options = trust.Options(
             keep_tokens="keep-tokens" in query,
             replace_tokens="replace-tokens" in query,
-            replace_intentions="replace-intentions" in query,
+            replace_entries="replace-entries" in query,
             take_mesh_ca="take-mesh-ca" in query,
         )
-        present = trust.intention_entries(context.machine.state)
-        opened, closes = await asyncio.to_thread(trust.changed_calls, present, source)
+        present = list(context.machine.state.config.values())
+        lifted, adds = await asyncio.to_thread(trust.compare_entries, present, source)
         state = context.machine.state
         own = identity.running_cluster(state, context.replica.status())
         saved = identity.saved_cluster(source, found.fields())
-        decision = trust.decide(state, source, options, (own, saved), opened)
+        decision = trust.decide(state, source, options, (own, saved), lifted)
         last = RestoreChunk(
             restore_id=context.new_id(),
             sequence=0,
@@ -165,7 +165,7 @@ class Snapshots(Endpoints):
             last=True,
             sha256=found.state_sha256,
             keep_acl=not decision.takes_tokens,
-            keep_intentions=decision.keeps_intentions,
+            keep_entries=decision.keeps_entries,
             take_mesh_ca=options.take_mesh_ca,
             is_copy=decision.is_copy,
             caller=actor_of(request).accessor,
@@ -178,8 +178,8 @@ class Snapshots(Endpoints):
             server=context.settings.node,
             lacked_tokens=tuple(lacked[:NAMED_MAX]),
             lacked_token_count=len(lacked),
-            still_denied=tuple(opened[:NAMED_MAX]) if decision.keeps_intentions else (),
-            denies_calls=closes and not decision.keeps_intentions,
+            kept_protections=tuple(lifted[:NAMED_MAX]) if decision.keeps_entries else (),
+            adds_protections=adds and not decision.keeps_entries,
         )
 
     async def _save_present(self, report: RestoreReport) -> RestoreReport:

@@ -12,9 +12,10 @@ from typing import Final
 
 from raftreg.core.access.records import ANONYMOUS_ID
 from raftreg.core.config import intentions
-from raftreg.core.config.entries import KINDS, SERVICE_INTENTIONS
+from raftreg.core.config.entries import KINDS, SERVICE_DEFAULTS, SERVICE_INTENTIONS
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.intentions import WILDCARD, Intention
+from raftreg.core.config.outside_services import listed_services, wants_tls
 from raftreg.core.datacenters.directory import ENTRY, LOCAL
 from raftreg.core.levels import LASTING_REVOCATIONS, OWN_IDENTITY
 from raftreg.core.snapshots.lineage import LINEAGE
@@ -28,6 +29,8 @@ from raftreg.wording import listed
 
 #: The leader may have written it for `default_intention_policy`.
 _DEFAULT_INTENTION: Final = (SERVICE_INTENTIONS, WILDCARD)
+#: Values of `MutualTLSMode`, from the weakest. Without one, a sidecar refuses plaintext.
+_MODES: Final = ("permissive", "", "strict")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -36,7 +39,7 @@ class Options:
 
     keep_tokens: bool
     replace_tokens: bool
-    replace_intentions: bool
+    replace_entries: bool
     take_mesh_ca: bool
 
 
@@ -46,12 +49,12 @@ class Decision:
 
     Attributes:
         takes_tokens: It takes `Part.ACCESS`.
-        keeps_intentions: The present intentions stay.
+        keeps_entries: The present configuration entries stay.
         is_copy: The hosts of the snapshot don't report to this cluster.
     """
 
     takes_tokens: bool
-    keeps_intentions: bool
+    keeps_entries: bool
     is_copy: bool
 
 
@@ -60,7 +63,7 @@ def decide(
     source: Source,
     options: Options,
     clusters: tuple[ClusterJson, ClusterJson],
-    opened: list[str],
+    lifted: list[str],
 ) -> Decision:
     """Decide about a restore.
 
@@ -69,7 +72,7 @@ def decide(
         source: The snapshot.
         options: The caller's options.
         clusters: This cluster, and that of the snapshot.
-        opened: The calls that only the snapshot allows; see `changed_calls`.
+        lifted: The protections that the snapshot lacks; see `compare_entries`.
 
     Raises:
         Conflict: The restore needs another option.
@@ -77,21 +80,22 @@ def decide(
     own, saved = clusters
     is_own, has_tokens = own.is_same(saved), bool(source.access.bootstrap_index)
     # Consul's users recover by a restore into an empty cluster, and its client has no options.
-    continues = not is_own and not options.keep_tokens and _is_empty(state)
+    is_empty = _is_empty(state)
+    continues = is_empty and not is_own and not options.keep_tokens
     takes_tokens = has_tokens and (options.replace_tokens or continues)
     if has_tokens and state.acl.is_on and not (is_own or takes_tokens or options.keep_tokens):
         raise Conflict(token_choice(own, saved))
-    keeps_intentions = is_own and bool(opened) and not options.replace_intentions
+    keeps_entries = bool(lifted) and not is_empty and not options.replace_entries
     if state.level < LASTING_REVOCATIONS:
         if takes_tokens and ends_default_deny(state.acl.settings, source.access):
             raise _held(state, "make the default policy `allow`", "--keep-tokens")
-        if keeps_intentions:
-            raise _held(state, f"allow denied calls ({listed(opened)})", "--replace-intentions")
+        if keeps_entries:
+            raise _held(state, f"end protections ({listed(lifted)})", "--replace-entries")
     if state.level < OWN_IDENTITY and not options.take_mesh_ca and source.mesh_ca != state.connect:
         raise _held(state, "replace the CA of the mesh", "--take-mesh-ca")
     return Decision(
         takes_tokens=takes_tokens,
-        keeps_intentions=keeps_intentions,
+        keeps_entries=keeps_entries,
         is_copy=not is_own and not continues,
     )
 
@@ -128,29 +132,47 @@ def lacked_tokens(state: State, source: Source) -> list[str]:
     return [f"{row.accessor} {row.label}".strip() for row in lacked]
 
 
-def intention_entries(state: State) -> list[ConfigEntry]:
-    """Return the present intentions, and the entry with the name of this datacenter."""
-    directory = [state.config[ENTRY]] if ENTRY in state.config else []
-    return [*directory, *state.config.of_kind(SERVICE_INTENTIONS)]
-
-
-def changed_calls(present: list[ConfigEntry], source: Source) -> tuple[list[str], bool]:
-    """Compare `intention_entries` with the intentions of a snapshot. This may take long.
+def compare_entries(present: list[ConfigEntry], source: Source) -> tuple[list[str], bool]:
+    """Compare the present configuration entries with those of a snapshot. This may take long.
 
     Returns:
-        The calls that only the snapshot allows, as `SOURCE => DESTINATION`; and whether there are
-        calls that only the present intentions allow. Other permissions count as both.
+        The protections that only the present entries have, and whether the snapshot has others.
     """
-    directory = (entry for entry in present if entry.kind != SERVICE_INTENTIONS)
-    now, then = ConfigTable(present), ConfigTable((*directory, *source.intentions))
-    opened: dict[str, None] = {}
-    closes = False
-    for caller, callee, peer in _distinct_calls(now, then):
-        old, new = (intentions.deciding(each, caller, callee, peer) for each in (now, then))
-        closes |= _allows_more(old, new)
-        if _allows_more(new, old):
-            opened[f"{caller} => {callee}"] = None
-    return list(opened), closes
+    now = ConfigTable(present)
+    then = ConfigTable(row for row in source.entries.values() if row.kind in KINDS)
+    if ENTRY in now:  # the name of this datacenter stays
+        then[ENTRY] = now[ENTRY]
+    return list(dict.fromkeys(_lifted(now, then))), any(_lifted(then, now))
+
+
+def _lifted(old: ConfigTable, new: ConfigTable) -> Iterator[str]:
+    """Name each protection that the old entries have and the new ones lack, maybe repeatedly.
+
+    Other permissions of an intention count as a lifted denial.
+    """
+    yield from _lifted_tls(old, new)
+    for name in old.names(SERVICE_INTENTIONS):
+        if intentions.needs_token(old, name) and not intentions.needs_token(new, name):
+            yield f"JWT for {name}"
+    for caller, callee, peer in _distinct_calls(old, new):
+        if _allows_more(*(intentions.deciding(each, caller, callee, peer) for each in (new, old))):
+            yield f"denial of {caller} => {callee}"
+
+
+def _lifted_tls(old: ConfigTable, new: ConfigTable) -> Iterator[str]:
+    was_outside, outside = listed_services(old), listed_services(new)
+    for name in sorted({*was_outside, *outside}):
+        if wants_tls(outside.get(name, {})):
+            continue
+        if wants_tls(was_outside.get(name, {})):
+            yield f"TLS to {name}"
+        elif name not in was_outside and old.mutual_tls(name) == "strict":
+            yield f"mutual TLS of {name}"  # `strict` exempts outside services
+    for name in sorted({WILDCARD, *old.names(SERVICE_DEFAULTS), *new.names(SERVICE_DEFAULTS)}):
+        if _MODES.index(new.mutual_tls(name)) < _MODES.index(old.mutual_tls(name)):
+            # Most services only follow the default of all proxies.
+            is_own = any(each.defaults(name).get("MutualTLSMode") for each in (old, new))
+            yield f"mutual TLS of {name if is_own else WILDCARD}"
 
 
 def _distinct_calls(*tables: ConfigTable) -> Iterator[tuple[str, str, str]]:

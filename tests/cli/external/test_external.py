@@ -100,6 +100,24 @@ async def test_an_https_api(sh):
     assert not (await sh.row(*REMOVE))["Removed"]
 
 
+async def test_a_restore_keeps_the_tls_and_its_undo_command_undoes(sh, tmp_path):
+    backup, protected = str(tmp_path / "http.snap"), str(tmp_path / "https.snap")
+    await sh.ok(*HTTP)
+    await sh.ok("snapshot", "save", backup)
+    await sh.ok(*REMOVE)
+    await sh.ok(*HTTPS)
+    await sh.ok("snapshot", "save", protected)
+    assert "would end: TLS to pay." in (await sh.ok("snapshot", "restore", backup)).out
+    assert (instance(sh).port, linked(sh)["SNI"]) == (80, "api.pay.example")
+    await sh.ok(*HTTPS)
+    assert instance(sh).port == 443
+    await sh.ok("snapshot", "restore", "--replace-entries", backup)
+    undo = (await sh.ok("snapshot", "restore", protected)).out.splitlines()[-1]
+    assert "SNI" in linked(sh)
+    await sh.ok(*undo.split()[1:])
+    assert "SNI" not in linked(sh)
+
+
 async def test_other_callers_are_named(sh):
     assert "Every service may call pay" in (await sh.ok(*HTTPS[:4])).err
     await sh.ok("intention", "create", "--deny", "*", "*")

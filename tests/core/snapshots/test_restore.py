@@ -220,7 +220,7 @@ def test_empty_parts_do_the_work_and_change_no_result(empty_parts, is_damaged, m
 #: The parts that every restore copies, and why that gives nobody a right.
 WITHOUT_TRUST = {
     "catalog": "instances are data; a host needs its token to keep its lease",
-    "config": "configuration; `keep_intentions` keeps denials, and joins are published again",
+    "config": "configuration; `keep_entries` keeps protections, and joins are published again",
     "config_deleted": "an index",
     "config_history": "former versions have no effect",
     "coordinates": "measurements",

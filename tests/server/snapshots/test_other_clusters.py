@@ -4,6 +4,7 @@ import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from raftreg.core import levels
@@ -11,11 +12,15 @@ from raftreg.core.access.commands import AclBootstrap, AclConfigure, AclTokenDel
 from raftreg.core.access.host_tokens import host_admit
 from raftreg.core.access.invitations import Invitation
 from raftreg.core.access.records import MANAGEMENT_ID, AclToken, Grants, Mode, hash_secret
-from raftreg.core.commands import IntentionDelete, IntentionSet, NodeSync
+from raftreg.core.commands import ConfigDelete, ConfigSet, IntentionSet, NodeSync
+from raftreg.core.config.entries import KINDS
+from raftreg.core.config.entries.chaos import EXPERIMENT
+from raftreg.core.config.entries.rollout import ROLLOUT
+from raftreg.core.identity import IDENTITY
 from raftreg.core.snapshots import decoding, encoding
 from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.core.snapshots.recovery import make_drill
-from raftreg.model import Node, ServiceInstance
+from raftreg.model import ConfigEntry, Node, ServiceInstance
 from raftreg.runtime.clock import SystemClock
 from tests.server.access_rig import MANAGEMENT, by, let_anonymous, put_token, token, turn_on
 from tests.server.conftest import Running, running
@@ -53,6 +58,20 @@ class Cluster(Running):
         """Return whether the intentions let a service call `db`."""
         path = f"/v1/connect/intentions/check?source={source}&destination=db"
         return (await self.json("GET", path, **by(MANAGEMENT)))["Allowed"]
+
+    async def configure(self, *entries):
+        """Write configuration entries."""
+        for each in entries:
+            await self.json("PUT", "/v1/config", json=each, **by(MANAGEMENT))
+
+    def entries(self):
+        """Return the entries of users, and their versions."""
+        state = self.machine.state
+        return {
+            key: (msgspec.json.encode(row), state.config_history.versions(key, row))
+            for key, row in state.config.items()
+            if row.kind in KINDS
+        }
 
     @property
     def id(self):
@@ -201,27 +220,124 @@ async def test_no_restore_makes_the_default_policy_allow(cluster, level, status)
     assert not await production.accepts("anonymous")
 
 
-@pytest.mark.parametrize(("level", "status"), [(4, 409), (levels.NEWEST, 200)])
-async def test_an_own_backup_allows_no_call_that_is_denied(cluster, level, status):
+def entry(kind, name, **body):
+    return {"Kind": kind, "Name": name, **body}
+
+
+def calls_to_db(**source):
+    return entry("service-intentions", "db", Sources=[{"Name": "web", **source}])
+
+
+def outside(**linked):
+    return entry("terminating-gateway", "external", Services=[{"Name": "db", **linked}])
+
+
+def defaults(**body):
+    return entry("service-defaults", "db", **body)
+
+
+STRICT_MESH = entry("proxy-defaults", "global", MutualTLSMode="strict")
+ONLY_GET = [{"Action": "allow", "HTTP": {"Methods": ["GET"]}}]
+#: The entries of a snapshot, later writes, and the protection that these add.
+PROTECTIONS = {
+    "deny": ([], [calls_to_db(Action="deny")], "denial of web => db"),
+    "permissions": (
+        [defaults(Protocol="tcp"), calls_to_db(Action="allow")],
+        [defaults(Protocol="http"), calls_to_db(Permissions=ONLY_GET)],
+        "denial of web => db",
+    ),
+    "jwt": (
+        [calls_to_db(Action="allow")],
+        [
+            entry("jwt-provider", "idp", JSONWebKeySet={"Local": {"JWKS": "e30="}}),
+            calls_to_db(Action="allow") | {"JWT": {"Providers": [{"Name": "idp"}]}},
+        ],
+        "JWT for db",
+    ),
+    "outside": ([outside()], [outside(SNI="db.test")], "TLS to db"),
+    "strict": ([], [defaults(MutualTLSMode="strict")], "mutual TLS of db"),
+    "strict mesh": ([], [STRICT_MESH], "mutual TLS of *"),
+    "permissive": ([defaults(MutualTLSMode="permissive")], [defaults()], "mutual TLS of db"),
+    "exempt from strict": (
+        [STRICT_MESH, outside()],
+        [entry("terminating-gateway", "external", Services=[])],
+        "mutual TLS of db",
+    ),
+}
+
+
+@pytest.mark.parametrize("whose", ["own", "foreign"])
+@pytest.mark.parametrize("case", PROTECTIONS)
+async def test_the_entries_stay_as_a_whole_if_a_snapshot_would_lift_a_protection(
+    cluster, case, whose
+):
+    saved, later, protection = PROTECTIONS[case]
     production = await cluster("production")
-    production.machine.state.level = level
-    backup = await production.save()
-    await production.server.write(IntentionSet(source="web", destination="db", action="deny"))
-    found, report = await production.restore(backup)
-    assert (found, "web => db" in str(report)) == (status, True)
-    assert not await production.allows("web")
+    origin = production if whose == "own" else await cluster("staging")
+    await origin.configure(*saved, entry("service-defaults", "other"))
+    backup, weak = await origin.save(), origin.entries()
+    await production.configure(*saved, *later, entry("service-defaults", "later"))
+    strong = production.entries()
+
+    status, report = await production.restore(backup, "keep-tokens")
+    assert (status, production.entries()) == (200, strong)
+    assert (report["KeptProtections"], report["AddsProtections"]) == ([protection], False)
+    assert await production.owner() == ("production" if whose == "own" else "staging")
     decoding.restore(encoding.snapshot(production.machine.state))
-    assert (await production.restore(backup, "replace-intentions"))[0] == 200
+
+    protected = await production.save()
+    _, report = await production.restore(backup, "keep-tokens&replace-entries")
+    assert (report["KeptProtections"], production.entries()) == ([], weak)
+    _, report = await production.restore(protected)
+    assert (report["AddsProtections"], production.entries()) == (True, strong)
+    former = await asyncio.to_thread(Path(report["UndoFile"]).read_bytes)
+    await production.restore(former, "replace-entries")
+    assert production.entries() == weak
+
+
+async def test_a_level_that_cannot_keep_the_entries_needs_the_option(cluster):
+    production = await cluster("production")
+    production.machine.state.level = levels.LASTING_REVOCATIONS - 1
+    backup = await production.save()
+    await production.configure(calls_to_db(Action="deny"))
+    status, text = await production.restore(backup)
+    assert (status, "web => db" in text, "--replace-entries" in text) == (409, True, True)
+    assert not await production.allows("web")
+    await production.restore(backup, "replace-entries")
     assert await production.allows("web")
 
 
-async def test_an_own_backup_brings_back_a_deny(cluster):
+async def test_an_empty_cluster_takes_the_entries(cluster):
+    production, new = await cluster("production"), await cluster("new", used=False)
+    await production.configure(calls_to_db(Action="allow"))
+    await new.server.write(IntentionSet(source="*", destination="*", action="deny"))
+    await new.restore(await production.save(), "keep-tokens")
+    assert new.entries() == production.entries()
+
+
+async def test_rollouts_and_experiments_stay_with_the_entries_and_other_internal_ones_do_not(
+    cluster,
+):
     production = await cluster("production")
-    await production.server.write(IntentionSet(source="web", destination="db", action="deny"))
+
+    async def write(name):
+        for kind in (ROLLOUT, EXPERIMENT, "raftreg-other"):
+            await production.server.write(
+                ConfigSet(entry=ConfigEntry(kind=kind, name=name, body={}))
+            )
+
+    await write("saved")
     backup = await production.save()
-    await production.server.write(IntentionDelete(source="web", destination="db"))
-    _, report = await production.restore(backup)
-    assert (await production.allows("web"), report["DeniesCalls"]) == (False, True)
+    for kind in (ROLLOUT, EXPERIMENT):
+        await production.server.write(ConfigDelete(kind=kind, name="saved"))
+    await write("later")
+    await production.configure(STRICT_MESH)
+    before = production.id, production.machine.state.config.get(IDENTITY)
+    await production.restore(backup)
+    table = production.machine.state.config
+    names = [table.names(kind) for kind in (ROLLOUT, EXPERIMENT, "raftreg-other")]
+    assert names == [["later"], ["later"], ["saved"]]
+    assert (production.id == before[0], table[IDENTITY] == before[1]) == (True, False)
 
 
 async def test_a_copy_never_sends_callers_to_the_hosts_of_the_original(cluster):

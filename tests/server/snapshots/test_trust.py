@@ -9,7 +9,7 @@ from raftreg.core import levels
 from raftreg.core.commands import IntentionSet
 from raftreg.core.config import intentions
 from raftreg.core.snapshots import decoding, encoding
-from raftreg.server.snapshots.trust import changed_calls, intention_entries
+from raftreg.server.snapshots.trust import compare_entries
 from tests.core.registry_rig import Registry
 
 RULES = st.lists(
@@ -42,6 +42,6 @@ def allowed(state):
 def test_a_change_is_found_whenever_any_call_changes(present_rules, saved_rules):
     present, saved = state_with(present_rules), state_with(saved_rules)
     source = decoding.summary(encoding.snapshot(saved)).source
-    opened, closes = changed_calls(intention_entries(present), source)
+    opened, closes = compare_entries(list(present.config.values()), source)
     assert bool(opened) is bool(allowed(saved) - allowed(present))
     assert closes is bool(allowed(present) - allowed(saved))
