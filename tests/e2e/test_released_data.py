@@ -73,7 +73,7 @@ def cluster_for(new_cluster: NewCluster, released: Path, servers: int, agents: i
     if token := token_of(released).get("X-Consul-Token"):
         settings = released.parent / "acl.toml"
         settings.write_text(
-            f'[acl]\nenabled = true\n[acl.tokens]\ninitial_management = "{token}"\n'
+            f'[acl]\nenabled = true\nenforce = false\ntokens.initial_management = "{token}"\n'
         )
         for server in cluster.servers:
             server.flags = ["--config", str(settings)]

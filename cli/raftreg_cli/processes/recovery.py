@@ -70,9 +70,9 @@ def _keep_enforcement(state: State, wanted: AccessSettings) -> None:
     saved = state.acl.settings
     if wanted.enabled and state.acl.is_on:
         command = AclConfigure(
-            mode=Mode.ENFORCE if wanted.enforce else saved.mode,
+            mode=saved.mode if wanted.enforce is False else Mode.ENFORCE,
             expected_mode=saved.mode,
-            allow_by_default=saved.allow_by_default and wanted.default_policy != "deny",
+            allow_by_default=saved.allow_by_default and wanted.default_policy == "allow",
         )
         apply(state, command, state.time_ms)
 
