@@ -41,22 +41,22 @@ class _Token(NamedTuple):
     line: int
 
 
-def loads(text: str) -> dict[str, Any]:
-    """Decode a file in HCL.
+def loads(text: str, *, once: bool = False) -> dict[str, Any]:
+    """Decode a file in HCL. With `once`, a value must not replace a different one of its name.
 
     Raises:
         ValueError: The text is no HCL; the message names the line.
     """
-    return _Reader(_tokens(text)).fields("end", 0)
+    return _Reader(_tokens(text), once=once).fields("end", 0)
 
 
-def loads_json(text: str) -> Any:
-    """Decode JSON that may have comments and trailing commas.
+def loads_json(text: str, *, once: bool = False) -> Any:
+    """Decode JSON that may have comments and trailing commas. See `loads` for `once`.
 
     Raises:
         ValueError: The text is something else; the message names the line.
     """
-    return _Reader(_tokens(text)).document()
+    return _Reader(_tokens(text), once=once).document()
 
 
 def line_of(text: str, name: str) -> int:
@@ -117,9 +117,11 @@ class _Reader:
 
     Args:
         tokens: All of them, the last of the kind `end`.
+        once: See `loads`.
     """
 
-    def __init__(self, tokens: list[_Token]) -> None:
+    def __init__(self, tokens: list[_Token], *, once: bool) -> None:
+        self._once = once
         self._tokens = tokens
         self._at = 0
 
@@ -151,6 +153,8 @@ class _Reader:
                     repeated[name.value] = _items_of(found[name.value])
                 repeated[name.value] += _items_of(value)
                 value = repeated[name.value]
+            elif self._once and found.get(name.value, value) != value:
+                _fail(name.line, f'"{name.value[:64]}" is set twice: remove one')
             found[name.value] = value
         return found
 

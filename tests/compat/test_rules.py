@@ -56,6 +56,8 @@ def test_rules_allow_what_they_allow_in_consul(
 ) -> None:
     for seed in range(100):
         rng = Random(seed)
-        rules = "\n".join(rule(rng, LEVELS + capitals) for _ in range(rng.randint(1, 6)))
+        lines = [rule(rng, LEVELS + capitals) for _ in range(rng.randint(1, 6))]
+        whole = [each for each in lines if each.startswith("operator")]  # raftreg takes only one
+        rules = "\n".join([each for each in lines if each not in whole] + whole[-1:])
         consul, raftreg = (allowed(side, f"p{len(capitals)}-{seed}", rules) for side in sides)
         assert raftreg == (raftreg & consul if capitals else consul), rules

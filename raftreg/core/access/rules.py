@@ -5,8 +5,8 @@ service "web" { policy = "write" intentions = "read" }
 operator = "read"
 
 As in Consul, names of resources and fields match in any letter case. A new text must have no part
-that may be meant to restrict and has no effect, such as an unknown name. In a stored text such a
-part is skipped.
+that may be meant to restrict and has no effect, such as an unknown name or a value that a later one
+replaces. In a stored text such a part is skipped.
 
 Consul takes a level with capitals, such as "READ", but does not know it when it merges rules. The
 rule loses against others for its name, implies no access to intentions, and has no effect for a
@@ -73,11 +73,11 @@ def parse_rules(text: str, *, is_new: bool = False) -> ParsedRules:
     """
     if len(text) > RULES_BYTES_MAX or len(text.encode()) > RULES_BYTES_MAX:
         raise InvalidRequest(f"Invalid rules: longer than {RULES_BYTES_MAX} bytes")
-    if (plain := _plain_rules(text)) is not None:
+    if (plain := _plain_rules(text, is_new=is_new)) is not None:
         return ParsedRules(plain)
     is_json = text.lstrip("\ufeff \t\r\n").startswith("{")
     try:
-        fields = hcl.loads_json(text) if is_json else hcl.loads(text)
+        fields = (hcl.loads_json if is_json else hcl.loads)(text, once=is_new)
     except ValueError as error:
         line, colon, why = str(error).partition(": ")
         raise InvalidRequest(f"Invalid rules, {line}{colon}{why}") from error
@@ -88,7 +88,7 @@ def parse_rules(text: str, *, is_new: bool = False) -> ParsedRules:
     return ParsedRules(rules, reader.is_strict)
 
 
-def _plain_rules(text: str) -> tuple[Rule, ...] | None:
+def _plain_rules(text: str, *, is_new: bool) -> tuple[Rule, ...] | None:
     """Read rules without comments, escapes and `intentions`. Return None for any other text.
 
     The complete reader needs 0.1 s for the longest text, during which each server and agent would
@@ -101,7 +101,7 @@ def _plain_rules(text: str) -> tuple[Rule, ...] | None:
         at = match.end()
         kind, prefix, name, word, unnamed, unnamed_word = match.groups()
         level = _LEVELS.get(word or unnamed_word)
-        if level is None:
+        if level is None or (is_new and unnamed in whole):
             return None
         if unnamed in _WHOLE:
             whole[unnamed] = Rule(_WHOLE[unnamed], "", False, level)

@@ -107,7 +107,7 @@ class BootstrapBody(TypedDict, total=False):
     BootstrapSecret: str
 
 
-@also_accepts(f"{_OF_RESPONSES} ID Rules Subject")
+@also_accepts(f"{_OF_RESPONSES} ID Name Rules Subject")
 class TokenBody(GrantsJson, total=False):
     """A token in a request."""
 

@@ -28,7 +28,7 @@ _NAME_CHARS_MAX: Final = 256
 _METHOD_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,128}")
 
 
-@also_accepts("Namespace Partition NamespaceRules")
+@also_accepts("Namespace Partition NamespaceRules TokenNameFormat")
 class AuthMethodJson(TypedDict, total=False):
     """An auth method. `Type` is `jwt` or `kubernetes`. Lists do not have its `Config`."""
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.core.access.rules import ABSENT_RESOURCES, parse_rules
@@ -37,6 +39,10 @@ IGNORED = {
     'operator = "write" partition_prefix "" { mesh = "read" }': "partition",
     'key "" { policy = "deny" }': 'use key_prefix ""',
     'operator = "write" mesh = "READ"': 'write "read"',
+    'acl = "deny"\nacl = "write"': 'line 3: "acl" is set twice',
+    'acl = "read"\nacl = "write" # comment': 'line 3: "acl" is set twice',
+    'key_prefix "secret/" { policy = "deny" policy = "write" }': '"policy" is set twice',
+    'service "a" { policy = "read" intentions = "deny" intentions = "" }': "set twice",
 }
 #: These have no effect either, but could only have granted something.
 HARMLESS = (
@@ -46,6 +52,8 @@ HARMLESS = (
     'session "" { policy = "write" }',
     'query "" { policy = "deny" }',
     'acl = "WRITE"',
+    'acl = "read"\nacl = "read"',
+    'key "a" { policy = "deny" policy = "deny" }\nkey "a" { policy = "write" }',
     'peering = "deny"\nidentity "a" { policy = "deny" }\nidentity_prefix "" { policy = "read" }',
 )
 
@@ -69,6 +77,13 @@ async def test_an_ignored_rule_is_refused_and_a_stored_one_is_a_problem(acl, rul
 async def test_rules_that_lose_no_restriction_are_accepted(acl, rule):
     await acl.get("PUT policy", {"Name": "p", "Rules": rule})
     assert not any(IgnoredRules().problems(Moment(acl.api.machine.state, 0)))
+
+
+@pytest.mark.parametrize("text", ['acl = "deny"\nacl = "write"', '{"acl": "deny", "acl": "write"}'])
+def test_the_last_of_two_values_counts_only_in_a_stored_text(text):
+    assert [rule.level for rule in parse_rules(text).rules] == [Level.WRITE]
+    with pytest.raises(InvalidRequest, match="set twice"):
+        parse_rules(text, is_new=True)
 
 
 def test_ignored_resources_have_no_objects_here():
@@ -102,6 +117,37 @@ async def test_an_ignored_field_of_a_token_or_role_is_refused(acl: Acl, grants):
     assert (await acl.ask("PUT role", {"Name": "r", **grants}))[0] == 400
 
 
+async def test_all_fields_of_the_go_client_are_accepted_and_can_be_written_back(acl: Acl):
+    named = {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "web"}}
+    row = {"Description": "", "CreateIndex": 0, "ModifyIndex": 0, "Namespace": "default"}
+    row |= {"Partition": "default"}
+    grants = row | {
+        "Hash": None,
+        "Policies": [{"ID": "", "Name": "p"}],
+        "ServiceIdentities": [{"ServiceName": "web", "Datacenters": ["dc1"]}],
+        "NodeIdentities": [{"NodeName": "n", "Datacenter": "dc1"}],
+        "TemplatedPolicies": [named | {"Datacenters": ["dc1"]}, {"TemplateName": "builtin/dns"}],
+    }
+    token = {"AccessorID": "", "SecretID": "", "Name": "ci", "Local": False}
+    token |= {"Roles": [{"ID": "", "Name": "r"}], "CreateTime": "0001-01-01T00:00:00Z"}
+    method = {"Name": "m", "Type": "jwt", "DisplayName": "M", "MaxTokenTTL": "1h0m0s"}
+    method |= {"TokenLocality": "local", "TokenNameFormat": "${auth_method_name}"}
+    public = ec.generate_private_key(ec.SECP256R1()).public_key()
+    pem = public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
+    config = {"JWTValidationPubKeys": [pem], "JWKSCACert": "", "JWTSupportedAlgs": ["ES256"]}
+    config |= {"BoundAudiences": ["a"], "OIDCScopes": None, "VerboseOIDCLogging": False}
+    rule = {"ID": "", "AuthMethod": "m", "Selector": "", "BindType": "role", "BindName": "r"}
+    for kind, key, body in (
+        ("policy", "ID", row | {"ID": "", "Name": "p", "Rules": "", "Datacenters": None}),
+        ("role", "ID", grants | {"ID": "", "Name": "r"}),
+        ("token", "AccessorID", grants | token | {"ExpirationTTL": 3600 * 10**9}),
+        ("auth-method", "Name", row | method | {"Config": config}),
+        ("binding-rule", "ID", row | rule | {"BindVars": {"Name": ""}}),
+    ):
+        path = f"{kind}/{(await acl.get(f'PUT {kind}', body))[key]}"
+        await acl.get(f"PUT {path}", await acl.get(f"GET {path}"))
+
+
 async def test_empty_fields_of_go_clients_are_accepted(acl: Acl):
     template = {"TemplateID": "4", "TemplateName": "builtin/dns", "TemplateVariables": {"Name": ""}}
     identity = {"ServiceName": "web", "Datacenters": None, "Namespace": "default"}
@@ -132,6 +178,7 @@ def test_fields_without_effect_restrict_nothing():
     of_responses = "AuthMethod AuthMethodNamespace CreateIndex CreateTime Hash ModifyIndex Subject"
     of_old_versions = "ID Legacy Syntax Type"
     refused_if_set = "Namespace NamespaceRules Partition Rules"
-    reasons = set(f"{of_responses} {of_old_versions} {refused_if_set}".split())
+    labels = "Name TokenNameFormat"
+    reasons = set(f"{of_responses} {of_old_versions} {refused_if_set} {labels}".split())
     for kind in (TokenBody, PolicyBody, RoleBody, AuthMethodJson, BindingRuleJson, LoginBody):
         assert set(known_fields(kind).values()) - set(kind.__annotations__) <= reasons
