@@ -40,7 +40,7 @@ def missing(targets: Sequence[Target]) -> str:
     if refusals:
         names = " or ".join((*near, *far))
         others = [f"there is no healthy instance of {names}"] if names else []
-        return "; ".join((*others, *refusals, "`raftreg status` names the remedy"))
+        return "; ".join((*others, *refusals, "`raftreg status` tells more"))
     if not far and any(each.strict for each in targets):
         return (
             f"there is no healthy instance of {' or '.join(near)} with a sidecar, and "

@@ -1,30 +1,17 @@
 """The intentions that the caller's proxy applies, as no sidecar of the called service does. Pure.
 
-That concerns outside services, and instances that are called in plaintext. A sidecar sees a request
-after the changes of its route, and the caller's proxy before them. If permissions depend on such a
-change, plaintext instances get no calls.
+That concerns outside services, and instances that are called in plaintext.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from msgspec.structs import replace
-
-from raftreg.core.changes import fold
-from raftreg.core.config import intentions
 from raftreg.core.config.entries.gateways import LinkedService
-from raftreg.core.config.entry_table import ConfigTable
-from raftreg.core.datacenters.directory import LOCAL
 from raftreg.mesh.intention import CallerRules
 from raftreg.mesh.outside import Outside, tls_of
 from raftreg.mesh.proxy_config import Endpoint, Health
-from raftreg.mesh.route import Routed
-
-_NEEDS_SIDECAR: Final = (
-    "the service needs a sidecar, as a route changes the path or a header that its intentions test"
-)
+from raftreg.mesh.reach.route_changes import NEEDS_SIDECAR_TEXT, needs_sidecar
 
 
 class Guarded(NamedTuple):
@@ -33,19 +20,6 @@ class Guarded(NamedTuple):
     endpoints: tuple[Endpoint, ...]
     rules: CallerRules | None = None
     refusal: str = ""
-
-
-def rules_of(service: str, caller: str, entries: ConfigTable) -> CallerRules:
-    """Return the intentions for the calls of a local caller to a service."""
-    covering = intentions.matching_destination(entries, service)
-    return CallerRules(
-        intentions=tuple(
-            replace(each, peer="")
-            for each in intentions.for_datacenter(entries, covering, LOCAL)
-            if fold(each.source) in (fold(caller), intentions.WILDCARD)
-        ),
-        needs_token=intentions.needs_token(entries, service),
-    )
 
 
 def outside_of(linked: LinkedService, rules: CallerRules) -> Outside:
@@ -63,7 +37,7 @@ def guarded(
     rules: CallerRules,
     caller: str,
     protocol: str,
-    legs: Iterable[Routed],
+    changed: frozenset[str],
 ) -> Guarded:
     """Decide about a target with plaintext instances, for a caller that intentions restrict.
 
@@ -72,28 +46,15 @@ def guarded(
         rules: The intentions.
         caller: Service of the proxy.
         protocol: Protocol of the target.
-        legs: All routes to the target.
+        changed: Parts of a request that the routes to the target change.
     """
     secure = tuple(each for each in endpoints if each.secure)
     if rules.access().shut_out(caller):
         return Guarded(secure, rules)
-    if any(_changes_verdict(leg, rules) for leg in legs):
-        return Guarded(secure, refusal="" if secure else _NEEDS_SIDECAR)
+    if needs_sidecar(rules, caller, changed):
+        refusal = f"the service {NEEDS_SIDECAR_TEXT}: start one, or remove that change"
+        return Guarded(secure, refusal="" if secure else refusal)
     # raftreg's sidecar carries HTTP/2 as TCP, so it would deny what a called Envoy allows.
     if protocol != "http" and any(it.weight and it.health is not Health.CRITICAL for it in secure):
         return Guarded(secure)
     return Guarded(endpoints, rules)
-
-
-def _changes_verdict(leg: Routed, rules: CallerRules) -> bool:
-    """Return whether a route changes a part of the request that a permission tests."""
-    changes = leg.request
-    changed = changes.removed | {name for name, _ in (*changes.put, *changes.added)}
-    for intention in rules.intentions:
-        for permission in intention.permissions:
-            http = permission.get("HTTP", {})
-            if leg.rewrite is not None and any(name.startswith("Path") for name in http):
-                return True
-            if any(each.get("Name", "").lower() in changed for each in http.get("Header", ())):
-                return True
-    return False

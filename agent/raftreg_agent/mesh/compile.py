@@ -7,7 +7,7 @@ upstream are invalid, only that upstream is missing.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import Any, Final, cast
 from weakref import WeakValueDictionary
 
@@ -46,6 +46,7 @@ from raftreg.mesh.reach.endpoints import (
     topics_endpoints,
     zone_of,
 )
+from raftreg.mesh.reach.route_changes import changed_parts, rules_of
 from raftreg.mesh.reach.upstreams import (
     Upstream,
     chain_of,
@@ -58,12 +59,12 @@ from raftreg.mesh.reach.upstreams import (
     upstream_named,
     without_datacenter,
 )
-from raftreg.mesh.route import Routed, compile_routes
+from raftreg.mesh.route import compile_routes
 from raftreg.mesh.settings_reader import service_settings, with_upstream_config
 from raftreg.model import Node, ServiceInstance
 from raftreg.runtime.slices import Steps
 from raftreg_agent.datacenters.remote_names import RemoteRows
-from raftreg_agent.mesh.caller_rules import guarded, outside_of, rules_of
+from raftreg_agent.mesh.caller_rules import guarded, outside_of
 from raftreg_agent.mesh.inbound import inbound_of
 from raftreg_agent.mesh.parts import Made, Part, UsedParts, digest_of, encode, part_of
 from raftreg_agent.mesh.remote_endpoints import remote_endpoints
@@ -422,7 +423,7 @@ class _Compilation:
             rules, part = self._rules(service), self._endpoints.get(id_, _NO_ENDPOINTS)
             if rules.restricts and not all(each.secure for each in part.value):
                 caller, protocol = self._request.service, self._entries.protocol(service)
-                found = guarded(part.value, rules, caller, protocol, self._legs_to(id_))
+                found = guarded(part.value, rules, caller, protocol, self._changed(id_))
                 if found.endpoints is not part.value:
                     self._endpoints[id_] = part_of(found.endpoints)
                 if found.rules:
@@ -431,12 +432,10 @@ class _Compilation:
                     self._refusals[id_] = found.refusal
             yield
 
-    def _legs_to(self, target_id: str) -> Iterator[Routed]:
-        for body in self._upstreams.values():
-            if target_id in body.value.chain["Targets"]:
-                for leg in compile_routes(body.value.chain).legs():
-                    if any(each.id == target_id for each in leg.destination.targets):
-                        yield leg
+    def _changed(self, target_id: str) -> frozenset[str]:
+        chains = (cast("Chain", body.value.chain) for body in self._upstreams.values())
+        found = (changed_parts(each)[target_id] for each in chains if target_id in each["Targets"])
+        return frozenset[str]().union(*found)
 
     # -- edges and outside services ------------------------------------------------------------
 

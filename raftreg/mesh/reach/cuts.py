@@ -8,6 +8,7 @@ both use `Reach.cuts`.
 from __future__ import annotations
 
 from collections.abc import Container, Generator, Iterable, Mapping
+from contextlib import suppress
 from itertools import product
 from typing import Any, Final, NamedTuple
 
@@ -18,6 +19,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.core.config import intentions
 from raftreg.core.config.entries import INGRESS_GATEWAY
+from raftreg.core.config.entries.settings import MeshConfigError
 from raftreg.core.config.outside_services import diversions
 from raftreg.core.datacenters.directory import is_granted
 from raftreg.core.mesh.reads import topics_health_connected
@@ -26,6 +28,7 @@ from raftreg.mesh import outside
 from raftreg.mesh.edge import EdgeListener, listeners_of
 from raftreg.mesh.reach.endpoints import Instances, topics_endpoints
 from raftreg.mesh.reach.paths import PATHS_MAX, Path, Place, Routing
+from raftreg.mesh.reach.route_changes import needs_sidecar, rules_of
 from raftreg.mesh.reach.supply import Cause, Supply, supply_of
 from raftreg.mesh.reach.upstreams import Upstream, registered_upstreams
 from raftreg.mesh.stats.callers import Called
@@ -224,7 +227,31 @@ class Reach:
     def cuts_of(
         self, upstream: Upstream, path: Path, callers: tuple[Caller, ...]
     ) -> Generator[None, None, list[Cut]]:
-        """Return the cuts of one path. Calls go to its first target that has an instance."""
+        """Return the cuts of one path."""
+        changed = [place for place in path.places if place.changed]
+        groups: dict[tuple[Place, ...], list[Caller]] = {}
+        for each in callers if changed else ():
+            guarded = tuple(place for place in changed if self._needs_sidecar(place, each.name))
+            groups.setdefault(guarded, []).append(each)
+            yield
+        found: list[Cut] = []
+        for guarded, own in groups.items() or [((), callers)]:
+            found += yield from self._cuts_of(upstream, path, tuple(own), guarded)
+        return found
+
+    def _needs_sidecar(self, place: Place, caller: str) -> bool:
+        key = caller, place.service, place.changed
+        if key not in self.of_entries:
+            rules = rules_of(place.service, caller, self.state.config)
+            self.of_entries[key] = False
+            with suppress(MeshConfigError):  # agents report invalid intentions
+                self.of_entries[key] = needs_sidecar(rules, caller, place.changed)
+        return bool(self.of_entries[key])
+
+    def _cuts_of(
+        self, upstream: Upstream, path: Path, callers: tuple[Caller, ...], guarded: Container[Place]
+    ) -> Generator[None, None, list[Cut]]:
+        """Calls go to the first target that has an instance; in `guarded`, one with a sidecar."""
         gaps: list[Gap] = []
         found: list[Cut] = []
         is_served = False
@@ -232,8 +259,8 @@ class Reach:
             supply = yield from self._supply(place)
             if not self._is_granted(place):
                 gaps.append(Gap(place, Cause.NOT_GRANTED))
-            elif supply.cause is not None:
-                gaps.append(Gap(place, supply.cause, supply.check))
+            elif supply.cause is not None or (supply.is_plaintext and place in guarded):
+                gaps.append(Gap(place, supply.cause or Cause.CHANGED, supply.check))
             elif not is_served:
                 is_served = True
                 if not place.datacenter:

@@ -18,6 +18,7 @@ from raftreg.core.config.outside_services import listed_services
 from raftreg.core.datacenters.directory import directory_of
 from raftreg.mesh.reach import upstreams
 from raftreg.mesh.reach.endpoints import Instances, instances_of
+from raftreg.mesh.reach.route_changes import changed_parts
 from raftreg.mesh.reach.upstreams import Upstream
 
 #: Paths of one upstream that are examined. Routes times splits may be millions.
@@ -25,12 +26,13 @@ PATHS_MAX: Final = 256
 
 
 class Place(NamedTuple):
-    """A target. Its `datacenter` is "" for this one."""
+    """A target. Its `datacenter` is "" for this one. See `changed_parts` for `changed`."""
 
     service: str
     subset: str
     datacenter: str
     wanted: Instances
+    changed: frozenset[str] = frozenset()
 
 
 class Path(NamedTuple):
@@ -106,7 +108,8 @@ class Routing:
         return sorted(others)
 
     def _paths(self, chain: Chain) -> Iterator[Path]:
-        places = {id_: self._place(target) for id_, target in chain["Targets"].items()}
+        changed = changed_parts(chain)
+        places = {id_: self._place(it, changed[id_]) for id_, it in chain["Targets"].items()}
         for key, route in dict.fromkeys(_routes(chain)):
             splits = chain["Nodes"][key].get("Splits", ())
             for end, percent in [(s["NextNode"], s["Weight"]) for s in splits] or [(key, 100.0)]:
@@ -115,7 +118,7 @@ class Routing:
                 if percent:
                     yield route._replace(places=tuple(places[id_] for id_ in ids), percent=percent)
 
-    def _place(self, target: ChainTarget) -> Place:
+    def _place(self, target: ChainTarget, changed: frozenset[str]) -> Place:
         service, datacenter = target["Service"], target["Datacenter"]
         is_local = datacenter == self._datacenter
         blocks = upstreams.settings_blocks(self.entries, service)
@@ -125,6 +128,7 @@ class Routing:
             target.get("ServiceSubset", ""),
             "" if is_local else datacenter,
             instances_of(target, self.entries, blocks, linked),
+            changed if is_local and linked is None else frozenset(),
         )
 
 

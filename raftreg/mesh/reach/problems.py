@@ -181,9 +181,11 @@ def _is_lasting(reach: Reach, cut: Cut) -> bool:
         return any(each.cause in OF_DATACENTERS for each in cut.gaps)
     if not any(each.is_declared for each in cut.callers):
         return False
-    if gap.cause not in (Cause.FILTER, Cause.NO_SIDECAR) or gap.place.datacenter:
+    if gap.cause not in (Cause.FILTER, Cause.NO_SIDECAR, Cause.CHANGED) or gap.place.datacenter:
         return cut.is_denial or gap.cause in (*OF_DATACENTERS, Cause.NO_SNI)
     keys = (*_entries(state, cut), (SERVICE_DEFAULTS, gap.place.service), (PROXY_DEFAULTS, GLOBAL))
+    if gap.cause is Cause.CHANGED:
+        keys += ((SERVICE_INTENTIONS, gap.place.service),)
     changed = state.catalog.last_change(topics_endpoints(gap.place.service))
     return any(state.config[key].modify_index > changed for key in keys if key in state.config)
 

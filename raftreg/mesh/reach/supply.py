@@ -29,6 +29,7 @@ class Cause(enum.Enum):
     UNREGISTERED = enum.auto()
     NO_PORT = enum.auto()
     NO_SIDECAR = enum.auto()
+    CHANGED = enum.auto()
     FILTER = enum.auto()
     UNHEALTHY = enum.auto()
     NO_WEIGHT = enum.auto()
@@ -48,10 +49,12 @@ class Supply(NamedTuple):
     Attributes:
         cause: None if an instance takes calls.
         check: For `UNHEALTHY`, a check that takes an instance out.
+        is_plaintext: Only instances without TLS take calls.
     """
 
     cause: Cause | None = None
     check: Check | None = None
+    is_plaintext: bool = False
 
 
 def supply_of(
@@ -68,7 +71,7 @@ def supply_of(
         if endpoint is not None and is_remote and remote_ip(endpoint.address) is None:
             found = Supply(Cause.NO_ADDRESS)
         elif endpoint is not None and endpoint.weight > 0:
-            return Supply()
+            return Supply(is_plaintext=not endpoint.secure)  # those with TLS come first
         # Without its checks, an instance is not withdrawn, and only the filter excludes it.
         elif endpoint is None and endpoints.endpoint(*rows[:3], ()) is None:
             found = found or Supply(Cause.FILTER)

@@ -14,6 +14,7 @@ from raftreg.core.config.entries.gateway_effects import EXTERNAL
 from raftreg.mesh.advice import STRICT_TEXT
 from raftreg.mesh.reach.cuts import DENIALS, OF_DATACENTERS, Cut, Gap, Reach
 from raftreg.mesh.reach.endpoints import STRICT
+from raftreg.mesh.reach.route_changes import NEEDS_SIDECAR_TEXT
 from raftreg.mesh.reach.supply import Cause
 from raftreg.mesh.remedies import command, write_command
 from raftreg.model import SERF_HEALTH, Check
@@ -26,6 +27,7 @@ _FACTS: Final = {
     Cause.UNREGISTERED: "no instance of {service}{there} is registered",
     Cause.NO_PORT: "{service} is registered without a port",
     Cause.NO_SIDECAR: "no instance of {target} has a sidecar",
+    Cause.CHANGED: "{target} " + NEEDS_SIDECAR_TEXT,
     Cause.FILTER: "{target} is empty, as no instance matches its filter ({filter})",
     Cause.UNHEALTHY: "{target} has no healthy instance",
     Cause.NO_WEIGHT: "all instances of {target} have the weight 0",
@@ -91,6 +93,8 @@ def reads(cut: Cut) -> Iterator[Read]:
         yield "service", gap.place.service
         if gap.cause not in OF_DATACENTERS:
             yield ("intention", gap.place.service) if gap.cause in DENIALS else ("node", "")
+        if gap.cause is Cause.CHANGED:
+            yield "intention", gap.place.service
         if gap.cause is Cause.NO_SNI:
             yield "service", EXTERNAL
 
@@ -126,7 +130,7 @@ def _granted(reach: Reach, gap: Gap) -> tuple[str, ...]:
 
 def _words(reach: Reach, gap: Gap) -> dict[str, str]:
     """Return the values for `_FACTS` and `_REMEDIES`."""
-    service, subset, other, wanted = gap.place
+    service, subset, other, wanted, _ = gap.place
     there = other and f" in {other}"
     return {
         "service": service,
@@ -190,11 +194,16 @@ def _allowing_source(reach: Reach, caller: str, service: str) -> str:
 
 
 def _step(reach: Reach, cut: Cut, gap: Gap) -> str:
-    (service, _, other, _), check = gap.place, gap.check
+    (service, _, other, *_), check = gap.place, gap.check
     if gap.cause is Cause.INTENTION:
         sources = (_allowing_source(reach, name, service) for name in _callers(cut))
         allow = (command("intention create --replace", each, service) for each in sources)
         return f"To allow them: `{' && '.join(allow)}`." if cut.callers else ""
+    if gap.cause is Cause.CHANGED:
+        return (
+            f"Start a sidecar beside each instance of {service}, or remove PrefixRewrite or "
+            f"RequestHeaders from the service-router or service-splitter of {cut.upstream.service}."
+        )
     if _is_of_listing(reach, gap):
         return outside_remedy(service)
     if gap.cause is Cause.NOT_GRANTED:

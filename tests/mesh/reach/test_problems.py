@@ -18,6 +18,7 @@ from tests.agent.mesh.test_compile import Mesh, instance, sidecar_of
 
 SUBSETS = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}
 API = instance(meta={"version": "v1"})
+BY_ROLE = {"Header": [{"Name": "x-role", "Exact": "guest"}]}
 
 
 class Rig(Mesh):
@@ -86,6 +87,48 @@ def test_a_cause_in_the_instances_is_named_and_ends(rig, rows, checks, text):
     assert text in str(found)
     assert not any(each.weight for each in rig.api())
     rig.host("n2", instance(2))
+    assert rig.problems() == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "changes", "tested"),
+    [
+        ("service-router", {"PrefixRewrite": "/v1/"}, {"PathPrefix": "/admin"}),
+        ("service-router", {"RequestHeaders": {"Remove": ["X-Role"]}}, BY_ROLE),
+        ("service-splitter", {"RequestHeaders": {"Set": {"X-Role": "a"}}}, BY_ROLE),
+    ],
+)
+def test_a_route_that_changes_what_permissions_test_needs_a_sidecar(rig, kind, changes, tested):
+    def permit(source, http):
+        sources = [{"Name": source, "Permissions": [{"Action": "deny", "HTTP": http}]}]
+        rig.configure("service-intentions", "api", Sources=sources)
+
+    def refusals():
+        return list(rig.config("api", service="web").refusals.values())
+
+    rig.configure("service-defaults", "api", Protocol="http")
+    permit("web", tested)
+    route = {"Match": {"HTTP": {"PathPrefix": "/"}}, "Destination": changes}
+    body = {"Routes": [route]} if "router" in kind else {"Splits": [{"Weight": 100, **changes}]}
+    rig.configure(kind, "api", **body)
+    (found,) = rig.problems(Called("job", "api", is_failing=True))
+    assert (found.code, found.warning, found.after_s) == ("no_usable_instance", False, 0)
+    assert found.fact.startswith("Calls from web to api fail: api needs a sidecar, as a route")
+    assert (kind in found.remedy, ("intention", "api") in found.reads) == (True, True)
+    assert "start one, or remove that change" in refusals()[0]
+    for source, http in (("job", tested), ("web", {"Methods": ["PUT"]})):
+        permit(source, http)
+        assert (rig.problems(), refusals()) == ([], [])
+    permit("web", tested)
+    sidecar = sidecar_of(API)
+    rig.host("n1", API, replace(sidecar, proxy={**sidecar.proxy, "Config": {"steps_aside": True}}))
+    assert "needs a sidecar" in rig.problems()[0].fact
+    rig.host("n1", API, sidecar)
+    assert (rig.problems(), refusals()) == ([], [])
+    rig.run(Deregister(node="n1"))
+    rig.host("n1", API, instance(2, node="n1", name="spare", id="spare"))
+    assert rig.problems()
+    rig.configure("service-resolver", "api", Failover={"*": {"Service": "spare"}})
     assert rig.problems() == []
 
 
