@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
+import subprocess
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
 from raftreg_agent.process.ending import RESTART_SIGNAL
 from tests.e2e.api import Api
-from tests.e2e.cluster import Cluster, Member
+from tests.e2e.cluster import Cluster, Member, clean_environment, raftreg
 from tests.e2e.sidecars import ADMIN_PORT, PROXY_PORT, SERVICE_PORT, UPSTREAM_PORT, Hosts, sidecars
 from tests.support.waiting import eventually, until
 
@@ -167,6 +170,56 @@ async def test_a_sidecar_that_is_told_to_end_loses_no_call(
         await hosts.start(second)
         await until(f"{second} answers again", answers)
     assert calls.failed == []
+
+
+async def test_intentions_hold_after_the_called_sidecar_has_stopped(
+    cluster: Cluster, api: Api, hosts: Hosts
+) -> None:
+    """The program still listens on its published address, where callers reach it in plaintext."""
+    here, there = cluster.agents
+    await speaks_http(api, here, "vault")
+    await intention(api, here, "clerk", "vault", "deny")
+    vault = await hosts.service(there, "vault")
+    clerk = await hosts.service(here, "clerk", calls="vault")
+    reached = hosts.before[vault] = AsyncMock()
+    await hosts.answers(clerk, 403)
+    assert await hosts.sidecars[vault].stop() == 0
+
+    async def is_applied_by_the_caller() -> bool:
+        assert (await hosts.call(clerk))[0] != 200
+        _, config = await hosts.admin(clerk, "config")
+        return '"Secure": true' not in config and '"deny"' in config
+
+    await until("clerk knows that the sidecar has stopped", is_applied_by_the_caller)
+    assert ((await hosts.call(clerk))[0], reached.await_count) == (403, 0)
+    await intention(api, here, "clerk", "vault", "allow")
+    await hosts.answers(clerk, 200)
+    assert reached.await_count == 1
+
+    permission = {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}
+    sources = [{"Name": "clerk", "Permissions": [permission]}]
+    route = {"Match": {"HTTP": {"PathPrefix": "/v1"}}, "Destination": {"PrefixRewrite": "/"}}
+    entry = {"Kind": "service-intentions", "Name": "vault", "Sources": sources}
+    await api.put(here, "/v1/config", entry)
+
+    async def explains(*words: str) -> bool:
+        ran = await asyncio.to_thread(
+            subprocess.run,
+            raftreg(*words, "--http-addr", here.url),
+            input=json.dumps({"Kind": "service-router", "Name": "vault", "Routes": [route]}),
+            env=clean_environment(),
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        said = " ".join((ran.stdout + ran.stderr).split())
+        return "vault needs a sidecar" in said and "remove PrefixRewrite" in said
+
+    assert await explains("config", "write", "-")
+    await until("status names cause and remedy", lambda: explains("status"))
+    assert await explains("why", "vault")
+    await hosts.answers(clerk, 503)
+    assert "start one, or remove that change" in (await hosts.call(clerk))[1]
 
 
 async def test_a_service_whose_sidecar_ends_first_can_finish(

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 from raftreg.core.commands import ConfigSet, Register
-from raftreg.dataplane.client import MeshClient, Response
+from raftreg.dataplane.client import MeshClient, MeshRefused, Reason, Response
 from raftreg.model import ConfigEntry, Node, ServiceInstance
 from tests.agent.servers_rig import Server, servers, settings_for
 from tests.agent.servers_rig import running as agent_running
@@ -51,3 +51,29 @@ async def test_calls_follow_the_registry() -> None:
             await agents.aclose()
             assert await (await mesh.get("http://v1.api/")).json() == 1
             assert await moved()
+
+
+async def test_intentions_hold_for_an_instance_without_a_sidecar() -> None:
+    """The client applies them itself."""
+    async with running(says(1)) as program, servers() as (registry,):
+        put(registry, "api", program.address)
+        configure(
+            registry, "service-intentions", "api", Sources=[{"Name": "web", "Action": "deny"}]
+        )
+        async with (
+            agent_running(settings_for(registry)) as agent,
+            MeshClient("web", agent=agent.http_address) as mesh,
+        ):
+
+            async def passes() -> bool:
+                try:
+                    return await (await mesh.get("http://api/")).json() == 1
+                except MeshRefused as error:
+                    if error.reason is not Reason.DENIED:
+                        raise
+                    return False
+
+            assert not await passes()
+            allow = {"Name": "web", "Action": "allow"}
+            configure(registry, "service-intentions", "api", Sources=[allow])
+            await until("the allowed call passes", passes, poll_s=0.005)
