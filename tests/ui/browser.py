@@ -106,7 +106,7 @@ def _driver() -> tuple[subprocess.Popen[str], str]:
         for line in driver.stdout:
             if found := re.search(r"successfully on port (\d+)", line):
                 return driver, found[1]
-        driver.wait()  # it takes a free port for IPv4, which may be in use for IPv6
+        driver.communicate()  # it takes a free port for IPv4, which may be in use for IPv6
     raise AssertionError("chromedriver does not start")
 
 

@@ -49,7 +49,7 @@ def ignored_restrictions(now: Moment) -> Found:
         return Problem(
             "restriction_ignored",
             f"The auth method {method} allows more than it names: {fault}.",
-            f"Correct it with `sudo raftreg acl {update}`. Then check `sudo raftreg acl token list "
+            f"Correct it with `sudo {update}`. Then check `sudo raftreg acl token list "
             f"--method {method}`.",
             subject=f"auth-method {method}",
             part=update,
@@ -59,10 +59,18 @@ def ignored_restrictions(now: Moment) -> Found:
     for row in list(now.state.logins.methods.values()):
         with suppress(InvalidRequest):
             fault = ignored_ca(config_of(row))
-            yield problem(row.name, fault, f"auth-method update {row.name}") if fault else None
+            yield (
+                problem(row.name, fault, f"raftreg acl auth-method update {row.name}")
+                if fault
+                else None
+            )
     for rule in list(now.state.logins.rules.values()):
         fault = ignored_variable(rule)
-        yield problem(rule.method, fault, f"binding-rule update {rule.id}") if fault else None
+        yield (
+            problem(rule.method, fault, f"raftreg acl binding-rule update {rule.id}")
+            if fault
+            else None
+        )
 
 
 def _ends(method: AuthMethod) -> list[tuple[float, str]]:
