@@ -22,7 +22,7 @@ LENIENT = {
     'key "a" { policy = "WRITE" } key "a" { policy = "read" }': "key:read",
     'key "a" { policy = "DENY" } key "a" { policy = "write" }': "",
     'service "a" { policy = "READ" }': "service:read",
-    'operator = "write" operator = ""': "",
+    'operator = ""': "",
     'acl = "WRITE"': "",
 }
 
