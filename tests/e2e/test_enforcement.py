@@ -16,6 +16,7 @@ OWN = {"X-Consul-Token": SECRET}
 SETTINGS = f"""
 [acl]
 enabled = true
+enforce = false
 [acl.tokens]
 initial_management = "{SECRET}"
 agent = "{SECRET}"

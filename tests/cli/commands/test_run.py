@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 import socket
 import sys
@@ -95,7 +96,12 @@ async def test_the_program_runs_without_an_agent() -> None:
 
 
 async def test_a_crash_is_logged_and_in_the_history(dev: Dev, raftreg) -> None:
-    process = await _start(dev, "--name", "crasher", program="import os; os.kill(os.getpid(), 9)")
+    """The program crashes once it is in discovery: the history records changes of the status."""
+    program = "import os, time; print(os.getpid(), flush=True); time.sleep(600)"
+    process = await _start(dev, "--name", "crasher", program=program)
+    pid = int(await process.stdout.readline())
+    await eventually(lambda: "passing" in raftreg("lookup", "crasher").out)
+    os.kill(pid, signal.SIGKILL)
     _, err = await process.communicate()
     assert (process.returncode, b"program_failed" in err) == (137, True)
     history = partial(raftreg, "history", "--service", "crasher")
