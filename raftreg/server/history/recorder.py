@@ -30,7 +30,7 @@ from raftreg.errors import Gone, RaftregError
 from raftreg.runtime.clock import Clock
 from raftreg.runtime.slices import Busy
 from raftreg.server.history.file import WITHHELD
-from raftreg.server.history.folder import Captured, Folder
+from raftreg.server.history.folder import BYTES_DEFAULT, Captured, Folder
 from raftreg.server.machine import RegistryMachine
 
 _T = TypeVar("_T")
@@ -59,6 +59,7 @@ class Coverage(msgspec.Struct, frozen=True):
         index: Commands up to this index are recorded, or lie in a gap.
         begin_ms: Time from which all parts have records; 0: unknown.
         end_ms: Time of the last command that is recorded and applied; 0: unknown.
+        bytes_max: Limit of the files; 0: the history is off.
         problem: Reason for which nothing is recorded; "" if all is well, or the history is off.
         read_problem: Reason for which some queries fail; "" for none.
     """
@@ -105,7 +106,8 @@ class Recorder:
         self._cluster_ms: Callable[[], int] = int
         self._jobs: SimpleQueue[tuple[Callable[[Folder], Any], Future[Any]] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
-        self._coverage, self._alive_s = Coverage(), clock.monotonic()
+        bytes_max = (settings.bytes_max or BYTES_DEFAULT) if self.is_on else 0
+        self._coverage, self._alive_s = Coverage(bytes_max=bytes_max), clock.monotonic()
         if self.is_on:
             machine.on_apply, machine.on_snapshot = self._capture, self._save_all
             machine.on_change(lambda _topics, _deltas, index: setattr(self, "_index", index))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from contextlib import suppress
 from typing import Final, Literal
 
 from aiohttp import web
@@ -15,7 +16,7 @@ from raftreg.core.history.rules import HistoryConfigure, HistoryErase, HistoryEr
 from raftreg.core.history.spans import Span
 from raftreg.core.kv.key_ranges import key_range, prefix_range
 from raftreg.durations import timestamp
-from raftreg.errors import InvalidRequest
+from raftreg.errors import Gone, InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
 from raftreg.http.operation import Flag, Param, Unsigned, route
 from raftreg.http.params import Query, parse_uint
@@ -191,6 +192,10 @@ class HistoryRoutes(HistoryEndpoints):
     async def status(self, request: web.Request) -> Reply:
         """Shows how far the history of this server reaches."""
         coverage = self._recorder.coverage()
+        if not coverage.begin_ms and not coverage.problem:
+            with suppress(Busy, Gone):  # just after a start, the files may not be open yet
+                await self._recorder.run(bool)
+            coverage = self._recorder.coverage()
         body: HistoryStatusJson = {
             "Node": self._context.settings.node,
             "Problem": coverage.failure,

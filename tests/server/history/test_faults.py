@@ -2,10 +2,13 @@
 
 import asyncio
 import shutil
+import threading
 
 import pytest
 
+from raftreg.runtime.clock import ManualClock
 from raftreg.server.history import recorder
+from tests.server.conftest import running
 from tests.server.history.rig import blocked, delete_tree, on_disk, put, texts
 from tests.server.history.test_why import sync, why
 
@@ -103,3 +106,19 @@ async def test_a_server_without_a_leader_says_up_to_when_it_knows(api, monkeypat
     for at, is_known in (("40s", True), ("20s", False)):
         _, _, response = await api.ask("GET", f"/v1/kv/a?stale&at={at}")
         assert ("X-Raftreg-History-Gaps" not in response.headers) is is_known
+
+
+async def test_a_history_that_has_not_opened_its_files_is_not_called_off(tmp_path, monkeypatch):
+    released, catch_up = threading.Event(), recorder.Recorder._catch_up
+    monkeypatch.setattr(
+        recorder.Recorder, "_catch_up", lambda *each: released.wait() and catch_up(*each)
+    )
+    async with running(ManualClock(), tmp_path / "history") as api:
+        try:
+            await api.server.write(put("a"))
+            with monkeypatch.context() as patch:
+                patch.setattr(recorder, "QUERY_S", 0.01)
+                assert (await api.json("GET", "/v1/history/status"))["BytesMax"]
+        finally:
+            released.set()
+        assert (await api.json("GET", "/v1/history/status"))["BeginTime"]
