@@ -233,6 +233,13 @@ class _EarlyResponses(ResponseHandler):
         if transport.get_extra_info("sslcontext") is None:
             self._plaintext = transport
 
+    def close(self) -> None:
+        # The transport would keep the rest of an upload until the instance reads it, maybe never.
+        transport = self.transport
+        if transport and not self.upgraded and transport.get_write_buffer_size():
+            transport.abort()
+        super().close()
+
     def set_exception(self, exc: BaseException, *cause: Any, **named: Any) -> None:
         if isinstance(exc, OSError):  # the writer of the body may fail before `connection_lost`
             self._receive_unread()

@@ -9,10 +9,11 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from threading import Thread
 
 import httpx
+import psutil
 import pytest
 import requests
 
-from raftreg.dataplane.client import MeshClient, sync
+from raftreg.dataplane.client import MeshClient, connection_pools, sync
 from raftreg.mesh.events import AttemptEnded
 from raftreg.mesh.proxy_config import Endpoint
 from raftreg.service.httpx import MeshTransport
@@ -20,6 +21,7 @@ from raftreg.service.requests import MeshAdapter
 from tests.dataplane.http.rig import config, rig
 from tests.dataplane.http.test_inbound import certificates, inbound
 from tests.dataplane.http.test_mutual_tls import EVERYBODY
+from tests.support.waiting import eventually
 
 #: More than the buffers of two sockets hold.
 PIECES = [bytes(256 * 1024)] * 64
@@ -179,3 +181,21 @@ async def test_a_refused_caller_may_go_on_sending_for_thirty_seconds():
             connection.now = lambda now_s=began_s + passed_s: now_s
             connection.data_received(b"more")
             assert (connection.timer.due_s > connection.now()) is is_open
+
+
+async def test_the_client_does_not_wait_for_an_instance_that_never_reads_the_rest(monkeypatch):
+    protocol, pauses = connection_pools._EarlyResponses, []
+    pause = protocol.pause_writing
+    monkeypatch.setattr(protocol, "pause_writing", lambda self: pauses.append(pause(self)))
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        port = listener.getsockname()[1]
+        mesh = MeshClient("web", config=config({"api": (at(port),)}))
+        async with mesh, asyncio.TaskGroup() as tasks:
+            call = tasks.create_task(post_by_client(mesh, 413, chunked=False))
+            await eventually(lambda: pauses)
+            with listener.accept()[0] as connection:
+                connection.sendall(b"HTTP/1.1 413 No\r\nContent-Length: 4\r\n\r\nstop")
+                assert await call == REFUSALS[0]
+                sockets = psutil.Process().net_connections
+                await eventually(lambda: all(each.raddr[1:] != (port,) for each in sockets()))
