@@ -16,11 +16,10 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from raftreg.client.api import RegistryClient
-from raftreg.errors import RaftregError
 from raftreg_cli.demo import plan as plans
 from raftreg_cli.main import cli
 from raftreg_cli.supervise import die_with_parent
+from tests.support.waiting import eventually
 
 START_S_MAX = 30.0
 
@@ -84,24 +83,12 @@ def running_dev(folder: Path, *options: str) -> Iterator[Dev]:
             die_with_parent.command(command), env=found.environment(), stderr=stderr
         )
     try:
-        asyncio.run(_ready(found.http))
+        asyncio.run(eventually(lambda: "raftreg is ready" in log.read_text(), START_S_MAX))
         yield found
     finally:
         process.send_signal(signal.SIGTERM)
         process.wait(START_S_MAX)
         assert "Traceback" not in log.read_text()
-
-
-async def _ready(http: str) -> None:
-    """Wait until the node of the registry itself is registered."""
-    async with (
-        RegistryClient([http], timeout_s=START_S_MAX) as client,
-        asyncio.timeout(START_S_MAX),
-    ):
-        async for change in client.catalog.watch_nodes():
-            if change.value:
-                return
-    raise RaftregError("it never registered itself")
 
 
 @pytest.fixture

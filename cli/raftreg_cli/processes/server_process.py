@@ -104,7 +104,7 @@ class ServerParts:
         loops: Further background tasks, by name.
         reloader: Reads the settings again; None: they stay as they are.
         failed: Returns a future that is done when the replica had to stop by itself.
-        ready: Called once all parts have started.
+        ready: Called once all parts have started, and this host has its lease.
     """
 
     settings: ServerSettings
@@ -184,7 +184,7 @@ async def run_server_process(parts: ServerParts) -> None:
                 dns=" ".join(join_host_port(host, settings.dns_port) for host in settings.dns_hosts)
                 or "off",
             )
-            parts.ready()
+            stack.callback(tasks.create_task(_announce(agent, parts.ready)).cancel)
             failure = await _wait_for_end(stop, agent, parts.failed)
             begin_stop()
             server.readiness.is_stopping = True
@@ -331,6 +331,12 @@ async def _catch_up(replica: ReplicaAPI, server: RegistryServer, done: asyncio.E
         await replica.read_index(_CATCH_UP_S)
     await until(server.reads.has_data)
     done.set()
+
+
+async def _announce(agent: LocalAgent, ready: Callable[[], None]) -> None:
+    """Call `ready` once the services of this host can be found."""
+    await until(lambda: agent.lease.held)
+    ready()
 
 
 async def _end_host(ending: Ending, agent: LocalAgent, replica: ReplicaAPI) -> None:
