@@ -1,7 +1,5 @@
 """`python -m bench`: measure, print the table, write JSON."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal
@@ -154,7 +152,7 @@ def main(  # noqa: PLR0913, PLR0917 - click passes one argument per option
     raise_descriptor_limit()  # for the processes that are started, too
     try:
         asyncio.run(run.measure(names, settings))
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         notes.print("interrupted; results so far:")
         run.exit_code = 130
     report = Report(

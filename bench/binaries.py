@@ -1,7 +1,5 @@
 """Finds the program of a peer, and asks for its version."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

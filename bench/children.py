@@ -1,7 +1,5 @@
 """Child processes of a benchmark: the load generator, and servers with a fixed response."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

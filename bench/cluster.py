@@ -1,7 +1,5 @@
 """Clusters of real servers and agents on loopback addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -136,7 +134,7 @@ class Cluster:
             ) as answer:
                 await answer.read()
                 return answer.status == 200
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             return False
 
     async def get(self, host: Host, path: str, timeout_s: float = 5.0) -> tuple[int, bytes, int]:
@@ -147,7 +145,7 @@ class Cluster:
             ) as answer:
                 body = await answer.read()
                 return answer.status, body, int(answer.headers.get("X-Consul-Index", "0"))
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             return 0, b"", 0
 
     async def first_write(

@@ -2,8 +2,6 @@
 benchmark.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

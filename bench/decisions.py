@@ -4,8 +4,6 @@ The share of a guard is the time with it, less the time without it. Decisions ar
 because the time of a breaker is far below the variation between runs of whole requests.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import time

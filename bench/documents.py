@@ -1,7 +1,5 @@
 """Writes results into the documents: the full table, and the short tables."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """An earlier commit of raftreg as a system under test, taken from the git history."""
 
-from __future__ import annotations
-
 import compileall
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """Runs three members of etcd with its defaults, as a peer for writes and reads of keys."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 
@@ -73,7 +71,7 @@ class EtcdCluster(Cluster):
         try:
             async with self.session.post(url, json=request, timeout=timeout) as answer:
                 return dict(await answer.json()) if answer.status == 200 else {}
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             return {}
 
 

@@ -1,7 +1,5 @@
 """Error type of the benchmarks."""
 
-from __future__ import annotations
-
 from raftreg.errors import RaftregError
 from raftreg_cli.demo.cluster import Process
 

@@ -1,7 +1,5 @@
 """An issuer of JWTs with a new key, for benchmarks and tests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import jwt

@@ -1,7 +1,5 @@
 """Describes the machine, and measures the load of other programs."""
 
-from __future__ import annotations
-
 import os
 import platform
 import resource

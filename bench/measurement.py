@@ -1,7 +1,5 @@
 """Common parts of the scenarios: settings, and measurements of several systems in alternation."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

@@ -2,8 +2,6 @@
 cluster.
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 from collections.abc import AsyncIterator, Mapping

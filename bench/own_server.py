@@ -1,7 +1,5 @@
 """A server in the process of the benchmark."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -5,8 +5,6 @@ request is logged. Each has one worker thread, because a sidecar of raftreg has 
 is also measured with its default, a worker per core, since that makes a difference on two cores.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Rows of the result table, with goals and the results of other systems."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable, Sequence
 

@@ -5,8 +5,6 @@ Behind proxies it stands for a service, and BODY identifies the instance. It pri
 then DNS, and ends when its standard input is closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import cast

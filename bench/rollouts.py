@@ -4,8 +4,6 @@ The leader's own code (`Progress`, with its `Judge`) gets the reports of callers
 drawn at random. A rollout ends when it is undone, pauses, or reaches 100 %. A seed repeats a run.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections import Counter

@@ -3,8 +3,6 @@
 Applications call the agent of their host by plain HTTP, as after `raftreg join`.
 """
 
-from __future__ import annotations
-
 import base64
 import subprocess
 from pathlib import Path

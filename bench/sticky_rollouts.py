@@ -5,8 +5,6 @@ and some have data of their own that cause errors. If each call counted, a versi
 because of the users that it got. The last column shows how often.
 """
 
-from __future__ import annotations
-
 import math
 from itertools import accumulate
 from random import Random

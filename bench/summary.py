@@ -1,7 +1,5 @@
 """The short table of docs/internals/performance.md: the main rows, beside their peers."""
 
-from __future__ import annotations
-
 import statistics
 from typing import Final
 

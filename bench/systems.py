@@ -1,7 +1,5 @@
 """Systems under test: command lines and files of their servers and agents."""
 
-from __future__ import annotations
-
 import sys
 from typing import Protocol
 from uuid import NAMESPACE_OID, uuid5

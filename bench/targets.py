@@ -1,7 +1,5 @@
 """Targets of HTTP requests: a running proxy in front of a backend, or the backend itself."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

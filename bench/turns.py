@@ -1,7 +1,5 @@
 """Sends the same load to several targets in alternation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """The command line: `python -m jepsen_like run|check|judge|matrix|list|prove|figures`."""
 
-from __future__ import annotations
-
 import sys
 from datetime import UTC, datetime
 from pathlib import Path

@@ -5,8 +5,6 @@ workload runs unchanged on both, because it takes time and delays from asyncio (
 `loop.time()`) and randomness from its context.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Final, Protocol

@@ -5,8 +5,6 @@ The history gets a note `busy` when processes begin to wait for a processor, wit
 waiting times, and `free` when that is over. `jepsen_like.decide` reads both.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterable
@@ -83,6 +81,6 @@ def _waited(pids: Iterable[int]) -> dict[int, int]:
     for pid in pids:
         try:
             found[pid] = int(Path(f"/proc/{pid}/schedstat").read_text("ascii").split()[1])
-        except (OSError, IndexError):
+        except OSError, IndexError:
             continue
     return found

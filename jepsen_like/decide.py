@@ -1,7 +1,5 @@
 """Decides whether a run is valid, from its folder: history, injected faults and server logs."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Executes one run: validate the options, build the cluster, run, decide, write the report."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -24,8 +24,6 @@ Events of the nemesis (process -1) in the history:
     interrupted  value {"signal": name}: a signal ended the run early
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

@@ -6,8 +6,6 @@ was busy at some of its start times skips them: it does not catch up, because a 
 stall would measure the harness's queue instead of the cluster.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 

@@ -14,8 +14,6 @@ events of the same process, an invocation and a completion.
 * A process has at most one operation open. Invocations without a completion stay open for ever.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path

@@ -7,8 +7,6 @@ partition it would also wait for TCP's next retransmission instead of noticing t
 back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct
@@ -242,7 +240,7 @@ async def _chunks(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
     try:
         async for chunk in response.content.iter_any():
             yield chunk
-    except (aiohttp.ClientError, OSError):
+    except aiohttp.ClientError, OSError:
         return  # an error ends the stream as a regular end does
 
 

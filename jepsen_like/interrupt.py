@@ -1,7 +1,5 @@
 """SIGINT and SIGTERM: the first signal ends a run in order, the second one at once."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

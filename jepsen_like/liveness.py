@@ -1,7 +1,5 @@
 """Records which hosts the registry counts as alive, for `jepsen_like.checkers.liveness`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Collection, Iterable
@@ -68,7 +66,7 @@ class LivenessWatch:
             response = await self._client.request(
                 server, "GET", "/v1/health/state/any", params=_PARAMS, timeout_s=timeout_s
             )
-        except (NotSent, NoResponse):
+        except NotSent, NoResponse:
             return None
         if response.status != 200:
             return None

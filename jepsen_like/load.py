@@ -4,8 +4,6 @@ Time and delays come from the running asyncio loop alone, so that the simulator 
 workers on its own loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

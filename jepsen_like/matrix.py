@@ -5,8 +5,6 @@ WORKLOAD-NEMESIS below the matrix's folder, which also gets matrix.json and inde
 run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import shutil

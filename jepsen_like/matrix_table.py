@@ -1,7 +1,5 @@
 """Results of a matrix as a table in a Markdown document."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Writes and watches at every server and agent, for `jepsen_like.checkers.progress`."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Sequence

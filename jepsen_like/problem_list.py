@@ -1,7 +1,5 @@
 """Reads the cluster's list of problems during a run, for `jepsen_like.checkers.problems`."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

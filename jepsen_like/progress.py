@@ -1,7 +1,5 @@
 """Progress of a run on the terminal: a live line, or plain lines without a terminal."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 If the harness is killed, the file lacks only the last events; its lines are whole and in order.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

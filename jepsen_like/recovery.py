@@ -1,7 +1,5 @@
 """Asks a server or agent what its users need of it once all faults are healed."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -3,8 +3,6 @@
 `jepsen_like.checkers.resources` describes the notes, and judges them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

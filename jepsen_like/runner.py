@@ -4,8 +4,6 @@ The environment must be running, and is left running; `jepsen_like.execute` buil
 verdict comes later, from the folder (`jepsen_like.decide`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Coroutine

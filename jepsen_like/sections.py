@@ -1,7 +1,5 @@
 """Writes generated tables into a Markdown document."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

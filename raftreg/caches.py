@@ -8,8 +8,6 @@ There is no lock, which a fork or a signal handler could find held. Threads may 
 values depend only on their keys: a race loses an entry, or miscounts it for one generation.
 """
 
-from __future__ import annotations
-
 import gc
 import math
 import sys

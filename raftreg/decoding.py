@@ -5,8 +5,6 @@ The decoders here turn both into `msgspec.DecodeError`, so that a caller can't f
 and be stopped by a few bytes of input.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any, Generic, TypeVar
 

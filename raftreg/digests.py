@@ -6,8 +6,6 @@ the hash, so a cut digest would differ. Such a host computes the hash by RFC 769
 is several hundred times slower: hash only short texts here, and use SHA-256 for anything new.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from math import isqrt
@@ -37,7 +35,7 @@ def blake2b(data: bytes, size_bytes: int) -> bytes:
     """Return the BLAKE2b digest of a size from 1 to 64 bytes."""
     try:
         return hashlib.blake2b(data, digest_size=size_bytes, usedforsecurity=False).digest()  # noqa: TID251 - the one use
-    except (AttributeError, TypeError, ValueError):
+    except AttributeError, TypeError, ValueError:
         return (_cached if len(data) <= _BLOCK_BYTES else _computed)(data, size_bytes)
 
 

@@ -3,8 +3,6 @@
 They follow `time.ParseDuration` and `Duration.String` (https://pkg.go.dev/time).
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 

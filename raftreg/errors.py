@@ -13,8 +13,6 @@ retry only after a 500 or a lost connection (`IsRetryableError` of its Go client
 locks after a 503. The header `X-Raftreg-Error` names the kind of error for clients that know it.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar, Final
 
 #: Message for an unknown token, as in Consul.

@@ -8,8 +8,6 @@ Rows that exist in large numbers have `gc=False`, since they form no cycles. Oth
 collection would read all of them, and hold the event loop meanwhile.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable
 from typing import Any

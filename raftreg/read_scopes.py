@@ -5,8 +5,6 @@ registry. Servers and agents mark such a response (`raftreg.http.access.unreadab
 can refuse it (`raftreg.client.access.hidden`).
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Version of this program, and the version of Consul's API that it implements."""
 
-from __future__ import annotations
-
 from importlib.metadata import PackageNotFoundError, version
 
 # Some programs refuse to start if this is older than the Consul version that they need. It is not

@@ -1,7 +1,5 @@
 """Numbers, lists and durations in the sentences of messages. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

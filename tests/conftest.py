@@ -1,7 +1,5 @@
 """Settings for all tests: Hypothesis, logging, and how a failure is replayed."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

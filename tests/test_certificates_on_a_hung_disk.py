@@ -1,7 +1,5 @@
 """The look at the certificate files does not stop the event loop."""
 
-from __future__ import annotations
-
 import threading
 
 from raftreg.config.tls import TlsSettings

@@ -1,7 +1,5 @@
 """A client that connects while a listener stops sees the end of its connection."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """The list of a host's problems."""
 
-from __future__ import annotations
-
 from raftreg.problems import Problem, Problems
 
 

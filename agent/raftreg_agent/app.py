@@ -1,7 +1,5 @@
 """The process `raftreg agent`: listeners, clients of the servers, view and DNS, connected."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -4,8 +4,6 @@ The agent carries out `maintenance` itself, and passes the other orders on. An o
 renewed is void after ten seconds at most (`raftreg.mesh.chaos.orders`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque

@@ -11,8 +11,6 @@ move is: jitter moves a coordinate in every round, and each report is a write on
 Above `SMALL_FLEET` hosts all intervals grow with the fleet, so the load of the servers does not.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Problems that follow from the state of an agent: its lease, registrations, view and address."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@
 the server in that process.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial

@@ -10,8 +10,6 @@ Consul keeps registrations by API in `services/` and `checks/` of its data direc
 definition files are not there: both agents read the same files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """`python -m bench.busy_host`: read a `FloodJob`, send its flood, and print the outcomes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re
@@ -58,7 +56,7 @@ class Flooder:
                     await self._converse(request, reader, writer)
                 finally:
                     writer.transport.abort()
-            except (OSError, EOFError, RuntimeError):  # uvloop's error for a closed transport
+            except OSError, EOFError, RuntimeError:  # uvloop's error for a closed transport
                 self.outcomes["closed"] += 1
                 await asyncio.sleep(RETRY_S)
 

@@ -1,7 +1,5 @@
 """The kinds of requests with which a program floods its agent."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """`python -m bench.fleet`: let events happen to one fleet, and print a line for each."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import BinaryIO

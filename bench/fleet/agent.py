@@ -1,7 +1,5 @@
 """A simulated agent: the parts of `AgentApp` and `LocalAgent` that talk to servers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Servers send the same bytes to many streams, and compress each chunk on its own.
 finds what a chunk means by its bytes.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import Counter
 from typing import Final

@@ -1,7 +1,5 @@
 """Fills a cluster with the tokens and rows of a fleet, faster than its agents would."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """The events that a fleet is measured in. Each begins with a whole fleet, and leaves one."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

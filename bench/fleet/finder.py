@@ -1,7 +1,5 @@
 """The real `ServerFinder` of a simulated agent. It rests while nothing changes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable, Sequence

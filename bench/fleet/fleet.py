@@ -1,7 +1,5 @@
 """A cluster with a fleet of simulated agents in worker processes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

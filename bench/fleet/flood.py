@@ -1,7 +1,5 @@
 """`python -m bench.fleet.flood`: sends writes to all servers at a rate, whatever they answer."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import sys

@@ -1,7 +1,5 @@
 """Names, addresses, tokens and rows of the simulated hosts. Each follows from the host's number."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final

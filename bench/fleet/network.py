@@ -1,7 +1,5 @@
 """The network of a simulated host: connections from its own address, and its links."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

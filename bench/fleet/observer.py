@@ -1,7 +1,5 @@
 """The whole view of one real agent, which notes each host that leaves discovery."""
 
-from __future__ import annotations
-
 from random import Random
 
 from bench.fleet.hosts import is_simulated

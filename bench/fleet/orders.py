@@ -1,7 +1,5 @@
 """Messages between a fleet and its worker processes, each a line of JSON."""
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """Measures what an event does to a fleet."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from typing import Final

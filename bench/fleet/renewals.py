@@ -4,8 +4,6 @@ To the real `LeaseKeeper`, such a series is one request that takes long. Any oth
 one, or a change on the host ends the series, and the real code goes on.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Runs a measurement in a child process, so that it has the clock of its servers and agents."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

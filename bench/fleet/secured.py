@@ -1,7 +1,5 @@
 """raftreg as a large fleet runs it: with client certificates, and with enforced access control."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from bench.fleet.slow_clock import ONE_CORE

@@ -4,8 +4,6 @@ On this clock each server has exactly one core, and simulated agents have as man
 whatever the machine has free. Disks and the network look faster than they are.
 """
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import shutil

@@ -1,7 +1,5 @@
 """Timers for the work that each simulated agent has every second. Those of the loop cost more."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """What applications on a simulated host cause: reports of sidecars, and a blocking query."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The real client of an agent, with its retries and time limits, on cheaper connections."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The view of a simulated agent: the real `CatalogView`, which gets no rows and few beats."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Callable, Mapping

@@ -1,7 +1,5 @@
 """The client's side of an HTTP/1.1 connection, with callbacks and as little parsing as possible."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Protocol, cast
 

@@ -1,7 +1,5 @@
 """`python -m bench.fleet.worker`: runs simulated agents, and takes `orders` on stdin."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

@@ -1,7 +1,5 @@
 """`python -m bench.generator`: read a job from stdin, write its result to stdout."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from typing import assert_never

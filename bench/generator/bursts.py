@@ -4,8 +4,6 @@ The speed of a virtual core may halve from one second to the next. Two systems t
 times a second find it alike, and each has the whole machine during its turn.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Protocol

@@ -4,8 +4,6 @@ Each connection has one open request. The loop sends more than 100,000 requests 
 core; the scenario `generator` measures that with a server that has a fixed response.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import select

@@ -1,7 +1,5 @@
 """Sends DNS queries over UDP in a closed loop: each socket has one open query."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

@@ -6,8 +6,6 @@ need as much CPU time for a read as etcd does, on the cores that both share.
 Response headers are not decoded: a unary call has succeeded if its response has a message.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import struct

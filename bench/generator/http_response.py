@@ -1,7 +1,5 @@
 """Finds the end of an HTTP response; parses only the head, and counts the body."""
 
-from __future__ import annotations
-
 _END_OF_HEAD = b"\r\n\r\n"
 _LAST_CHUNK = b"0\r\n\r\n"
 CHUNKED = -1

@@ -1,7 +1,5 @@
 """Jobs for the load generator, and their results."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

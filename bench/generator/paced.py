@@ -5,8 +5,6 @@ from this time. So the waiting time for a free connection is included (no coordi
 https://www.scylladb.com/2021/04/22/on-coordinated-omission/).
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import time

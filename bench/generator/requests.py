@@ -1,7 +1,5 @@
 """Builds the bytes of all requests before the measurement begins."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count, cycle

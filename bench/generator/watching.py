@@ -4,8 +4,6 @@ All watchers run in one process and are notified within milliseconds of each oth
 include the reading of their responses, about 10 µs each.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

@@ -7,8 +7,6 @@ longest hold of each process since the line before, as a JSON list of millisecon
 The prober is a process of its own, so that the work of sending large requests does not delay it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import select
@@ -64,7 +62,7 @@ class Probe:
             if now_s >= self._ask_at_s:
                 self._socket.send(_QUERY)
                 self._ask_at_s = now_s + LOST_AFTER_S
-        except (ConnectionRefusedError, ProcessLookupError):
+        except ConnectionRefusedError, ProcessLookupError:
             self.ended = True
 
     def take_ms(self) -> float:

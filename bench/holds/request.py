@@ -1,7 +1,5 @@
 """Description of an input: a request, the statuses that it expects, and the requests around it."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Sends inputs to a filled cluster, and records what each of them does to its processes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """Data that the cluster holds while the inputs are sent, and the requests that write it."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice

@@ -1,7 +1,5 @@
 """Scenarios by their names for `--only`, in the order of execution."""
 
-from __future__ import annotations
-
 from bench.measurement import Scenario
 from bench.scenarios import (
     busy_host,

@@ -3,8 +3,6 @@
 Both programs have the same address, token and headers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -212,7 +210,7 @@ async def _repeat(ask: Callable[[], Awaitable[bool]], ended: asyncio.Event) -> t
         began_s = time.perf_counter()
         try:
             failures += not await asyncio.wait_for(ask(), _GIVE_UP_S)
-        except (OSError, EOFError, dns.exception.DNSException):
+        except OSError, EOFError, dns.exception.DNSException:
             failures += 1
         longest_s = max(longest_s, time.perf_counter() - began_s)
         await asyncio.sleep(_PAUSE_S)

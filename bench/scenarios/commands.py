@@ -4,8 +4,6 @@ The unit is the CPU time of `python -c "import click"` in the same turn: it depe
 and its load as they do.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Measures CPU time per response, and memory per row."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from uuid import NAMESPACE_OID, uuid5
 

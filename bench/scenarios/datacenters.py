@@ -1,7 +1,5 @@
 """Measures the cost of another datacenter. Both are on loopback, so the link adds no delay."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

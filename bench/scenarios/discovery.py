@@ -1,7 +1,5 @@
 """Measures lookups of healthy instances: by HTTP, by DNS, and by watches."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from bench.cluster import Cluster

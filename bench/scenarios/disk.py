@@ -1,7 +1,5 @@
 """Measures the disk alone, whose latency is the lower limit of every write."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """Measures outages after failures, and false alarms under load."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Measures fleets of simulated agents: idle, loaded and failing (docs/internals/fleets.md)."""
 
-from __future__ import annotations
-
 import os
 import resource
 from collections.abc import Callable, Iterator, Sequence

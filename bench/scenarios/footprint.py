@@ -1,7 +1,5 @@
 """Measures what a host pays for idle processes, and for the start of a sidecar."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Measures the requests that an agent forwards to a server, without and with TLS and tokens."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from functools import partial

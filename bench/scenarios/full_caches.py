@@ -1,7 +1,5 @@
 """Measures the memory of an agent whose caches were filled with ever-new keys."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Measures the highest rate of the load generator, which limits all other rates."""
 
-from __future__ import annotations
-
 from bench.children import generate, responder
 from bench.generator.jobs import DnsJob, Job, Tally
 from bench.measurement import Figures, RunSettings, rate

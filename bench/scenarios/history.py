@@ -1,7 +1,5 @@
 """Measures what the history of changes costs writes, and how fast it answers with full files."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import statistics

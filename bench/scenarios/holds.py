@@ -1,7 +1,5 @@
 """Sends every route its most expensive inputs, and measures how long each holds an event loop."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections import deque

@@ -1,7 +1,5 @@
 """Measures the latencies and the memory of an idle cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

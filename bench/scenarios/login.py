@@ -1,7 +1,5 @@
 """Measures logins at the leader. The scenario `fleet` has their effect on 1,000 agents."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

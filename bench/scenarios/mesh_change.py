@@ -1,7 +1,5 @@
 """Measures how soon calls follow a change of configuration or instances."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

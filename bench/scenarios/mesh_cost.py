@@ -1,7 +1,5 @@
 """Measures the cost of guards and optional features for a successful call."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

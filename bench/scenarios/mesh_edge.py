@@ -1,7 +1,5 @@
 """Measures customers' requests through an edge: beside a sidecar, and beside open WebSockets."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import resource

@@ -1,7 +1,5 @@
 """Measures requests through a sidecar, and the same requests through other proxies."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Sequence
 

@@ -1,7 +1,5 @@
 """Measures what the list of problems costs a leader with 10,000 instances in the mesh."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

@@ -1,7 +1,5 @@
 """Measures requests per second in a closed loop."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

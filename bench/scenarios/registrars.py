@@ -1,7 +1,5 @@
 """Measures the registrars against a real control plane of Kubernetes, Docker and Podman."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """Simulates rollouts: how often the same version is undone, and how soon a bad one."""
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 from typing import Final

@@ -1,7 +1,5 @@
 """Measures the web page in Chromium: time to the first rows, and CPU time of an open page."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

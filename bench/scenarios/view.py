@@ -1,7 +1,5 @@
 """Measures the memory and disk space of an agent's copy of the catalog."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Sequence
 

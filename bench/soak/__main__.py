@@ -1,7 +1,5 @@
 """Command line of the soak test."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

@@ -1,7 +1,5 @@
 """A service with one long-lived client: `python -m bench.soak.application HOST PORT`."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 

@@ -1,7 +1,5 @@
 """Draws the samples of a run as one SVG image, with a chart for each measure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

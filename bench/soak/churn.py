@@ -1,7 +1,5 @@
 """Repeats a step at a steady pace, and deletes the things that older steps have made."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

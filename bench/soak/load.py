@@ -1,7 +1,5 @@
 """The kinds of churn. Each step uses new names, and checks that the product has done its part."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Measures the processes of a site."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gzip

@@ -1,7 +1,5 @@
 """The processes of a soak test, set up by `raftreg init` and `join` without root."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -6,8 +6,6 @@ short burst moves no floor. A sum of sawtooth curves has no steady floor or peak
 a data directory are the sums of those of its parts.
 """
 
-from __future__ import annotations
-
 import enum
 import statistics
 from collections import defaultdict

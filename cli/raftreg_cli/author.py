@@ -1,7 +1,5 @@
 """Options `--as` and `--message`: author and reason of a configuration change."""
 
-from __future__ import annotations
-
 import functools
 import getpass
 import socket
@@ -45,7 +43,7 @@ def this_user() -> str:
     """Return USER@HOST for the present user; "unknown" stands for a user without a name."""
     try:
         user = getpass.getuser()
-    except (KeyError, OSError):  # an id without a name, as in containers
+    except KeyError, OSError:  # an id without a name, as in containers
         user = "unknown"
     return f"{user}@{socket.gethostname()}"[:AUTHOR_CHARS_MAX]
 

@@ -1,7 +1,5 @@
 """Splits rows into requests that keep the limits of a registry, in number and in bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final, TypeVar
 

@@ -6,8 +6,6 @@
 async def get(call: Call, key: str) -> None: ...
 """
 
-from __future__ import annotations
-
 import functools
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """Durations on the command line, in the format of Consul and Go: `10s`, `1m30s`; also `7d`."""
 
-from __future__ import annotations
-
 import math
 import re
 from typing import Any, Final

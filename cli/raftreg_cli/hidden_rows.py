@@ -1,7 +1,5 @@
 """Explanations for results that are old, or that access control may have hidden."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Imports of the program `raftreg`: few for a command, complete for a long-running process."""
 
-from __future__ import annotations
-
 import gc
 import importlib
 import os

@@ -1,7 +1,5 @@
 """Groups of commands that import a command on first use, so that `raftreg` starts quickly."""
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType

@@ -3,8 +3,6 @@
 Without this check, a wrong `--http-addr` would be reported only after the whole `--timeout`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket
@@ -119,7 +117,7 @@ async def _status(
         async with asyncio.timeout(limit_s):
             writer.write(_HEAD_REQUEST)
             line = await reader.readexactly(_STATUS_BYTES)
-    except (TimeoutError, asyncio.IncompleteReadError):
+    except TimeoutError, asyncio.IncompleteReadError:
         return b""
     except OSError as error:
         return error

@@ -3,8 +3,6 @@
 The exit code of each error is defined in `raftreg.errors`; `raftreg --help` lists all codes.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -1,7 +1,5 @@
 """Logs each wrong annotation or label once, although a registrar finds it in every comparison."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Output of commands: tables for people, JSON for programs."""
 
-from __future__ import annotations
-
 import enum
 import os
 import sys
@@ -157,7 +155,7 @@ def _with_selection(empty: str) -> str:
 def _terminal_columns() -> int:
     try:
         return os.get_terminal_size(sys.stdout.fileno()).columns or 80
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 80
 
 

@@ -3,8 +3,6 @@
 The summaries are written here, so that `raftreg --help` imports no command.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import click

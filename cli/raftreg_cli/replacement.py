@@ -1,7 +1,5 @@
 """Replaces files whole: a file that exists stays as it is until the new one is on disk."""
 
-from __future__ import annotations
-
 import errno
 import stat
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Users of `consul`, `etcdctl` and `kubectl` often type the commands of those programs.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 from difflib import get_close_matches

@@ -9,8 +9,6 @@ ten times the CPU time. It is loaded only for HTTPS, other forms of addresses, a
 """
 
 # ruff: noqa: PLC0415, PTH110, PTH123, PTH208 (each import counts)
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -30,8 +30,6 @@ Rules, for each agent:
 UNKNOWN without an acknowledged registration, without reads, or without a final read of an agent.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final

@@ -15,8 +15,6 @@ The history must be strictly serializable. The workload reads every key at the e
 transactions; without such a read nothing is known about the last appends to a key: UNKNOWN.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Literal

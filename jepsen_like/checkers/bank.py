@@ -15,8 +15,6 @@ reads even if the sum is right. The workload reads after all transfers; without 
 UNKNOWN.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 

@@ -29,8 +29,6 @@ Rules:
 An operation of unknown outcome may have taken effect or not; at the end all places must agree.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final

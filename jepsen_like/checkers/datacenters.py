@@ -19,8 +19,6 @@ These apply unless west itself has a fault:
   from each other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

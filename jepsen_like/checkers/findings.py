@@ -1,7 +1,5 @@
 """Common parts of the checkers: collecting anomalies, decoding values, and the times of faults."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterable, Sequence

@@ -6,8 +6,6 @@ All functions take linear time in the number of edges, except the search for a s
 a budget, and runs only where a cycle is known to exist.
 """
 
-from __future__ import annotations
-
 import enum
 from array import array
 from collections import deque

@@ -6,8 +6,6 @@ interprocess communication", 1986). It is cheaper to check than linearizability,
 of it is one of linearizability, too.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Hashable, Iterable

@@ -11,8 +11,6 @@ A million operations with indexes need one sort and one pass. A budget of steps 
 memory of the search; when it is used up, the result is "unknown".
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 

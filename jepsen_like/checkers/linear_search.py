@@ -63,8 +63,6 @@ as one, and steps are cached. Only failed configurations are remembered: one in 
 reached again, as every step takes an operation.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Final

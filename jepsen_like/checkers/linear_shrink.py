@@ -16,8 +16,6 @@ the last return, without which the prefix would not fail; then near operations; 
 which explain more than reads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

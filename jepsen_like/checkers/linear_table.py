@@ -1,7 +1,5 @@
 """Tables for the search: operations, numbered states and actions, and open operations."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Sequence
 from itertools import pairwise

@@ -7,8 +7,6 @@ checked against real time and against the model, which is the definition of a li
 check fails, the search decides.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from heapq import heappop, heappush

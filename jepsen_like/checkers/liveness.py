@@ -17,8 +17,6 @@ majority, and a new leader gives every lease a full term. A fault "busy" hinders
 `jepsen_like.decide` uses that to call a death on an overloaded machine unknown.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from itertools import pairwise

@@ -39,8 +39,6 @@ Rules:
 * stuck-lock: the last final acquire of each lock is OK.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Sequence

@@ -6,8 +6,6 @@ Operation `run`: one `raftreg lock`; the key is the lock. OK: its program ran, a
 Rule (overlap): at no time do more than `limit` programs of a lock run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -36,8 +36,6 @@ Rules:
 UNKNOWN without an answered call, or if an instance's journal was not read after the last call.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Any, Final

@@ -6,8 +6,6 @@ and no others. One with `apart` cuts the hosts of services off from each other, 
 Other faults affect servers or the network, and are identified by their names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 

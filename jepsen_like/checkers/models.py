@@ -16,8 +16,6 @@ linearizability is a local property (Herlihy and Wing 1990, "Linearizability: a 
 condition for concurrent objects", theorem 1).
 """
 
-from __future__ import annotations
-
 import enum
 from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable

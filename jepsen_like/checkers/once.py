@@ -19,8 +19,6 @@ The verdict is UNKNOWN if no append was acknowledged, or if no read of the key f
 acknowledged append.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterator, Sequence

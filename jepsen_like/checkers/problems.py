@@ -6,8 +6,6 @@ The evidence is in notes `problems`, each with the codes and subjects of one lis
 * still-listed: the last list of the healed cluster has a problem of a server, agent or the mesh.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

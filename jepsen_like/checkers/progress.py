@@ -12,8 +12,6 @@ has watches of both. The rules apply during each fault that names its `victims`:
 A period is not judged if a fault "busy" covers more than half of it (`jepsen_like.decide`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Final, Literal

@@ -13,8 +13,6 @@ Operations, each with a key: f `read` (the invocation's value is the consistency
   node, or the loss of its data, excuses this: the node forgets the last commits, or all of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, Final, TypeAlias

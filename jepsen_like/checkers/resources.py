@@ -5,8 +5,6 @@ and each quantity of `GROWTH_MAX`. A host's median in the last quarter of the no
 that in the second quarter, when caches and backups have filled. Medians ignore the peaks of faults.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from typing import Any, Final

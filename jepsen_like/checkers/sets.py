@@ -11,8 +11,6 @@ began. The workload reads at the end, after all adds, several times and at sever
 such a read nothing is known about the last adds, and the verdict is UNKNOWN.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 

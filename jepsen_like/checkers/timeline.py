@@ -11,8 +11,6 @@ of a write that definitely failed or was never invoked. The verdict is UNKNOWN i
 returned its timeline, or if gaps hide all writes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 

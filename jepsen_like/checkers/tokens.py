@@ -8,8 +8,6 @@ Each token must be a linearizable register. So a server accepts a token as soon 
 acknowledged, and refuses it as soon as its deletion was, whichever server the client asks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

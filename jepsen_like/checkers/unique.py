@@ -4,8 +4,6 @@ Operation: `generate`; the OK completion's value is the id (int or string), draw
 or check-and-set. FAIL: no id was drawn. INFO: unknown; its id may never be given.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from jepsen_like.checkers.findings import Findings, completed, malformed, outcomes

@@ -1,7 +1,5 @@
 """Result of a checker."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -38,8 +38,6 @@ Rules, for each watcher, over its OK responses in order:
 * watch-behind: with its final responses, each watcher has reached the last acknowledged write.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Each program and each kind of client has a token with the rights that it needs, 
 the nemesis, which does the work of an operator, has a management token.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """Interfaces by which nemeses and the runner control hosts, network, disks and clocks."""
 
-from __future__ import annotations
-
 import enum
 import signal
 from collections.abc import Mapping, Sequence

@@ -11,8 +11,6 @@ With `client_rules` the hosts are set up by `raftreg init` and `raftreg join`, a
 (`jepsen_like.environment.setup`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil
@@ -263,7 +261,7 @@ class LocalEnvironment:
         try:
             async with self._session.request(method, url, data=data, headers=headers) as response:
                 answer = await response.content.read(_BODY_BYTES_MAX)
-        except (aiohttp.ClientError, OSError, TimeoutError):
+        except aiohttp.ClientError, OSError, TimeoutError:
             return None
         try:
             return msgspec.json.decode(answer)

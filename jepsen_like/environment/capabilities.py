@@ -1,7 +1,5 @@
 """Detects the capabilities of this machine for faults, with the reasons for missing ones."""
 
-from __future__ import annotations
-
 import functools
 from typing import assert_never
 

@@ -11,8 +11,6 @@ and intercepts pthread_cond_timedwait, on which CPython's interpreter lock is bu
 server took ten to a hundred times as long, which would be a different fault.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import struct

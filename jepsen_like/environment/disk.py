@@ -10,8 +10,6 @@ Each disk is a process of its own (`disk_mount.py`) that keeps two states of all
 durable (`disk_model.py`). It ends, and the mount with it, when the harness ends for any reason.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes.util

@@ -4,8 +4,6 @@ One lock protects everything. A call that waits here releases it, so that the ha
 the disk, change the faults or cut the power meanwhile.
 """
 
-from __future__ import annotations
-
 import enum
 import errno
 import os

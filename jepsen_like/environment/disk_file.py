@@ -5,8 +5,6 @@ the data that it replaced, so that the durable state can be restored and any mix
 it.
 """
 
-from __future__ import annotations
-
 import stat
 from collections.abc import Iterator
 from random import Random

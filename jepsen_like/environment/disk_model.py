@@ -19,8 +19,6 @@ last write of a file may be kept up to any byte.
 Simplified: mode and times of a file are durable at once, and there are no links.
 """
 
-from __future__ import annotations
-
 import errno
 import operator
 import os

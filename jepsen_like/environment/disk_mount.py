@@ -12,8 +12,6 @@ kernel's own. One thread serves all calls, like a disk with one queue: a delayed
 behind it.
 """
 
-from __future__ import annotations
-
 import argparse
 import ctypes
 import errno

@@ -6,8 +6,6 @@ unequal delays reorder packets. Every queue has a limit; packets that do not fit
 a real router.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Mapping, Sequence
 from random import Random

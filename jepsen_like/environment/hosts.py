@@ -1,7 +1,5 @@
 """Starts, stops and signals the raftreg process of a host."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ Simultaneous runs need different addresses. A run claims a block 127.N.0.0/16 wi
 socket, which the kernel closes when the process ends for any reason.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Iterator

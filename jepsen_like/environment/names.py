@@ -1,7 +1,5 @@
 """Host names of a run: a file that is mounted on /etc/hosts inside the sandbox."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Iterable, Iterator

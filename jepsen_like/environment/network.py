@@ -1,7 +1,5 @@
 """Gives each host a network namespace, and connects them by a switch that can inject faults."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

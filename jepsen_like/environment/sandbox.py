@@ -15,8 +15,6 @@ arrives once. The exit code comes back through the same connection, because that
 ambiguous.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

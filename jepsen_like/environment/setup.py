@@ -6,8 +6,6 @@ Agents have to find their own address, and so has every other invited server. On
 no names and no 0.0.0.0, and all hosts are told their address.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -9,8 +9,6 @@ request and response is one line of JSON. The process ends when the socket is cl
 given namespaces, so it must run in a sandbox (`sandbox`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import fcntl

@@ -1,7 +1,5 @@
 """Figure `compaction-kills`: kill -9 while a snapshot is written or the log is truncated."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Figure `divergent`: time until a leader rejoins that has thousands of entries of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys
@@ -157,7 +155,7 @@ async def _fill(cluster: Cluster, old: Host, number: int, keys: range) -> int:
             key = f"/v1/kv/{_ROOT}/{number}/{one}"
             try:
                 answer = await cluster.client.request(old.name, "PUT", key, body=b"divergent")
-            except (NotSent, NoResponse):
+            except NotSent, NoResponse:
                 continue
             acknowledged += answer.status == 200
 

@@ -1,7 +1,5 @@
 """Interface of a figure: rounds of measurements, and a table of the results."""
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence

@@ -8,8 +8,6 @@ all changed directories in this process (`opening.py`). One in twenty is also op
 `raftreg server`, with the same result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil

@@ -1,7 +1,5 @@
 """Figure `heal`: time until every server accepts writes again after a partition has healed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from itertools import permutations

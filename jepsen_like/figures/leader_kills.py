@@ -1,7 +1,5 @@
 """Figure `leader-kills`: time without an acknowledged write after kill -9 of the leader."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import ClassVar, Final

@@ -5,8 +5,6 @@ applied all entries that the log marks as committed. Its Raft listener uses a fr
 loopback interface, and its peers can't be reached, so it does nothing else.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 from pathlib import Path

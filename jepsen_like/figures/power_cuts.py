@@ -1,7 +1,5 @@
 """Figure `power-cuts`: servers lose power under load, one, two or all at once."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import ClassVar, Final

@@ -1,7 +1,5 @@
 """Results of a figure, saved after every round so that an interrupted measurement can continue."""
 
-from __future__ import annotations
-
 import os
 import platform
 from importlib.metadata import PackageNotFoundError, version

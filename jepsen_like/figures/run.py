@@ -1,7 +1,5 @@
 """Measures figures one after the other, and saves the results after every round."""
 
-from __future__ import annotations
-
 import asyncio
 import difflib
 import os

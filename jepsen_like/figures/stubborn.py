@@ -6,8 +6,6 @@ switched off: the leader keeps leading for minutes, and every write becomes a lo
 at once. The figure measures the time after the partition, when only unchanged code runs.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Formats records as Markdown tables."""
 
-from __future__ import annotations
-
 from jepsen_like.figures.figure import Figure
 from jepsen_like.figures.record import Record
 from jepsen_like.sections import table

@@ -1,7 +1,5 @@
 """Cluster for a figure, with constant writes, and checks that all servers are healthy."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -121,7 +119,7 @@ class Cluster:
             answer = await self.client.request(
                 host.name, "GET", "/v1/agent/metrics", params={"format": "prometheus"}
             )
-        except (NotSent, NoResponse):
+        except NotSent, NoResponse:
             return {}
         text = answer.body.decode("utf-8", "replace")
         pairs = (line.split() for line in text.splitlines() if not line.startswith("#"))

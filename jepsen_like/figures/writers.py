@@ -4,8 +4,6 @@ Every write has its own key, with the name of its round, so that each acknowledg
 at any later time; a missing one was lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools
@@ -131,7 +129,7 @@ class Writers:
             answer = await self._client.request(
                 server, "PUT", f"/v1/kv/{key}", body=body, timeout_s=timeout_s
             )
-        except (NotSent, NoResponse):
+        except NotSent, NoResponse:
             return False
         return answer.status == 200 and answer.body.strip() == b"true"
 
@@ -216,7 +214,7 @@ class Writers:
                 params={"recurse": "", **how},
                 timeout_s=READ_TIMEOUT_S,
             )
-        except (NotSent, NoResponse):
+        except NotSent, NoResponse:
             return None
         if answer.status == 404:
             return {}

@@ -6,8 +6,6 @@ f is `put`, `get` (register), `add`, `read` (set). At equal times, calls come be
 operation may take no time. An operation with the output "unknown" is ignored.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

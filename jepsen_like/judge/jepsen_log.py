@@ -8,8 +8,6 @@ of real time; all other lines are ignored. `:fail :cas [2 4]` means that the val
 effect at any later time, or never.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final, TypeAlias

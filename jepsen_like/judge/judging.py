@@ -1,7 +1,5 @@
 """Decides files with histories, one verdict per file."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -118,7 +116,7 @@ def load(path: Path) -> Recorded:
 def _is_recorded(head: bytes) -> bool:
     try:
         msgspec.json.decode(head.lstrip().partition(b"\n")[0], type=Event)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return False
     return True
 

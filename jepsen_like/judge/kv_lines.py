@@ -5,8 +5,6 @@
 Every key is the empty string at first. The outcome of an operation without `:ok` is unknown.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

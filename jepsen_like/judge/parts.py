@@ -1,7 +1,5 @@
 """Common parts of the readers: the result of reading, and the operations that are still open."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

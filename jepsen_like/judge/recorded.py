@@ -3,8 +3,6 @@
 Stale reads need not be linearizable and are omitted; `check_register` has a rule for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """Bodies of requests and responses: each byte depends on the call's number and on its position."""
 
-from __future__ import annotations
-
 from typing import Final
 
 BYTES_MAX: Final = 1 << 20

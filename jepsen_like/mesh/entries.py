@@ -1,7 +1,5 @@
 """Configuration entries of the services: timeouts, routing and intentions. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ A call without a response is reported as by a sidecar: with the reason in a head
 `UNANSWERED` if the request may have taken effect.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import signal

@@ -13,8 +13,6 @@
 HTTP is written by hand with the standard library, because no HTTP library sends broken responses.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import enum
@@ -137,7 +135,7 @@ class Instance:
         try:
             while await self._handle_request(reader, writer):
                 await writer.drain()
-        except (ConnectionError, asyncio.IncompleteReadError):
+        except ConnectionError, asyncio.IncompleteReadError:
             pass  # the client has closed the connection
         except (BadRequest, ValueError, asyncio.LimitOverrunError) as error:
             self._note(-1, f"a request that can't be read: {error}")

@@ -7,8 +7,6 @@ may deny it. `edition` has no instances: it is `api`, split by version.
 Programs are named "what@host", such as "api@a1", so that a history names the host of each.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Faults, each with the proof that it took effect."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from jepsen_like.nemeses import (

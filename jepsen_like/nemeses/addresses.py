@@ -4,8 +4,6 @@ The servers keep their new addresses after the healing, and the clients follow t
 that has lost its servers stays lost, and the run's check of the recovery finds it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from functools import partial

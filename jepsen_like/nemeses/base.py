@@ -1,7 +1,5 @@
 """Interface of a fault: it is injected, held and healed, and proves that it took effect."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from random import Random
 from typing import Any, ClassVar, Final

@@ -3,8 +3,6 @@
 The proof is the `Date` header in the server's responses, compared with the real time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import email.utils
 from abc import abstractmethod
@@ -54,7 +52,7 @@ class ClockReader:
             async with session.get(url) as response:
                 date = response.headers.get("Date", "")
             return email.utils.parsedate_to_datetime(date).timestamp()
-        except (aiohttp.ClientError, OSError, TimeoutError, ValueError):
+        except aiohttp.ClientError, OSError, TimeoutError, ValueError:
             return None
 
     async def offset_s(self, host: Host) -> float | None:

@@ -5,8 +5,6 @@ with the same name a log must have a warning or an error, with the address of th
 The proof is that the copy has run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from abc import abstractmethod

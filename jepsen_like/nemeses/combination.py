@@ -1,7 +1,5 @@
 """Selects the next faults: one, several at a time, or a random mixture."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Iterable, Mapping, Sequence
 from random import Random

@@ -1,7 +1,5 @@
 """Faults of the datacenter east, and of the link to it (`jepsen_like.checkers.datacenters`)."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import product
 from random import Random

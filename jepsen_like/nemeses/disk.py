@@ -6,8 +6,6 @@ docs/operations/troubleshooting.md: start the server again, or give it an empty 
 again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import signal

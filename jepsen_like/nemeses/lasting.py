@@ -4,8 +4,6 @@ Each names its `victims`. All other hosts must make progress meanwhile
 (`jepsen_like.checkers.progress`).
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any, Final
 

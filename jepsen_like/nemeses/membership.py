@@ -2,8 +2,6 @@
 compaction.
 """
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 from typing import Any, ClassVar, Final

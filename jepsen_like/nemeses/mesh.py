@@ -1,7 +1,5 @@
 """Faults of the mesh without a dead process: misbehaving instances, and changes for all proxies."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import ssl

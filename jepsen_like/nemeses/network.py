@@ -5,8 +5,6 @@ Clients reach every host all the time, so that they see how each side of a parti
 Shapes after Jepsen's nemeses (https://jepsen-io.github.io/jepsen/jepsen.nemesis.html).
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import permutations

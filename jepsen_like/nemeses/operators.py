@@ -4,8 +4,6 @@ They use the servers' HTTP API and their processes. Each action is repeated unti
 worked, or until its time limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Final

@@ -4,8 +4,6 @@ The proof of a kill is a process that ran, then had ended, and another process a
 The proof of a pause is the state "T" (proc_pid_stat(5)) at its beginning and at its end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from abc import abstractmethod

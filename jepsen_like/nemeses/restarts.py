@@ -5,8 +5,6 @@ that session, however short it is. The proof is the exit code 0, and a new proce
 A host that lost its lock after an absence of more than `RESTART_LEASE_S` proves nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from functools import partial

@@ -1,7 +1,5 @@
 """The nemesis: waits, injects faults, holds and heals them, in rounds with random times."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -4,8 +4,6 @@ The proofs are those of `jepsen_like.nemeses.process`. The history has the affec
 `only`: all others must not be affected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import Any, ClassVar, Final

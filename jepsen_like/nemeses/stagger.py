@@ -6,8 +6,6 @@ and accepts writes. Then its leader is killed, and the remaining servers start. 
 writes and must not be elected, however high the last term in their logs is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Sequence

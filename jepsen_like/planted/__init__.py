@@ -5,8 +5,6 @@ jepsen_like.planted BUG -- server …`, which patches raftreg's classes in its o
 runs raftreg's command line. raftreg itself has no hook for this.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from jepsen_like.planted import consensus, hosts, mesh, registry

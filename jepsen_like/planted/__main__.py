@@ -1,7 +1,5 @@
 """`python -m jepsen_like.planted BUG -- server …`: raftreg's command line with a known bug."""
 
-from __future__ import annotations
-
 import sys
 
 from jepsen_like.planted import BUGS

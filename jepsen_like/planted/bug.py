@@ -1,7 +1,5 @@
 """Description of a planted bug."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

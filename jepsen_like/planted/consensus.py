@@ -6,8 +6,6 @@ processes, and clients must notice them. All of them patch private attributes.
 
 # ruff: noqa: SLF001 - patches private attributes
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from itertools import count

@@ -1,7 +1,5 @@
 """Bugs of hosts: how they find each other, keep their leases, and tell a copy from its original."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from jepsen_like.checkers.liveness import LEASE_S

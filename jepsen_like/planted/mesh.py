@@ -2,8 +2,6 @@
 
 # ruff: noqa: SLF001 - patches private attributes
 
-from __future__ import annotations
-
 import msgspec
 
 from jepsen_like.planted.bug import replace

@@ -5,8 +5,6 @@ verdict. A bug is detected when the run found one of the bug's anomalies, or a p
 itself: raftreg's own invariants stop a server on many bugs of consensus.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

@@ -2,8 +2,6 @@
 
 # ruff: noqa: SLF001 - patches private attributes
 
-from __future__ import annotations
-
 from itertools import count
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Time axis of the charts, with ticks and faults."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Final

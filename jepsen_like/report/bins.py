@@ -1,7 +1,5 @@
 """Counts and latencies over time, in memory that does not grow with the run."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 

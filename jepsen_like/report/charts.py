@@ -1,7 +1,5 @@
 """Charts of throughput and latency over time, as SVG shapes for the template."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final

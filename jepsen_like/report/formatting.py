@@ -1,7 +1,5 @@
 """Formats numbers and values as text."""
 
-from __future__ import annotations
-
 import math
 from typing import Any, Final
 
@@ -49,7 +47,7 @@ def value(thing: Any, chars_max: int = VALUE_CHARS_MAX) -> str:
     else:
         try:
             text = msgspec.json.encode(thing).decode("utf-8", "replace")
-        except (TypeError, ValueError, RecursionError, msgspec.MsgspecError):
+        except TypeError, ValueError, RecursionError, msgspec.MsgspecError:
             text = repr(thing)
     return text if len(text) <= chars_max else text[: chars_max - 1] + "…"
 

@@ -6,8 +6,6 @@ earlier ones, with space for the text in the bars. So the real-time order of the
 decides about linearizability, is visible even if some take milliseconds and others minutes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

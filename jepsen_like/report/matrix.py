@@ -1,7 +1,5 @@
 """Overview page of a matrix: a table of workloads and nemeses with links to the reports."""
 
-from __future__ import annotations
-
 import urllib.parse
 from collections.abc import Iterator
 from pathlib import Path

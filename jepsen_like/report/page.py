@@ -1,7 +1,5 @@
 """Writes report.html for a run: one file that needs no network and can be used by keyboard."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import urllib.parse

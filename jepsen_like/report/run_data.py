@@ -1,7 +1,5 @@
 """Reads the folder of a run; missing or damaged parts become warnings."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TypeVar

@@ -1,7 +1,5 @@
 """Summary of a history for the report, made in one pass and limited memory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Generic, TypeVar
 

@@ -1,7 +1,5 @@
 """Timeline of the operations: a row per worker, a bar per operation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

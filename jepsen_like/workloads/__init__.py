@@ -1,7 +1,5 @@
 """Workloads: the operations of the clients, each with the checker of its history."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from jepsen_like.workloads.answers import Answers

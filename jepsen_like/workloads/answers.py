@@ -6,8 +6,6 @@ go, through servers and through agents; an id is never used twice. Agents are re
 `?stale`, `?cached`, and DNS, where the port identifies the instance of a record.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Final

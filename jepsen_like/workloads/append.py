@@ -8,8 +8,6 @@ value at its place among the steps. A transaction of reads only is a single /v1/
 A key retires after a number of appends; a new key takes its place.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 

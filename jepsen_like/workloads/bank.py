@@ -1,7 +1,5 @@
 """Transfers between accounts, by transactions; see `jepsen_like.checkers.bank`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

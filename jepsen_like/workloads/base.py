@@ -2,8 +2,6 @@
 history.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from random import Random

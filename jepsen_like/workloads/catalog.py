@@ -10,8 +10,6 @@ counts only the checks of the instance. DNS can't do that; its reads are checked
 everything has settled.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Final

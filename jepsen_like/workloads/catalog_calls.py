@@ -1,7 +1,5 @@
 """Requests to register and find instances of services: through servers, agents and DNS."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any

@@ -10,8 +10,6 @@
 * f `converge`, at the end: a host shows the same number as east in every way, and forwards a read.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress

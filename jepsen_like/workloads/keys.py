@@ -1,7 +1,5 @@
 """Requests to the key/value store and transactions (`/v1/kv`, `/v1/txn`)."""
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Mapping, Sequence

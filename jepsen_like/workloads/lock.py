@@ -9,8 +9,6 @@ the token itself. It writes to the resource with its token, and again with token
 has lost. It releases the lock, or destroys the session that holds it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any, Final

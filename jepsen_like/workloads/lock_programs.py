@@ -4,8 +4,6 @@ The operation is described in `jepsen_like.checkers.lock_programs`. The number o
 its lock and its host, agents first; with nine workers, three hosts contend for each lock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import suppress

@@ -8,8 +8,6 @@ the mesh to settle. At the end, after healing, each of them is changed twice and
 then the instances return the list of calls that they executed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial

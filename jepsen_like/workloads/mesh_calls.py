@@ -1,7 +1,5 @@
 """Requests of the mesh workload: calls between services, and changes of configuration entries."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from random import Random
 from typing import Any, Final

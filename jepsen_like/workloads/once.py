@@ -13,8 +13,6 @@ the key names the kind of write:
 f `read` returns the ids under a key in the order of their indexes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from itertools import count

@@ -10,8 +10,6 @@ Keys retire after a number of operations, and new keys take their place: the cos
 a linearization grows with the operations per key, not with the length of the run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from jepsen_like.checkers.register import MISMATCH, check_register

@@ -3,8 +3,6 @@
 The calls of `shop` and `guest` fail over to east. An intention there denies `guest`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 

@@ -6,8 +6,6 @@ list is followed by a new one, so that writes stay small. `set-keys` keeps each 
 its own, written without a condition, and reads the whole prefix.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Iterable
 

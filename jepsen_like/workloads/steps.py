@@ -4,8 +4,6 @@ A workload describes an operation that succeeds. A request that fails raises `En
 turns that into the completion.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Writes of unique keys, which every server must list in `/v1/history` at the end."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import count
 from typing import Any, Final

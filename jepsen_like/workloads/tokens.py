@@ -9,8 +9,6 @@ A token may write one key. It loses and regains that right by the rules of its p
 link to the policy.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Unique ids: drawn from a counter by check-and-set, alone or in a transaction."""
 
-from __future__ import annotations
-
 from jepsen_like.checkers.unique import check_unique
 from jepsen_like.checkers.verdict import Checker
 from jepsen_like.history import Type

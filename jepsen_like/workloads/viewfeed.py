@@ -4,8 +4,6 @@ The format is described in `raftreg.server.view`. The harness has its own decode
 error in raftreg's can't hide itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import msgspec

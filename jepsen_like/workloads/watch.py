@@ -7,8 +7,6 @@ a new key; a full prefix retires, and new watchers follow the next one. The stre
 of a service, each registered once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Access control: `client.acl`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Services and checks of the agent that the client talks to: `client.agent`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

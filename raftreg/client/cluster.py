@@ -1,7 +1,5 @@
 """Transactions and cluster operations: `client.txn`, `.status`, `.operator`, `.snapshot`."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from contextlib import asynccontextmanager

@@ -6,8 +6,6 @@ knows the missed changes sends all rows again, and the differences are computed 
 therefore yields differences only, without a gap.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Hashable, Mapping
 from types import MappingProxyType
 from typing import Any, Generic, TypeVar
@@ -233,7 +231,7 @@ async def deltas(
     *,
     params: Params,
     patience_s: float | None = None,
-) -> AsyncGenerator[Delta[T], None]:
+) -> AsyncGenerator[Delta[T]]:
     """Yield all rows of a read first, then each difference.
 
     Args:

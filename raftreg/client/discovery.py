@@ -1,7 +1,5 @@
 """Nodes, services, health and distances: `client.catalog`, `.health` and `.coordinate`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Sequence
 from typing import Any
 
@@ -76,7 +74,7 @@ class CatalogAPI:
 
     def watch_services(
         self, *, read: Read = DEFAULT_READ, patience_s: float | None = None
-    ) -> AsyncGenerator[Change[dict[str, list[str]]], None]:
+    ) -> AsyncGenerator[Change[dict[str, list[str]]]]:
         """Yield names and tags of all services, now and after each change."""
         return self._client.watch(
             "/v1/catalog/services", _tags_by_name, params=read.params(), patience_s=patience_s
@@ -84,7 +82,7 @@ class CatalogAPI:
 
     def watch_services_deltas(
         self, *, read: Read = DEFAULT_READ, patience_s: float | None = None
-    ) -> AsyncGenerator[Delta[tuple[str, tuple[str, ...]]], None]:
+    ) -> AsyncGenerator[Delta[tuple[str, tuple[str, ...]]]]:
         """Yield added, changed and removed services; the first delta adds all."""
         return deltas(
             self._client,
@@ -96,7 +94,7 @@ class CatalogAPI:
 
     def watch_nodes(
         self, *, read: Read = DEFAULT_READ, patience_s: float | None = None
-    ) -> AsyncGenerator[Change[list[Node]], None]:
+    ) -> AsyncGenerator[Change[list[Node]]]:
         """Yield all nodes, now and after each change."""
         return self._client.watch(
             "/v1/catalog/nodes", records.nodes, params=read.params(), patience_s=patience_s
@@ -142,7 +140,7 @@ class HealthAPI:
         filter_: str = "",
         page_size: int = 100,
         read: Read = DEFAULT_READ,
-    ) -> AsyncGenerator[ServiceSummary, None]:
+    ) -> AsyncGenerator[ServiceSummary]:
         """Yield all services with their health, tags and metadata; requests them in pages.
 
         Args:
@@ -192,7 +190,7 @@ class HealthAPI:
         tags: Sequence[str] = (),
         read: Read = DEFAULT_READ,
         patience_s: float | None = None,
-    ) -> AsyncGenerator[Change[list[HealthEntry]], None]:
+    ) -> AsyncGenerator[Change[list[HealthEntry]]]:
         """Yield the instances of a service now and after each change of one of them."""
         return self._client.watch(
             f"/v1/health/service/{segment(name)}",
@@ -209,7 +207,7 @@ class HealthAPI:
         tags: Sequence[str] = (),
         read: Read = DEFAULT_READ,
         patience_s: float | None = None,
-    ) -> AsyncGenerator[Delta[HealthEntry], None]:
+    ) -> AsyncGenerator[Delta[HealthEntry]]:
         """Yield added, changed and removed instances of a service; the first delta adds all.
 
         Raises:

@@ -4,8 +4,6 @@ A failure is *definite* when the request had no effect (`RaftregError.definite`)
 always be repeated; any other only when that is harmless (a read, or a write with a request id).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 
@@ -155,7 +153,7 @@ def error_text(body: bytes) -> str:
         return ""
     try:
         return _message(msgspec.json.decode(body))
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return text
     except RecursionError:
         return ""

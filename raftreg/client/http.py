@@ -5,8 +5,6 @@ that took effect. Requests that must not be sent twice get a new connection each
 may be about to close an idle one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import math

@@ -1,7 +1,5 @@
 """The KV store: `client.kv`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 
 from raftreg.client import records
@@ -149,7 +147,7 @@ class KVAPI:
 
     def watch(
         self, key: str, *, read: Read = DEFAULT_READ, patience_s: float | None = None
-    ) -> AsyncGenerator[Change[KVEntry | None], None]:
+    ) -> AsyncGenerator[Change[KVEntry | None]]:
         """Yield the entry now and after each change; None while the key does not exist.
 
         Arguments and errors are those of `RegistryClient.watch`.
@@ -160,7 +158,7 @@ class KVAPI:
 
     def watch_tree(
         self, prefix: str, *, read: Read = DEFAULT_READ, patience_s: float | None = None
-    ) -> AsyncGenerator[Change[_Entries], None]:
+    ) -> AsyncGenerator[Change[_Entries]]:
         """Yield all entries under a prefix, now and after each change."""
         return self._client.watch(
             key_path(prefix),
@@ -172,7 +170,7 @@ class KVAPI:
 
     def watch_deltas(
         self, prefix: str, *, read: Read = DEFAULT_READ, patience_s: float | None = None
-    ) -> AsyncGenerator[Delta[KVEntry], None]:
+    ) -> AsyncGenerator[Delta[KVEntry]]:
         """Yield added, changed and removed entries under a prefix; the first delta adds all."""
         return deltas(
             self._client,

@@ -12,8 +12,6 @@ No lock service can stop a paused holder in time (M. Kleppmann, "How to do distr
 2016). The resource that the lock protects can check `fencing_token` instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from abc import ABC, abstractmethod
@@ -269,7 +267,7 @@ class BaseLock(ABC):
                 if not self.lost:
                     await self._release()
                 await self._sessions.destroy(self.session)
-        except (RaftregError, TimeoutError):
+        except RaftregError, TimeoutError:
             return
 
 

@@ -1,7 +1,5 @@
 """Options that all reads share, and the encoding of paths, queries and values."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping, Sequence
 from typing import TypeVar

@@ -1,7 +1,5 @@
 """Prepared queries: `client.query`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

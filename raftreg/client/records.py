@@ -5,8 +5,6 @@ send (`raftreg.schema.catalog.json`): fields may be missing, as in responses of 
 versions, and lists and maps may be null.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 from typing import Any, TypeVar

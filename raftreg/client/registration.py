@@ -1,7 +1,5 @@
 """Registration of a service while a block runs, with updates of its TTL checks."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Coroutine, Mapping, Sequence
@@ -131,7 +129,7 @@ async def _keep_updating(
         with suppress(RaftregError):  # the agent is away; the next update tries again
             try:
                 await agent.set_check(check_id, status, note=output)
-            except (NotFound, Rejected):
+            except NotFound, Rejected:
                 await agent.register_service(definition)
                 await agent.set_check(check_id, status, note=output)
         await asyncio.sleep(min(ttl_s / _UPDATES_PER_TTL, CONFIRM_EVERY_S))

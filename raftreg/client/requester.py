@@ -7,8 +7,6 @@ raised at the end says what the caller may assume: once an attempt may have take
 definite failure of a repetition does not hide it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import itertools
@@ -528,7 +526,7 @@ class Requester:
         accept: Container[int] = _SUCCESS,
         wait_s: float = 300.0,
         patience_s: float | None = None,
-    ) -> AsyncGenerator[Change[T], None]:
+    ) -> AsyncGenerator[Change[T]]:
         """Yield the result of a read now and after each change; server failures don't end it.
 
         Intermediate states may be skipped, the newest one never is. `NoPath` ends the watch only

@@ -4,8 +4,6 @@ The backoff is exponential with jitter (M. Brooker, "Exponential Backoff And Jit
 Architecture Blog, 2015), so that clients that lost the same leader do not all return at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from urllib.parse import urlsplit

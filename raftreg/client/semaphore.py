@@ -7,8 +7,6 @@ key is dead. The servers refuse its permit to others during its lock delay
 (`raftreg.core.sessions.permits`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence, Set
 from contextlib import aclosing
 from typing import Annotated

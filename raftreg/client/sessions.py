@@ -1,7 +1,5 @@
 """Sessions: `client.session`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

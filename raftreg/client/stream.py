@@ -1,7 +1,5 @@
 """A response body that is read in pieces, as bytes or as the frames of the view feed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 

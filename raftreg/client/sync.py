@@ -9,8 +9,6 @@ It runs the async client on an event loop in a background thread. Threads may sh
 forked processes may go on using it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import (
@@ -74,13 +72,11 @@ def _call(
 
 def _iterate(
     method: Callable[Concatenate[_API, _P], AsyncIterator[_T]],
-) -> Callable[Concatenate[_BlockingAPI[_API], _P], Generator[_T, None, None]]:
+) -> Callable[Concatenate[_BlockingAPI[_API], _P], Generator[_T]]:
     """Convert a method that returns an async iterator to one that returns a generator."""
 
     @functools.wraps(method)
-    def blocking(
-        self: _BlockingAPI[_API], /, *args: _P.args, **kwargs: _P.kwargs
-    ) -> Generator[_T, None, None]:
+    def blocking(self: _BlockingAPI[_API], /, *args: _P.args, **kwargs: _P.kwargs) -> Generator[_T]:
         return self._loop.iterate(method(self._api, *args, **kwargs))
 
     return blocking
@@ -260,7 +256,7 @@ class Snapshots(_BlockingAPI[SnapshotAPI]):
     @contextmanager
     def save(
         self, *, read: Read = DEFAULT_READ, silence_s: float = 60.0
-    ) -> Generator[Iterator[bytes], None, None]:
+    ) -> Generator[Iterator[bytes]]:
         """Open a snapshot and give an iterator over its bytes; see `SnapshotAPI.save`."""
         with self._loop.enter(self._api.save(read=read, silence_s=silence_s)) as (stream, _):
             yield self._loop.iterate(aiter(stream))
@@ -367,7 +363,7 @@ class RegistryClient:
         self._loop.close()
 
     @contextmanager
-    def lock(self, key: str, options: LockOptions | None = None) -> Generator[Held, None, None]:
+    def lock(self, key: str, options: LockOptions | None = None) -> Generator[Held]:
         """Hold a lock while a block runs. `LockLost` is raised at its end if the lock was lost."""
         with self._loop.enter(self._client.lock(key, options)) as (lock, task):
             yield Held(lock, task)
@@ -375,7 +371,7 @@ class RegistryClient:
     @contextmanager
     def semaphore(
         self, prefix: str, limit: int, options: LockOptions | None = None
-    ) -> Generator[Held, None, None]:
+    ) -> Generator[Held]:
         """Hold one of `limit` permits while a block runs. Reports its loss as `lock` does."""
         with self._loop.enter(self._client.semaphore(prefix, limit, options)) as (permit, task):
             yield Held(permit, task)
@@ -383,7 +379,7 @@ class RegistryClient:
     @contextmanager
     def registered(
         self, definition: Mapping[str, Any], *, health: own_health.Health | None = None
-    ) -> Generator[str, None, None]:
+    ) -> Generator[str]:
         """Register a service with the agent while a block runs; give the id of the instance.
 
         Args:

@@ -1,7 +1,5 @@
 """TLS of a client: options, as programs for Consul take them from the environment, and errors."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Callable, Mapping

@@ -3,8 +3,6 @@
 The rules for the index are those of Consul's documentation ("Blocking Queries").
 """
 
-from __future__ import annotations
-
 from typing import Generic, TypeVar
 
 import msgspec

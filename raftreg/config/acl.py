@@ -1,7 +1,5 @@
 """Settings of access control."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Annotated, Final, Literal

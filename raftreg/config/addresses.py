@@ -1,7 +1,5 @@
 """Functions for host names, IP addresses and ports."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

@@ -7,8 +7,6 @@ A process can't write its settings. So it keeps the CAs of `raftreg tls ca rotat
 where they take the place of the configured ones.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Mapping

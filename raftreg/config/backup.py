@@ -1,7 +1,5 @@
 """Settings of scheduled backups."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftreg.config.fields import Count, Seconds

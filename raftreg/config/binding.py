@@ -1,7 +1,5 @@
 """Opens the listening sockets for a list of addresses in the settings."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """The times at which certificates expire, in seconds since the Unix epoch, and their problems."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """TLS contexts from certificate files. Errors name the file and what is wrong with it."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Collection, Iterable, Iterator

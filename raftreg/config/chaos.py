@@ -1,7 +1,5 @@
 """Settings of hosts and servers for chaos experiments."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

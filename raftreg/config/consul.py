@@ -4,8 +4,6 @@ See https://developer.hashicorp.com/consul/docs/agent/config/config-files. The n
 blocks contain a dot: `ports { http = 80 }` is `ports.http`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any, Final

@@ -5,8 +5,6 @@ settings stop the start, unless raftreg's settings give the same protection, or 
 names them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Log segments, snapshots and connections to peers need descriptors too. A server 
 can't open its next log segment, so the limit for client connections is lower.
 """
 
-from __future__ import annotations
-
 import contextlib
 import resource
 from typing import Final

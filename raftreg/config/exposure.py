@@ -1,7 +1,5 @@
 """The rule for ports: on an address of the network a port has a protection, or `acl.open`. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Types of setting values with their bounds, and the command-line flags of settings."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final, get_args, get_origin
 
 import msgspec

@@ -1,7 +1,5 @@
 """Reader for files in JSON, HCL and TOML. The file name or the content selects the format."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path
@@ -41,7 +39,7 @@ def definition_files(directory: Path) -> DefinitionFiles:
     """
     try:
         seen = sorted(path for path in directory.iterdir() if exists(path) and path.is_file())
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         text = f"--config-dir {directory}: there is no such directory"
         raise ConfigurationError(text) from None
     except OSError as problem:

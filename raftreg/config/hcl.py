@@ -10,8 +10,6 @@ lists; of other values of one name the last one counts. HCL does not tell a sing
 of one: `raftreg.schema.coerce` decides that by the type of the field.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from textwrap import dedent

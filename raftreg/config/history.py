@@ -1,7 +1,5 @@
 """Settings of the history of changes."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

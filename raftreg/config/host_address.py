@@ -1,7 +1,5 @@
 """The address that a process announces if its settings name none."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeVar
 

@@ -1,7 +1,5 @@
 """The network interfaces and routes of this host."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 from contextlib import suppress

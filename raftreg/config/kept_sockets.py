@@ -5,8 +5,6 @@ socket is stored when it is opened, under a name that tells its address. See sd_
 sd_notify(3) for `FDSTORE`.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket

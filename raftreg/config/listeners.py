@@ -1,7 +1,5 @@
 """The addresses in the settings of a process: their forms, and one list for each protocol."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

@@ -10,8 +10,6 @@ Files are TOML, HCL or JSON. Servers and agents also understand the settings of 
 (`raftreg.config.consul`), in the settings file and beside the definitions in `config_dir`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from ipaddress import ip_network
 from pathlib import Path

@@ -4,8 +4,6 @@ The default is the host name up to the first dot. Consul uses the whole host nam
 first start replaces Consul's does that too. A file in its data directory keeps this choice.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path

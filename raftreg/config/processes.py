@@ -1,7 +1,5 @@
 """Settings of the long-running processes: server, agent, and both in one for development."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal
 

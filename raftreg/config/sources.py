@@ -1,7 +1,5 @@
 """Reads settings by name from files, environment variables and flags."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path

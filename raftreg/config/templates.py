@@ -4,8 +4,6 @@ They are the part of go-sockaddr's templates that agent files use: a source of a
 pipeline of functions. See https://pkg.go.dev/github.com/hashicorp/go-sockaddr/template.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping

@@ -3,8 +3,6 @@
 `raftreg.decoding.file_text` knows the encodings and line ends.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Settings of TLS for the HTTP API. TLS between servers has settings of its own."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftreg.errors import ConfigurationError

@@ -1,7 +1,5 @@
 """Removal of credentials from URLs, for logs and for the catalog. Pure."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import unquote_plus
 

@@ -1,7 +1,5 @@
 """Convert values of settings, and explain errors without names of types. Pure."""
 
-from __future__ import annotations
-
 import re
 import types
 from typing import Annotated, Any, Literal, Union, get_args, get_origin

@@ -4,8 +4,6 @@
 fails: if the rules forbid a command, the result is `Refused` and only the index and time advance.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 

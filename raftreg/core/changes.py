@@ -39,8 +39,6 @@ published topics with them. The functions `topics_…` in `raftreg.core.reads` r
 each query.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, Literal

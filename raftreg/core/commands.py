@@ -6,8 +6,6 @@ default and a new command a new tag (`raftreg.core.levels`). Names of fields and
 the log format. ADR 0004 explains how commands advance the registry index.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Any, get_args
 

@@ -1,7 +1,5 @@
 """Views of commands at an older feature level (`raftreg.core.levels`)."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Mapping
 from typing import Any, Final, TypeVar

@@ -4,8 +4,6 @@ Rows have an index, but no date. The leader therefore writes the same configurat
 day. The history of entries keeps the index and the date of its last 100 versions.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.core import reads

@@ -1,7 +1,5 @@
 """The declaration of a command. Each subject lists its own in `declarations.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import KW_ONLY, dataclass
 from typing import Final, Generic, TypeVar

@@ -5,8 +5,6 @@ replicated: every server has the same events in the same order, so an agent can 
 `raftreg.server.events.filters` filters by node, service and tag when events are listed.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 

@@ -5,8 +5,6 @@ restore assigns a new one: the registry of the snapshot may still exist, and bot
 count from the same index. The id of the cluster stays (`raftreg.core.snapshots.lineage`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from raftreg.core.state import State

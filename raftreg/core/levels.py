@@ -21,8 +21,6 @@ that of release 0.2, level 2 of 0.3, level 3 of 0.4, and level 4 of 0.5; a relea
 further rule.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 #: Level of a log that has raised no level yet: release 0.1.

@@ -10,8 +10,6 @@ An agent loads RE2, which takes 3 MiB, for its first expression; each function h
 See https://github.com/google/re2/wiki/Syntax and docs/adr/0010-filters-by-re2.md.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -15,8 +15,6 @@ For each query, a function `topics_…` returns the topics that a watcher of the
 (`raftreg.core.changes`). Queries that take a `Catalog` also run on agents.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Generic, TypeVar
 

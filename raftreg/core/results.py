@@ -3,8 +3,6 @@
 Servers store results with request ids, so that a repeated request gets its first result.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftreg.decoding import MsgpackDecoder

@@ -4,8 +4,6 @@
 back.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

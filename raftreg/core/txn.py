@@ -3,8 +3,6 @@
 As in Consul, a failed transaction reports every failed operation, not only the first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import chain
 from operator import attrgetter

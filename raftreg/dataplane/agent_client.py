@@ -4,8 +4,6 @@
 agent all the time needs to learn of a failure at once, and continues with what it has.
 """
 
-from __future__ import annotations
-
 import asyncio
 from types import TracebackType
 from typing import Any, Self

@@ -1,7 +1,5 @@
 """Reports that the local agent refuses the token of a sidecar or program."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

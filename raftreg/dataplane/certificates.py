@@ -4,8 +4,6 @@ New connections use the newest certificate and roots; existing ones continue unt
 removed. While a root is being replaced, both are trusted. Private keys are never written to a disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

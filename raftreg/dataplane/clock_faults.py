@@ -4,8 +4,6 @@ A certificate is valid between two times, and each host compares them with its o
 whose clock is days off treats the certificates of all others as expired, or as not yet valid.
 """
 
-from __future__ import annotations
-
 import ssl
 from typing import Final
 

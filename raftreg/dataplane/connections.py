@@ -1,7 +1,5 @@
 """Creates connections of asyncio protocols, with the mutual TLS of the mesh where it is needed."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

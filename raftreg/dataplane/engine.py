@@ -1,7 +1,5 @@
 """`MeshEngine`: runs the decisions of `raftreg.mesh` with a clock and a configuration."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 

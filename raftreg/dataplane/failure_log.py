@@ -1,7 +1,5 @@
 """Logs why connections fail, at a limited rate: retries and open breakers hide the cause."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Final
 

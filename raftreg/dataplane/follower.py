@@ -16,8 +16,6 @@ Upstreams that are not part of the registration are requested by name, with `wan
 waits) or `obtain`. Call `want` for each call, as upstreams without calls are dropped after a while.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from random import Random

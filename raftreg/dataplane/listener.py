@@ -5,8 +5,6 @@ accepted first, and then gets the newest context. Certificates and roots can cha
 connections continue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -101,7 +99,7 @@ class Listener:
         """Accept one connection; False if there is none, or no resources for it."""
         try:
             accepted, _ = listening.accept()
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return False
         except OSError as error:
             if error.errno not in _FULL:

@@ -1,7 +1,5 @@
 """Loggers for code that also runs inside other programs."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from functools import cached_property

@@ -4,8 +4,6 @@ They carry new requests for days, and the mesh chooses their instance only once.
 failing checks is still among the endpoints, so it keeps its connections.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Finished calls, as access logs and traces receive them."""
 
-from __future__ import annotations
-
 import msgspec
 
 

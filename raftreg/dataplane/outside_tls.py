@@ -1,7 +1,5 @@
 """TLS contexts for outside services."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from typing import Final
@@ -50,6 +48,6 @@ def _version(path: str) -> tuple[int, ...]:
     """Return numbers that change with the content of a file; none if it is missing."""
     try:
         status = os.stat(path)  # noqa: PTH116 - `Path("")` is the working directory
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ()
     return status.st_ino, status.st_ctime_ns, status.st_size

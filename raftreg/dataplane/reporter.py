@@ -1,7 +1,5 @@
 """Sends call statistics to the local agent, and receives retry plans learned from all proxies."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping

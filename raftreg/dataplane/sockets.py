@@ -1,7 +1,5 @@
 """Listening sockets, ports reserved for other programs, and connection resets."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

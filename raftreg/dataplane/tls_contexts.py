@@ -1,7 +1,5 @@
 """TLS contexts of a proxy: one for its callers, and one for each datacenter that it calls."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 

@@ -5,8 +5,6 @@ Any bytes get an answer, or None when they can't be a query; nothing is raised. 
 and Consul's documentation of its DNS interface.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from random import Random
@@ -312,7 +310,7 @@ def read_query(query: bytes) -> dns.message.Message | bytes | None:
         return _header_only(query, dns.rcode.NOTIMP)
     try:
         return dns.message.from_wire(query, ignore_trailing=True)
-    except (dns.exception.DNSException, ValueError, KeyError):
+    except dns.exception.DNSException, ValueError, KeyError:
         return _header_only(query, dns.rcode.FORMERR)
 
 

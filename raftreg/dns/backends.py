@@ -4,8 +4,6 @@ Servers execute prepared queries (`name.query.domain`) and find ingress gateways
 (`name.ingress.domain`): a server from its own state, an agent by an HTTP request to a server.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Protocol

@@ -3,8 +3,6 @@
 The kernel's queue drops the queries of all programs when one of them fills it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final
 

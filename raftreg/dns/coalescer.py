@@ -1,7 +1,5 @@
 """Lets many waiting queries share one confirmation by the leader."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

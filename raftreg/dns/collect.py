@@ -1,7 +1,5 @@
 """Collect the DNS records for a question from a view of the catalog and external data. Pure."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator

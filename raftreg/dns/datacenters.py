@@ -1,7 +1,5 @@
 """Names in other datacenters: the source of their rows, and the targets of their records."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

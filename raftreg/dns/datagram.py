@@ -5,8 +5,6 @@ datagrams, and none of them costs an iteration of the event loop (docs/internals
 What does not fit into a window of time waits in a `Backlog`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """The question that `Collector` gets, and the draft of its answer."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 import dns.name

@@ -5,8 +5,6 @@ calls it again with the results. The number of rounds is limited; in the last on
 to do with the data that it gets.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 

@@ -3,8 +3,6 @@
 Additional records are dropped first, then answers from the end.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Sequence
 from itertools import chain

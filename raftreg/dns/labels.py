@@ -1,7 +1,5 @@
 """Check whether service names can be used in DNS questions."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

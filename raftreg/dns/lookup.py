@@ -3,8 +3,6 @@
 The table of nodes by address is computed on first use after a change of nodes.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Collection, Iterable
 from functools import partial

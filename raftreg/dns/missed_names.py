@@ -1,7 +1,5 @@
 """The problem of a name that DNS clients still ask for, although it has ceased to exist. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final

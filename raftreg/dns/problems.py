@@ -1,7 +1,5 @@
 """The problem of a host whose recursors all fail. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from typing import Final

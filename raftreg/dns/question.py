@@ -15,8 +15,6 @@ The grammar is Consul's (its documentation, "DNS Interface"), read from the righ
 Letter case never matters (RFC 4343).
 """
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Final
 
@@ -153,7 +151,7 @@ def _reverse(name: dns.name.Name) -> Lookup:
     """Parse a name below in-addr.arpa or ip6.arpa."""
     try:
         return ReverseName(ipaddress.ip_address(dns.reversename.to_address(name)))
-    except (dns.exception.DNSException, ValueError):
+    except dns.exception.DNSException, ValueError:
         return OtherDomain()
 
 

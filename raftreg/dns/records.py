@@ -1,7 +1,5 @@
 """Build DNS resource records from rows of the catalog."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 
@@ -136,7 +134,7 @@ def host_name(text: str) -> dns.name.Name | None:
     """Parse a host name that can be the target of a record; None if it is invalid."""
     try:
         name = dns.name.from_text(text)
-    except (dns.exception.DNSException, UnicodeError, ValueError):
+    except dns.exception.DNSException, UnicodeError, ValueError:
         return None
     return None if name == dns.name.root else name
 
@@ -198,7 +196,7 @@ class Namer:
             if not all(labels):
                 return None
             return dns.name.Name((*labels, *self._parents[kind].labels))
-        except (dns.exception.DNSException, UnicodeError):
+        except dns.exception.DNSException, UnicodeError:
             return None
 
     def target(

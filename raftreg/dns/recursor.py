@@ -1,7 +1,5 @@
 """Forward queries for other domains to recursive resolvers, over the transport of the client."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Iterator, Sequence
@@ -215,7 +213,7 @@ def _chain(reply: bytes, host: HostKey) -> tuple[dns.rrset.RRset, ...]:
     """
     try:
         message = dns.message.from_wire(reply, ignore_trailing=True, one_rr_per_rrset=True)
-    except (dns.exception.DNSException, ValueError, KeyError):
+    except dns.exception.DNSException, ValueError, KeyError:
         return ()
     owners = {dns.name.from_text(host.name)}
     found = []

@@ -4,8 +4,6 @@ An internal error is logged and answered with SERVFAIL. The number of waiting qu
 are limited. Queries that wait for another datacenter have a limit of their own.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -207,7 +205,7 @@ class Responder:
         try:
             async with asyncio.timeout(self._deadline_s()):
                 reply = await self._complete(request, pending)
-        except (RaftregError, TimeoutError):
+        except RaftregError, TimeoutError:
             reply = self.servfail(request.query, request.transport)
         except Exception:  # noqa: BLE001 (as in `respond`)
             reply = self.internal_error(request.query, request.transport)

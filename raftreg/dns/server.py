@@ -1,7 +1,5 @@
 """DNS sockets: UDP and TCP on the same port."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """DNS over TCP: pipelined queries, answered in the order in which answers are ready (RFC 7766)."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 

@@ -1,7 +1,5 @@
 """The catalog as DNS may show it. DNS has one identity per process, as queries have no tokens."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import msgspec

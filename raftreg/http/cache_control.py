@@ -5,8 +5,6 @@ Consul's rules apply (https://developer.hashicorp.com/consul/api-docs/features/c
 greatest age if no server responds. Other directives are ignored.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftreg.caches import KIB, memo

@@ -1,7 +1,5 @@
 """Kinds of connections to an HTTP listener."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Before a page sends a PUT to another site, the browser asks that site for permis
 responses that do not name the page's site (https://fetch.spec.whatwg.org/#http-cors-protocol).
 """
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from raftreg.http.reply import Reply, header

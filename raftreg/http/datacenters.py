@@ -1,7 +1,5 @@
 """Decides which datacenter a request is for, in front of the handlers of servers and agents."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final
 

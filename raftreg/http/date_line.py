@@ -1,7 +1,5 @@
 """The header line `Date`."""
 
-from __future__ import annotations
-
 from email.utils import formatdate
 from typing import Final
 

@@ -5,8 +5,6 @@ and the front page. The fast path (`raftreg.http.fastpath`) comes first. It answ
 that pass these checks, and calls `accepts_host` once for each block of header fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 

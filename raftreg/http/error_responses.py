@@ -1,7 +1,5 @@
 """Errors as HTTP responses with plain text."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import ClassVar
 

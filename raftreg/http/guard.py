@@ -12,8 +12,6 @@ this API:
 Other programs send neither a foreign `Host` nor these fields, so they are not affected.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable
 from pathlib import Path

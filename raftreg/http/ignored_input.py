@@ -3,8 +3,6 @@
 Programs written for Consul send more than raftreg reads, so most routes can't refuse such input.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from difflib import get_close_matches

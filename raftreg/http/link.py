@@ -18,8 +18,6 @@ with much to send take turns, and short messages such as renewals overtake them.
 kinds and for closed streams are ignored.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import struct

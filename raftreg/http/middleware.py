@@ -3,8 +3,6 @@
 There is only one, since each further middleware costs another coroutine for each request.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

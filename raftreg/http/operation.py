@@ -12,8 +12,6 @@ Types are those that the code uses: the TypedDicts that handlers return (so that
 `Literal`s, msgspec structs, or plain `dict[str, X]`, `list[X]`, `str`, `int`, `bool`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated, Any, Final, TypedDict, TypeVar, Unpack
 

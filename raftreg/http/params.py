@@ -1,7 +1,5 @@
 """Parser for query strings and the options of reads. Pure."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Mapping
 from typing import Any

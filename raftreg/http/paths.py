@@ -7,8 +7,6 @@ Unlike in Consul, escaped characters stay unchanged, so `/v1/kv/%2Fa` is the key
 such keys.
 """
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 #: Characters that need no escape in a path (RFC 3986, section 3.3), and the "%" of escapes.

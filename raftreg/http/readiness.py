@@ -1,7 +1,5 @@
 """`/v1/status/ready`: the readiness probe of servers and agents. Not in Consul."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from aiohttp import web

@@ -5,8 +5,6 @@ response. That takes about as long as the rest of reading a key. `Reply` writes 
 itself, and leaves parsing, keep-alive, pipelining and limits to aiohttp.
 """
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Reads the bodies of requests, for the routes of servers and agents."""
 
-from __future__ import annotations
-
 from typing import Any, Final, TypeVar
 
 from aiohttp import web

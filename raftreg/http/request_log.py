@@ -5,8 +5,6 @@ while they are enabled: its routers find no routes, and drop the ones they have.
 belongs to the whole process, and so does the set of fast paths.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from typing import Protocol

@@ -1,7 +1,5 @@
 """The query string and the read options of an aiohttp request; `params` has the parsers."""
 
-from __future__ import annotations
-
 import msgspec
 from aiohttp import web
 

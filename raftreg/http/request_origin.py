@@ -1,7 +1,5 @@
 """Origin of a request: agent, address and author, and the permission to see them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import TypeVar, cast

@@ -1,7 +1,5 @@
 """What the listeners of HTTP and DNS share: turns for clients, and a stop that loses none."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Final, cast

@@ -4,8 +4,6 @@ uvloop accepts one connection in each turn of the loop. On a busy server the ker
 soon holds only connections whose clients have given up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A queue in which groups of items take turns, so that a large group delays no other. Pure."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Container, Hashable
 from typing import Any, Generic, TypeVar

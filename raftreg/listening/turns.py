@@ -1,7 +1,5 @@
 """Limits the time that one kind of work takes in a turn of the event loop (ADR 29)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import types

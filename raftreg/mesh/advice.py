@@ -1,7 +1,5 @@
 """Explanations of refusals, with advice for the caller. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 

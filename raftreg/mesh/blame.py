@@ -13,8 +13,6 @@ Outlier detection may count doubtful failures, as it never ejects all instances.
 `breaker.lua` has the same rules. See docs/adr/0052-what-a-request-causes-by-itself.md.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Final

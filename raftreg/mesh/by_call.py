@@ -3,8 +3,6 @@
 That sidecar carries HTTP/2 and gRPC as TCP, so it decides once for each connection. Pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

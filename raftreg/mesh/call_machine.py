@@ -12,8 +12,6 @@ Everything that a call holds (a place, an instance, trials of breakers) is given
 however it ends. A call keeps the configuration under which it began.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Callable, Mapping, Sequence

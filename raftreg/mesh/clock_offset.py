@@ -1,7 +1,5 @@
 """Offset of this host's clock, as its certificate shows it. Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

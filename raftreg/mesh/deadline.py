@@ -11,8 +11,6 @@ Limits that are passed on are rounded down, so that no service assumes more time
 has.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 

@@ -14,8 +14,6 @@ calls continue with the configuration under which they began. Measurements are k
 that did not change.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 

@@ -4,8 +4,6 @@ An edge is a sidecar without a service, behind a front proxy (docs/guides/edge.m
 only reach a service that the entry lists by name.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final

@@ -9,8 +9,6 @@ Customers choose the path, and how fast they read. So these calls differ from ot
   It also keeps one address from taking all places (`customer_shares`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection
 from ipaddress import IPv6Network

@@ -1,7 +1,5 @@
 """Events of calls: the closed union from which metrics and logs are made."""
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

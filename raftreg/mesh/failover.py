@@ -5,8 +5,6 @@ The calls of that time continue at the next target when their retries are of no 
 costs no retry budget: it adds no load to the failing target.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

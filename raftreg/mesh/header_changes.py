@@ -1,7 +1,5 @@
 """Changes of headers and paths on the way through a proxy. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Final

@@ -8,8 +8,6 @@ greatest value. So a histogram has at most `BUCKETS` numbers, and merging gives 
 any order.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from typing import Final

@@ -13,8 +13,6 @@ CVE-2024-10005, which bypassed Consul's permissions). Calls that can't be checke
 those that need a token, and those with permissions that are not HTTP.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Upstreams as users write them, `NAME:PORT` or `NAME:ADDRESS:PORT`, and their hosts file."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import re

@@ -7,8 +7,6 @@ https://developer.hashicorp.com/consul/docs/reference/config-entry/service-route
 https://www.envoyproxy.io/docs/envoy/latest/api-v3/config/route/v3/route_components.proto
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

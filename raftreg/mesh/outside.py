@@ -14,8 +14,6 @@ Requests to an HTTPS API carry secrets, and these rules keep these from any othe
   rules, or to another datacenter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 

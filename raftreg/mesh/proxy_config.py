@@ -6,8 +6,6 @@ can't use it reports the error and keeps the last good one (ack and nack, as in 
 protocol: https://www.envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol).
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Generator, Mapping
 from typing import Any, Final

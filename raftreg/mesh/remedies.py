@@ -1,7 +1,5 @@
 """Command lines for remedies. Users choose the names in them, so these are quoted. Pure."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterable, Mapping

@@ -6,8 +6,6 @@ has targets in the order of failover. All objects that a call needs are created 
 https://developer.hashicorp.com/consul/docs/manage-traffic/discovery-chain
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from itertools import accumulate

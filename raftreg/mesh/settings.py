@@ -1,7 +1,5 @@
 """Settings of calls to a service as one value, and their combination with routes and resolvers."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

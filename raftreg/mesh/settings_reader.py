@@ -1,7 +1,5 @@
 """Convert `Raftreg` blocks and Consul's `UpstreamConfig` to settings."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from typing import Any, Final, TypeVar

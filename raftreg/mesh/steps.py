@@ -1,7 +1,5 @@
 """Steps of a call: the closed union that the sidecar and the client carry out."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from typing import Final

@@ -4,8 +4,6 @@ All measurements (breakers, ejections, load, limits) are in this object. They su
 the configuration if the object does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Circuit breaker of a whole target, which the failures of single instances do not open. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Sums of the last time slots. The oldest slot is dropped as a whole."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Value types for decisions about calls: instances, requests and results."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """Upstream: the routes to a service with their settings, and its measurements."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Problems: lasting faults with their remedies. `raftreg.server.problems` keeps the whole list."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final

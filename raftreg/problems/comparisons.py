@@ -4,8 +4,6 @@ Each has a key below a prefix of `raftreg.model`, which holds seconds since 1970
 known also while the program does not run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Notices that the installation of this process has changed since its start (ADR 57)."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

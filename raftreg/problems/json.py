@@ -1,7 +1,5 @@
 """JSON of the list of problems, and of the report in which a host adds its own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Annotated, Final
 

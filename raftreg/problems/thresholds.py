@@ -1,7 +1,5 @@
 """Decides when a count, a date or a repeated failure becomes a warning or a problem. Pure."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 from collections.abc import Callable, Hashable

@@ -4,8 +4,6 @@
 once, for `raftreg dev`.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Any, Protocol

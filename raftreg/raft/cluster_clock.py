@@ -1,7 +1,5 @@
 """Cluster time: the clock by which the leader stamps entries (ADR 0006). No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

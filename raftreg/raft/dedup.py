@@ -13,8 +13,6 @@ The limit in bytes and erasures only replace results by `Forgotten`. The request
 servers need not agree on this.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from typing import Any

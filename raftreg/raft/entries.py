@@ -4,8 +4,6 @@ The kinds are PySyncObj's numbers (`_COMMAND_TYPE`). Its kind VERSION is not all
 PySyncObj would unpickle the entry.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftreg.decoding import MsgpackDecoder

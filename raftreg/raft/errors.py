@@ -1,7 +1,5 @@
 """Errors of durable storage and of the protocol. After a storage error the server stops."""
 
-from __future__ import annotations
-
 from raftreg.errors import RaftregError
 
 

@@ -4,8 +4,6 @@ Each write waits for the leader's disk, but only for the faster half of the foll
 server harms only while it leads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

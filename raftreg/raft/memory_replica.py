@@ -1,7 +1,5 @@
 """In-memory replica of a single server, for `raftreg dev`."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

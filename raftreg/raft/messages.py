@@ -4,8 +4,6 @@ The decoder accepts any plain values. This check is needed because PySyncObj alr
 first fields of a message before it reads the others.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 from collections.abc import Mapping

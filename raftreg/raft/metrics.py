@@ -1,7 +1,5 @@
 """Metrics of a Raft node; the server's metrics page reads them."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 

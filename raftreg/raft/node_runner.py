@@ -1,7 +1,5 @@
 """Runs a `RaftNode` on the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Coroutine

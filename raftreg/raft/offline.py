@@ -5,8 +5,6 @@ configuration has one server. The next start resets the log to it, as after a cr
 installation of a leader's snapshot. So the rename of that file is the only step that counts.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path

@@ -5,8 +5,6 @@ until all earlier records are synced. Other messages are sent at once: followers
 time as the leader, and show meanwhile that they are alive.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable

@@ -4,8 +4,6 @@ While a batch is in flight, new proposals wait and form the next batch, unless c
 Repeating a proposal is safe, because the replicated state detects it (`dedup.py`).
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The replica of one server: opens log, snapshots and connections, and runs the node on them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

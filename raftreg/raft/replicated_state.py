@@ -1,7 +1,5 @@
 """What the log replicates: the state machine, the applied requests and the cluster time. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Settings of a replica."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

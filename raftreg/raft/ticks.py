@@ -4,8 +4,6 @@ A write causes three ticks at each server. Elections, retries, snapshots and mem
 between them, so most ticks skip them.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

@@ -3,8 +3,6 @@
 `servers.py` explains the rules, and asks the servers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

@@ -8,8 +8,6 @@ An address may lead to another cluster at any time. So a dial ends with the ques
 answered, before any request or token is sent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

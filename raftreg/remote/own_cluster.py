@@ -11,8 +11,6 @@ only if its own one does not answer, and one of these holds:
 - The other cluster has most of the addresses of the agent's one: the servers were rebuilt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

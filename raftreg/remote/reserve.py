@@ -5,8 +5,6 @@ time, until another server answers. Its clients know that link as `second_url` o
 move between the two as between any servers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence

@@ -19,8 +19,6 @@ link to a second one in reserve, and returns home within minutes after a failure
 balancer both links go through its address (`reserve.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
@@ -79,7 +77,7 @@ def saved_urls(data_dir: Path) -> list[str]:
     """Return the servers that an agent has last known; empty without a readable list."""
     try:
         saved = msgspec.json.decode((data_dir / FILE_NAME).read_bytes(), type=_Saved)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
     return [member.url for member in saved.members]
 
@@ -430,7 +428,7 @@ class ServerFinder:
         try:
             async with asyncio.timeout(ASK_S):
                 found = await resolver.look_up(parts.hostname, parts.port)
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             return []
         hosts = (join_host_port(*address[:2]) for *_, address in found[:ADDRESSES_MAX])
         # The name itself, too: a reverse proxy may need it.

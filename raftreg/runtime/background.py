@@ -6,8 +6,6 @@ that end leases, sessions and other things with a time to live run without this 
 that can't do that must stop, so that another one takes over.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager

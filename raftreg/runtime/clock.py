@@ -4,8 +4,6 @@ All other code takes a `Clock`, or plain `now` values, as an argument. The same 
 the deterministic simulator.
 """
 
-from __future__ import annotations
-
 import time
 import uuid
 from random import Random

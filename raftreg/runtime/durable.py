@@ -1,7 +1,5 @@
 """Files and directories that survive a power loss. No other module asks the system for a sync."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Advice for a missing optional dependency."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

@@ -5,8 +5,6 @@ Then only the request fails, and the next one tries again. `raftreg_cli.imports`
 so that it also loads after the installation has changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

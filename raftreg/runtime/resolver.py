@@ -6,8 +6,6 @@ users of the name share its lookup. So a name delays only its own users, and an 
 waits. The threads are daemons, so they don't delay the end of the process either.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import os
@@ -82,7 +80,7 @@ def _find(host: str) -> list[Row]:
 def _is_ip(host: str) -> bool:
     try:
         socket.inet_pton(socket.AF_INET6 if ":" in host else socket.AF_INET, host)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True
 

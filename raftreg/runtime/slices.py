@@ -9,8 +9,6 @@ The first slice runs at once, and is enough for most requests. After that all un
 turns, one slice in each turn of the loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Generator, Iterable

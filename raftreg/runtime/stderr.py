@@ -4,8 +4,6 @@ A thread writes the lines. If too many wait, the oldest are dropped, and a line 
 gives their number. The descriptor can't be made non-blocking instead: other processes share it.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import io

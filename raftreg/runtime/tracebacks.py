@@ -4,8 +4,6 @@ A future, stream or connection keeps its error. The error's traceback has the fr
 passed, and their variables lead back to that object. So the last handler drops the traceback.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TypeVar
 

@@ -3,8 +3,6 @@
 Field names match in any letter case. A field with a zero value counts as not set, as in `Fields`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Any, Final, NamedTuple, TypeVar

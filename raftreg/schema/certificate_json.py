@@ -1,7 +1,5 @@
 """JSON objects of certificates and authorization, for servers and agents."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 

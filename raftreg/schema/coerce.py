@@ -20,8 +20,6 @@ a field marked `EXACT`, only `null` and "" do: an empty list or object is a valu
 lists and maps are never left out.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from difflib import get_close_matches

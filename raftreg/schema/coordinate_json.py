@@ -3,8 +3,6 @@
 See https://developer.hashicorp.com/consul/api-docs/coordinate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Annotated, NotRequired, TypedDict
 

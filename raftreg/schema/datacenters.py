@@ -1,7 +1,5 @@
 """Bodies of /v1/datacenters."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal
 
 import msgspec

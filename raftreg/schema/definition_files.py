@@ -4,8 +4,6 @@ Agents read them from `config_dir`, and `raftreg services register FILE` sends t
 files are Consul's (https://developer.hashicorp.com/consul/docs/services/usage/define-services).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, TypedDict
 

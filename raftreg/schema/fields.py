@@ -1,7 +1,5 @@
 """Reader for the fields of JSON bodies, and checks for their values. Pure."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Mapping

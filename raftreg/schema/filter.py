@@ -11,8 +11,6 @@ Grammar, operators and errors follow Consul's documentation
 comparisons with one row (`raftreg.core.patterns`). Long lists are filtered in slices (`selected`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeVar

@@ -4,8 +4,6 @@ They follow from the JSON types. Consul documents them under each endpoint, for 
 https://developer.hashicorp.com/consul/api-docs/health#filtering-2.
 """
 
-from __future__ import annotations
-
 from types import UnionType
 from typing import (
     Annotated,

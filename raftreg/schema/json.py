@@ -7,8 +7,6 @@ out, and lets the caller pause. `Groups` is a list that is encoded many rows at 
 msgspec encodes structs, and writes their bytes as base64.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 

@@ -3,8 +3,6 @@
 One query has all names of a datacenter. Both bodies are msgpack.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

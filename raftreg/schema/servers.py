@@ -4,8 +4,6 @@ Each server registers the addresses of its HTTP API as metadata of the service `
 stream lists those of the members of the Raft configuration.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """The description of a cluster, by which a restore tells whose snapshot it has."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -3,8 +3,6 @@
 Servers stream them (`raftreg.server.view`), and the saved view of an agent consists of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Any

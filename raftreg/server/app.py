@@ -1,7 +1,5 @@
 """The registry server: connects replica, state machine, leases and HTTP API."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

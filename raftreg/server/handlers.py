@@ -1,7 +1,5 @@
 """Shared parts of the API's handlers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import copy
 from dataclasses import dataclass

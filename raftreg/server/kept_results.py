@@ -1,7 +1,5 @@
 """Results of commands as the table of applied requests keeps them (`raftreg.raft.dedup`). Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

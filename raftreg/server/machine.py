@@ -1,7 +1,5 @@
 """The registry as a replicated state machine."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import itemgetter
 

@@ -1,7 +1,5 @@
 """Prometheus metrics of a server, read from plain counters at each scrape."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from typing import Final

@@ -4,8 +4,6 @@ Paths and methods come from the router, parameters and types from `raftreg.http.
 schemas from the types (JSON Schema 2020-12, by msgspec).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any

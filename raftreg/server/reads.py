@@ -5,8 +5,6 @@ server's own state answers (Raft dissertation, section 6.4). `stale` answers fro
 state at once, if it has any. Other reads wait only while the state is current (ADR 37).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Keys, sessions and transactions, as the handlers of the API read and write them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from aiohttp import web

@@ -4,8 +4,6 @@ It writes the cluster id and the first entries, deletes old tombstones and versi
 control on, removes replaced roots of the mesh, and deregisters the hosts of removed servers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

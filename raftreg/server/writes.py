@@ -1,7 +1,5 @@
 """Propose commands with a time limit, and turn their outcomes into responses."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import math

@@ -1,7 +1,5 @@
 """`register`: adds a health endpoint to a web application, and keeps it registered."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar, cast

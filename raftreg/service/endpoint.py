@@ -1,7 +1,5 @@
 """The health endpoint of a registered application, for any framework."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

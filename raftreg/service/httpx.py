@@ -1,7 +1,5 @@
 """A transport by which httpx calls services: `httpx.Client(transport=MeshTransport("web"))`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterable, Iterator
 from contextlib import contextmanager
@@ -89,7 +87,7 @@ class MeshTransport(httpx.BaseTransport, httpx.AsyncBaseTransport):
 class _Stream(httpx.SyncByteStream, httpx.AsyncByteStream):
     """A response body that arrives on the client's loop."""
 
-    def __init__(self, loop: BackgroundLoop, chunks: AsyncGenerator[bytes, None]) -> None:
+    def __init__(self, loop: BackgroundLoop, chunks: AsyncGenerator[bytes]) -> None:
         self._loop = loop
         self._chunks = chunks
 

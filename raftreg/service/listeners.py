@@ -1,7 +1,5 @@
 """Finds the ports on which a server may serve the application of this process."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A plugin of pytest with the fixture `registry`. Name it in `pytest_plugins` of a conftest.py."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -4,8 +4,6 @@ The health check skips all middleware, so it can't find them. A trial request co
 run the application's code, and its reports of errors.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Iterator
 from typing import Any

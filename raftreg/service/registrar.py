@@ -7,8 +7,6 @@ All workers send the same definition. The agent runs the checks and ends the reg
 (`raftreg.client.liveness.port_check`), so it does not depend on any one of them.
 """
 
-from __future__ import annotations
-
 import _thread
 import atexit
 import encodings.idna  # noqa: F401 (a fork must not find a probe in the middle of this import)
@@ -293,7 +291,7 @@ class Registrar:
                     return True
         except TimeoutError:
             return None
-        except (OSError, HTTPException, UnicodeError):
+        except OSError, HTTPException, UnicodeError:
             return False
 
     def _definition(self, listener: Listener, host_address: str) -> dict[str, Any]:

@@ -1,7 +1,5 @@
 """Carries the requests of other HTTP libraries through the blocking `MeshClient`'s thread."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -35,7 +33,7 @@ class Reply(NamedTuple):
 
     source: Response
     headers: list[tuple[str, str]]
-    chunks: AsyncGenerator[bytes, None] | None
+    chunks: AsyncGenerator[bytes] | None
 
 
 def client_of(caller: str | MeshClient) -> ThreadedClient:
@@ -84,7 +82,7 @@ async def send(
     """
     mesh = await client.client()
 
-    async def parts() -> AsyncGenerator[Any, None]:
+    async def parts() -> AsyncGenerator[Any]:
         """Yield the response, then the pieces of a body that was not read with it."""
         async with mesh.stream(
             method,

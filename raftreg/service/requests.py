@@ -1,7 +1,5 @@
 """An adapter by which requests calls services: `session.mount("http://", MeshAdapter("web"))`."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
@@ -91,7 +89,7 @@ class _Stream(io.RawIOBase):
 class _Raw(HTTPResponse):
     def stream(
         self, amt: int | None = _CHUNK_BYTES, decode_content: bool | None = None
-    ) -> Generator[bytes, None, None]:
+    ) -> Generator[bytes]:
         """Yield the body as it arrives; urllib3 would wait until it has `amt` bytes."""
         while chunk := self.read1(amt or _CHUNK_BYTES, decode_content):
             yield chunk

@@ -1,7 +1,5 @@
 """Make CAs, and certificates for the HTTP API and the Raft port."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Sequence
 from enum import Enum
@@ -160,7 +158,7 @@ def parsed(pem: bytes) -> list[x509.Certificate]:
     """Parse certificates; none if one of them is invalid."""
     try:
         return x509.load_pem_x509_certificates(pem)
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return []
 
 
@@ -168,7 +166,7 @@ def has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
     """Return whether a CA has signed a certificate."""
     try:
         certificate.verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+    except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
         return False
     return True
 
@@ -196,7 +194,7 @@ def loaded(authority: Pair) -> tuple[x509.Certificate, _SigningKey]:
     try:
         certificates = x509.load_pem_x509_certificates(authority.certificate)
         key = load_pem_private_key(authority.key, None)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         # The error may contain parts of the key.
         text = "the CA's certificate and key must be in PEM format, the key without a passphrase"
         raise ConfigurationError(text) from None

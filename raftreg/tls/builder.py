@@ -1,7 +1,5 @@
 """The fields and extensions that all of raftreg's X.509 certificates have (RFC 5280)."""
 
-from __future__ import annotations
-
 import datetime
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds CAs in PEM format by their SHA-256. Every agent does that, so it needs no cryptography."""
 
-from __future__ import annotations
-
 import binascii
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """Certificates that a server issues for itself from the CAs in `authority_dir`."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import re

@@ -1,7 +1,5 @@
 """TLS of a process: its certificate and its CAs, read again when the files change."""
 
-from __future__ import annotations
-
 import datetime
 import ssl
 import threading

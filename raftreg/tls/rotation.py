@@ -9,8 +9,6 @@
 Servers that are one step apart work together, so all must have taken a step before the next.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Annotated, Final
 

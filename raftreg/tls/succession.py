@@ -5,8 +5,6 @@ with their own certificate. So a client with the old CA still verifies them. It 
 CA by the successor. No CA signs its predecessor, so no server can lead a client back.
 """
 
-from __future__ import annotations
-
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding

@@ -9,8 +9,6 @@ the response (they send a file, then shut down their side). So here each directi
 `close_notify` ends only the sender's (RFC 8446, section 6.1).
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable, Iterable

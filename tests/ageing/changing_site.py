@@ -1,7 +1,5 @@
 """A site whose processes restart, with usual elections, and the commands of its operator."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shlex

@@ -4,8 +4,6 @@ Each function starts something, and returns a function that tells whether it has
 are those of the manual. The names are patterns for the results of `durations.py`.
 """
 
-from __future__ import annotations
-
 import socket
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """Finds the long durations in the source, and the time fields of the stored rows."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import re

@@ -1,7 +1,5 @@
 """Finds reference cycles, and closed connections that are still in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import importlib

@@ -1,7 +1,5 @@
 """Finds all that raftreg's objects, modules and coroutines hold, without a list of them."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

@@ -3,8 +3,6 @@
 A life deletes only what a user has made. Hosts, sessions and keys with a TTL are left to expire.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import aclosing, asynccontextmanager

@@ -1,7 +1,5 @@
 """Clients and servers that end their connections in each way, and make no cycle themselves."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """The lasting programs of a site: a sidecar, a `MeshClient` and the registrars."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from contextlib import aclosing, asynccontextmanager, suppress

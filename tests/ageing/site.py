@@ -4,8 +4,6 @@ Days pass by steps of all clocks. The election timeout is longer than a step, so
 in a quiet month: a change of role would clear its tables.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

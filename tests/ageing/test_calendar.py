@@ -1,7 +1,5 @@
 """The calendar: nothing ends early, and everything ends on time, despite elections and restarts."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Three servers, an agent, three sidecars and an edge run in this process, on uvloop as in production.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Hosts over the years: agents that return, and servers that are replaced."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from types import SimpleNamespace

@@ -4,8 +4,6 @@ All names of a round have a mark, which must then be gone from memory, and so fr
 metrics. A table by random ids has no mark, but grows in each round.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """uvloop in virtual time. The fixture `virtual_time` works only with asyncio's own loop."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 

@@ -1,7 +1,5 @@
 """A real server in the process of a test, with its agent, and settings for other agents."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

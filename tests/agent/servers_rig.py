@@ -3,8 +3,6 @@
 On request a server hangs, refuses requests, breaks connections, lags behind, or loses its leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import itertools

@@ -1,7 +1,5 @@
 """An agent against a mesh, over real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """Orders of chaos experiments at an agent, with the real server."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

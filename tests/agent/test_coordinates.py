@@ -1,7 +1,5 @@
 """The agent's network coordinate: measured, told when it is time, and never in the way."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """The history through an agent: the causes that it reports, and the reads that it forwards."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from pathlib import Path

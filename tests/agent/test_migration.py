@@ -1,7 +1,5 @@
 """Registrations that Consul's agent keeps in its data directory."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

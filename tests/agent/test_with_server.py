@@ -1,7 +1,5 @@
 """An agent with the real server, and the agent inside a server process."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ It rejects options and configuration keys that Consul does not have. Lists are s
 server sends them.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import signal

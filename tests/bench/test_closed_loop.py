@@ -1,7 +1,5 @@
 """The load generator, against a server that stalls, and beside another generator."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import groupby
 

@@ -1,7 +1,5 @@
 """Addresses of the benchmarks' clusters."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from bench.cluster import claimed_layout

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from bench.decisions import time_decisions
 
 

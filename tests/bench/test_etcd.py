@@ -1,7 +1,5 @@
 """The gRPC calls of the load generator, against the real etcd."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import AsyncIterator
 from pathlib import Path

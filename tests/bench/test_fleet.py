@@ -1,7 +1,5 @@
 """Fleets of one simulated agent with real servers. `make fleet` runs a thousand agents."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator

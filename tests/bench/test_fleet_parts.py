@@ -1,7 +1,5 @@
 """The parts of the simulator that decide what is measured."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The inputs of the scenario `holds` cover all routes, and its results name the worst of them."""
 
-from __future__ import annotations
-
 import re
 from random import Random
 from types import SimpleNamespace

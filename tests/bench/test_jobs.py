@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import dns.flags
 import dns.message
 import dns.rcode

@@ -1,7 +1,5 @@
 """Conditional writes, transactions, lists and watchers of keys, through a real agent."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import orjson

@@ -1,7 +1,5 @@
 """Whole runs of `make bench`."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Fixtures for commands: a running `raftreg dev`, and functions that run commands against it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

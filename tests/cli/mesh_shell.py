@@ -1,7 +1,5 @@
 """Commands against a server in this process, which runs no checks."""
 
-from __future__ import annotations
-
 import json
 import uuid
 

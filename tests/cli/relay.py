@@ -1,7 +1,5 @@
 """TCP relay in front of a registry, with which tests interrupt connections."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """The commands against a running registry: what they print, and what they exit with."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

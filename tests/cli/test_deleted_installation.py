@@ -4,8 +4,6 @@ Real processes start from an environment that is then deleted. They log each lat
 read of a file on `sys.path`. A rule over their source covers the code that the run does not reach.
 """
 
-from __future__ import annotations
-
 import ast
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Every `raftreg` command in documents and deployment files is one that `raftreg` accepts."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Rules that hold for every command, found by walking the tree of commands."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Exit codes: what `--help` says is what the errors do."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Commands do not act on a list that is empty only because of their token."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import nullcontext
 from random import Random

@@ -3,8 +3,6 @@
 `make bench ARGS="--only commands"` measures the time.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

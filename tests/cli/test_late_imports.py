@@ -1,7 +1,5 @@
 """An agent whose late import fails refuses that request, and serves the next one."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

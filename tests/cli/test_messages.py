@@ -1,7 +1,5 @@
 """Messages for users: missing objects, confirmations and warnings."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

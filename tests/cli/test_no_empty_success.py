@@ -1,7 +1,5 @@
 """Every command says something: on an empty registry, about a missing name, and when repeated."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Output of commands: plain columns without a terminal, and no control characters."""
 
-from __future__ import annotations
-
 import click
 import pytest
 from hypothesis import given

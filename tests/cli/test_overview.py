@@ -1,7 +1,5 @@
 """`raftreg --help` lists the commands by task."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

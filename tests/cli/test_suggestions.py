@@ -1,7 +1,5 @@
 """Commands as people know them from other programs, and what the answer suggests."""
 
-from __future__ import annotations
-
 import pytest
 from click.testing import CliRunner
 

@@ -1,7 +1,5 @@
 """Addresses that are no address of HTTP are told at once, by name."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Servers for the client's tests: scripted responses and failures, and a small registry."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools

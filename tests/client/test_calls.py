@@ -1,7 +1,5 @@
 """Calls: what is repeated, where, and what the caller is told."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

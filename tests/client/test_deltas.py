@@ -1,7 +1,5 @@
 """Deltas through the client: a reader of events, and an iterator that outlives its server."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """The sentence that a person reads when a request is refused."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.client.failures import classify

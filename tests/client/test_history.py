@@ -1,7 +1,5 @@
 """`client.history`."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing, closing
 from datetime import UTC, datetime, timedelta

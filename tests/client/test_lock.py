@@ -1,7 +1,5 @@
 """Locks, semaphores, sessions and registrations, which are held while a block runs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

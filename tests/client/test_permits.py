@@ -1,7 +1,5 @@
 """The holders of a semaphore, as a pure value changed by check-and-set."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

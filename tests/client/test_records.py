@@ -4,8 +4,6 @@ The client has JSON types of its own, since it must accept responses of other ve
 Consul. These tests keep them in step with the server's.
 """
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

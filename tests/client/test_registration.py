@@ -1,7 +1,5 @@
 """`registered` with several holders, an agent that forgets, and health functions that fail."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """The client without asyncio, in a thread beside the server that it calls."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import inspect

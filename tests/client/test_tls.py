@@ -1,7 +1,5 @@
 """TLS of the client: its environment, and the errors for common mistakes."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import ssl

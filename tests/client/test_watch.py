@@ -1,7 +1,5 @@
 """Watches: every newest state is seen, whatever happens to servers and indexes."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 import pytest

@@ -1,7 +1,5 @@
 """The client against a server (with a replica in memory): all APIs, watches and locks."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 

@@ -1,7 +1,5 @@
 """Comparison of the responses of two registries, without ids, times and indexes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Fixtures for the comparison with Consul; both programs are started once per test process."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Definition files written for Consul. `{host}` is replaced by the address of the agent."""
 
-from __future__ import annotations
-
 DEFINITIONS = {
     "check-of-a-service.hcl": """
 service {

@@ -1,7 +1,5 @@
 """Rows of the table: requests for both sides, with the intended differences."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

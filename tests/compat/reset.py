@@ -1,7 +1,5 @@
 """Reset of a side to its initial state, so that the chapters are independent."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from urllib.parse import quote

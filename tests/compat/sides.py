@@ -1,7 +1,5 @@
 """Consul and `raftreg dev` as processes, with default ports on separate loopback addresses."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import sys
@@ -60,7 +58,7 @@ class Side:
             response = self._connection.getresponse()
             found = {name.lower(): value for name, value in response.getheaders()}
             return Answer(response.status, found, response.read())
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             self._connection.close()
             raise
 

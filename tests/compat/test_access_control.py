@@ -3,8 +3,6 @@
 Differences that are meant have their reason in the table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from pathlib import Path

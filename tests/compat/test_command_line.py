@@ -1,7 +1,5 @@
 """The real `consul` command does its work at raftreg as it does at its own server."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """DNS answers of an agent are those of the real Consul."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import dns.flags

@@ -1,7 +1,5 @@
 """An agent takes definition files of Consul, and makes the same services and checks of them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -3,8 +3,6 @@
 One server of each kind gets the same data, and tokens with one rule each.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final

@@ -4,8 +4,6 @@ A difference that is meant stands in the table with its reason, one that is a fa
 are removed from the table when the difference is gone: this test says so.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from fnmatch import fnmatchcase
 

@@ -3,8 +3,6 @@
 Programs do that: they read an object, change a field, and send all of it back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

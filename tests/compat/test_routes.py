@@ -1,7 +1,5 @@
 """Every route of raftreg is compared with Consul's, or has a reason why it can't be."""
 
-from __future__ import annotations
-
 from fnmatch import fnmatchcase
 
 from aiohttp import web

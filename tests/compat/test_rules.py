@@ -1,7 +1,5 @@
 """Random rules allow what they allow in Consul; those with capitals in a level allow no more."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from random import Random

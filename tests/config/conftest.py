@@ -1,7 +1,5 @@
 """A made-up host, so that no test of the settings depends on this machine's network."""
 
-from __future__ import annotations
-
 import socket
 from dataclasses import dataclass, field
 from ipaddress import ip_address, ip_interface

@@ -1,7 +1,5 @@
 """Where a process listens, and which address it announces."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from pathlib import Path

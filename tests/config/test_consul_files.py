@@ -1,7 +1,5 @@
 """Settings in Consul's agent files, and forms of their values."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Variables that the image and Kubernetes give to every process in a container."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """HCL, as in files with configuration entries for Consul."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from typing import Any

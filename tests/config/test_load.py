@@ -1,7 +1,5 @@
 """The sources of settings, their precedence, and errors."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

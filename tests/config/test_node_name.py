@@ -1,7 +1,5 @@
 """The default name of a node on a host with a dotted name."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg import config

@@ -1,7 +1,5 @@
 """A process does not start with an open port, or without a protection that its files ask for."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Address templates. Consul 1.8.7 gave the expected values on a host with these interfaces."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

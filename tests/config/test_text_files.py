@@ -1,7 +1,5 @@
 """Every kind of file that people write is read in every form in which they save it."""
 
-from __future__ import annotations
-
 import codecs
 import datetime
 import io

@@ -1,7 +1,5 @@
 """The address for other datacenters and the zone, from the settings to the row of the node."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg import config

@@ -4,8 +4,6 @@ The randomness is a seeded `Random`: Hypothesis would take longer to draw a comm
 properties take to check it.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import re

@@ -3,8 +3,6 @@
 Property tests compare it with the real state machine after every command.
 """
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A registry state for tests, with short methods for common commands."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftreg.core import levels

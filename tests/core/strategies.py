@@ -1,7 +1,5 @@
 """Random commands for property tests against the plain model. They have few names, to collide."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from raftreg.core.commands import (

@@ -1,7 +1,5 @@
 """Topics of changes, configuration entries, and the small tables."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.core import reads

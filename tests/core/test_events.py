@@ -1,7 +1,5 @@
 """User events: their order, their bounds, and what a snapshot keeps of them."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

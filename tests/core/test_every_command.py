@@ -3,8 +3,6 @@
 `HYPOTHESIS_PROFILE=thorough` tries twenty times as many seeds.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

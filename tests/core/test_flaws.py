@@ -1,7 +1,5 @@
 """Commands that would stop `apply`, or leave a state that no snapshot restores, are refused."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.core import levels

@@ -1,7 +1,5 @@
 """Feature levels: what a version does with commands, rows and snapshots of another one."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 import msgspec

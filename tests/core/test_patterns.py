@@ -1,7 +1,5 @@
 """The budget of regular expressions."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.core import patterns

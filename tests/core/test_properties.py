@@ -1,7 +1,5 @@
 """What must hold after any sequence of commands."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Transactions: atomic, read their own writes, say all that failed in Consul's words."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.core import levels, txn

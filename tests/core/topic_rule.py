@@ -1,7 +1,5 @@
 """The plain rule for topics, with which tests compare the indexes of `WatchHub`."""
 
-from __future__ import annotations
-
 from raftreg.core.changes import ALL, Topic
 
 

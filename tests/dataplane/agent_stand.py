@@ -1,7 +1,5 @@
 """Fake agent for tests of sidecars and clients: serves proxy configurations on a real socket."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager

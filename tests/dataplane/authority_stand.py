@@ -1,7 +1,5 @@
 """Fake agent that also serves certificates, signed as the servers sign them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

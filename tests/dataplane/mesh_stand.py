@@ -1,7 +1,5 @@
 """Engine and telemetry of a proxy of "web" that calls "api", without sockets."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

@@ -1,7 +1,5 @@
 """The access log: a line for each call, no secrets, and never a wait."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The admin port of a sidecar: programs of this host ask it, and no web page can."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The order in which a sidecar or program looks for its token."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

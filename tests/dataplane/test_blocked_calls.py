@@ -1,7 +1,5 @@
 """Calls that an intention or a rate limit blocks are counted as such, and as nothing else."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from aiohttp import web

@@ -1,7 +1,5 @@
 """Both ends of a connection prove who they are, by the newest certificate and roots."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl
@@ -91,7 +89,7 @@ class Rig:
         """Tell whether a client gets no data: with TLS 1.3 it learns of a refusal in this way."""
         try:
             return not await self.call(context)
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return True
 
     async def close(self) -> None:

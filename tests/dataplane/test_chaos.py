@@ -1,7 +1,5 @@
 """Faults that chaos experiments order from a sidecar."""
 
-from __future__ import annotations
-
 from random import Random
 from types import SimpleNamespace
 from typing import Any

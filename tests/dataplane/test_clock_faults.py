@@ -1,7 +1,5 @@
 """A wrong clock breaks connections; the log and the response name it."""
 
-from __future__ import annotations
-
 import ssl
 
 import pytest

@@ -1,7 +1,5 @@
 """An edge with a real agent: its ports, its registration, its admin port and its shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from random import Random
@@ -83,7 +81,7 @@ async def exchange(streams, host: str = "a.test") -> bytes:
     writer.write(f"HEAD / HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
     try:
         return (await reader.readuntil(b"\r\n\r\n"))[:12]
-    except (ConnectionError, asyncio.IncompleteReadError):
+    except ConnectionError, asyncio.IncompleteReadError:
         return b""
 
 

@@ -1,7 +1,5 @@
 """Repeated warnings are limited in rate and in memory."""
 
-from __future__ import annotations
-
 from raftreg.dataplane.failure_log import LOG_AGAIN_S, REASONS_MAX, SUBJECTS_MAX, LogLimit
 
 

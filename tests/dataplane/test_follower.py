@@ -1,7 +1,5 @@
 """A proxy works by the newest configuration that it could use, whatever becomes of its agent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A fault in one connection costs that one."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

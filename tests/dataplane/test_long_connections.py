@@ -1,7 +1,5 @@
 """Long connections end when their instance is withdrawn, their peer is dead, or they are idle."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import socket

@@ -1,7 +1,5 @@
 """Calls to outside services: from the registry's rows, through an agent, to the bytes on a wire."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import asynccontextmanager
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """Intentions hold for instances without a sidecar: the caller's proxy applies them."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager, closing
 from random import Random

@@ -1,7 +1,5 @@
 """Failing calls and the troubles of real sidecars reach the lists of problems."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

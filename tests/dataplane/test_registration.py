@@ -1,7 +1,5 @@
 """A sidecar has its place in the registry while it works, and no longer."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The reporter: what happened is told once, also after the agent was away, and plans are taken."""
 
-from __future__ import annotations
-
 import json as plain_json
 from random import Random
 from typing import Any

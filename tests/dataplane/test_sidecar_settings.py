@@ -1,7 +1,5 @@
 """Upstreams of a sidecar: their forms, their hosts file, and advice on their ports."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

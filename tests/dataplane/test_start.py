@@ -1,7 +1,5 @@
 """A sidecar reports its start only when its service can call others."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

@@ -1,7 +1,5 @@
 """TCP connections through two sidecars behave like direct ones."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import socket

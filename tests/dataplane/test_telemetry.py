@@ -1,7 +1,5 @@
 """Telemetry: what calls do is on the page and in the windows, once, in bounded series."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Traces: the header is W3C's, and a collector gets the spans of sampled calls."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import AsyncIterator
 from random import Random

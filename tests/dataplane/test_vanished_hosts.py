@@ -1,7 +1,5 @@
 """A request does not wait for a withdrawn instance whose host is dead."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -1,7 +1,5 @@
 """The container files: Compose's own verdict, and that they agree with the program."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The samples of settings and definitions: raftreg's own loaders read them."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

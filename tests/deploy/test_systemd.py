@@ -1,7 +1,5 @@
 """The systemd units: systemd's own verdict on them, and what they must keep locked."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections import defaultdict

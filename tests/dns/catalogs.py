@@ -1,7 +1,5 @@
 """A small catalog, as an agent's view holds it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftreg.core.catalog.table import Catalog

@@ -1,7 +1,5 @@
 """Answers to names, over a catalog in memory."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Prepared queries and freshness, through the sockets."""
 
-from __future__ import annotations
-
 import asyncio
 
 import dns.asyncquery

@@ -1,7 +1,5 @@
 """Shared actions."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

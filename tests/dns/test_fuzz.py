@@ -1,7 +1,5 @@
 """Whatever arrives, the answerer gives a message or silence."""
 
-from __future__ import annotations
-
 from random import Random
 
 import dns.message

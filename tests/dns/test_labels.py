@@ -1,7 +1,5 @@
 """Names that a client can't write in a DNS question."""
 
-from __future__ import annotations
-
 import pytest
 from structlog.testing import capture_logs
 

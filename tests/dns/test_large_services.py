@@ -1,7 +1,5 @@
 """The records of a large service are made in slices, once for all queries."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from random import Random

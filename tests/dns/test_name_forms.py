@@ -1,7 +1,5 @@
 """Forms of names and settings beyond the everyday ones."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

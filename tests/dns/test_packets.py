@@ -1,7 +1,5 @@
 """The fast path gives the same answers as `Answerer`."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

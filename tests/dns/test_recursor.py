@@ -1,7 +1,5 @@
 """Other people's names: which resolver is asked, by which transport, and what comes back."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """The sockets: real queries over UDP and TCP by dnspython's client and by dig."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

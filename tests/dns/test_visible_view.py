@@ -1,7 +1,5 @@
 """DNS shows only what its identity may read, also from the packet cache."""
 
-from __future__ import annotations
-
 from random import Random
 
 import dns.message

@@ -10,8 +10,6 @@ of the project, with a heading in one of these forms:
 A decision record may be named by its number alone, as docs/adr/0001.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator, Mapping, Sequence

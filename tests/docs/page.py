@@ -17,8 +17,6 @@ Output is compared line by line. Spacing, IP addresses, ids, times, rates and re
 no output, only the exit code counts.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from dataclasses import dataclass, replace

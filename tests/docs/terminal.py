@@ -4,8 +4,6 @@ The host has its own network, processes and name. So a page can use fixed ports,
 of this machine, and leaves no process behind.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The table in docs/reference/limits.md has the values of the code."""
 
-from __future__ import annotations
-
 import re
 from importlib import import_module
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The steps of a page, and the comparison of their output."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.docs.page import Step, host_steps, not_run, steps

@@ -1,7 +1,5 @@
 """The commands of the documents work as written, from the installed wheel."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Each row of the threat model in docs/operations/security.md names tests, and they exist."""
 
-from __future__ import annotations
-
 import re
 
 from tests.support.wheel import ROOT

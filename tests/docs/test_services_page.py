@@ -1,7 +1,5 @@
 """The tables of docs/guides/services.md agree with the readers of services and checks."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

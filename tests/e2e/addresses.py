@@ -4,8 +4,6 @@ Parallel test processes (pytest-xdist workers, another checkout) must not share 
 is reserved by a bound socket, which the kernel closes even if the process crashes.
 """
 
-from __future__ import annotations
-
 import itertools
 import socket
 from collections.abc import Iterator

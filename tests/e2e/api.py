@@ -1,7 +1,5 @@
 """HTTP and DNS requests to the members of a cluster, independent of raftreg's own client."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """A cluster of real processes: servers and agents, each with its own loopback address."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

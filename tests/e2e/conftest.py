@@ -1,7 +1,5 @@
 """Fixtures of the end-to-end tests. Tests share a cluster until one of them fails."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Records all changes of the catalog from the stream that servers send to agents."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Comparison of the data of all servers, with the indexes of each row."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A site behind an edge and a real front proxy, on a cluster from `raftreg init`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """Concurrent writes under which tests cause failures; no acknowledged write may be lost."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -55,7 +53,7 @@ class Load:
                     await self._write_key(target, f"{writer}/{number}")
                 else:
                     await self._write_node(target, f"{writer}-{number}")
-            except (OSError, AssertionError):
+            except OSError, AssertionError:
                 self.failed += 1
                 await asyncio.sleep(0.01)  # a dead server refuses at once: avoid a tight loop
             if not self._wanted:

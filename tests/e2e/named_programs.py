@@ -5,8 +5,6 @@ named_programs.py tcp ADDRESS PORT NAME    sends its name first
 named_programs.py call                     prints the results of calls by name
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import socketserver

@@ -5,8 +5,6 @@ bytes: connections stay open without traffic, and new ones get no response, unti
 or one side gives up. Unlike netfilter and network namespaces, this needs no privileges.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

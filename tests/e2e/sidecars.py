@@ -1,7 +1,5 @@
 """Sidecars as real processes, for small services in the test process."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """HTTP server for health checks, whose responses a test controls."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

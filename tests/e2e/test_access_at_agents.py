@@ -1,7 +1,5 @@
 """Agents under access control: upgrade, restart without servers, a new default token."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

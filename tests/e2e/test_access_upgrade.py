@@ -1,7 +1,5 @@
 """Access control is turned on while a cluster is upgraded, and survives a restart."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Acknowledged writes survive the death of any process."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

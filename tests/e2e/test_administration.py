@@ -1,7 +1,5 @@
 """Control of a process from outside: its log and its end."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

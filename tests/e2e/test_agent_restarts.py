@@ -1,7 +1,5 @@
 """An agent starts again: on a disk that it can't write, and on the files of the last release."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Agents of this version and of a released one work side by side while servers are upgraded."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.remote.links import WITHOUT_LINK_S

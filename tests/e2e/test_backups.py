@@ -1,7 +1,5 @@
 """Scheduled backups of three servers that share one directory."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

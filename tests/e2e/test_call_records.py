@@ -1,7 +1,5 @@
 """Records of calls in a real cluster: any server takes them, the leader keeps them."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Unchanged programs call services by name, on a host with its own network and hosts files."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import sys

@@ -1,7 +1,5 @@
 """What changes is seen everywhere soon; nothing keeps old answers alive."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

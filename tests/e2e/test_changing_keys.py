@@ -1,7 +1,5 @@
 """The cluster key and the CA of Raft are changed under load, by docs/operations/security.md."""
 
-from __future__ import annotations
-
 import hashlib
 import signal
 import ssl

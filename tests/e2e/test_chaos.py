@@ -4,8 +4,6 @@ All kinds of faults act at the same time, each on a service with its own name. T
 callers are made here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

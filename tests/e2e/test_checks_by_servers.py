@@ -1,7 +1,5 @@
 """The servers check hosts without an agent, and a dead server's checks go on elsewhere."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

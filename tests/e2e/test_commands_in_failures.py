@@ -1,7 +1,5 @@
 """Commands while servers are dead: what operators read, and the exit codes for scripts."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.cli.conftest import Ran

@@ -1,7 +1,5 @@
 """The client libraries that people have already, unchanged, against an agent."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

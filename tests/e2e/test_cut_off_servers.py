@@ -1,7 +1,5 @@
 """A leader that the network cuts off, and its return."""
 
-from __future__ import annotations
-
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster
 from tests.e2e.conftest import NewCluster

@@ -1,7 +1,5 @@
 """Logs and agents of version 0.2 with registrations that are above the limits of this version."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import resource

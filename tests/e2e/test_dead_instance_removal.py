@@ -1,7 +1,5 @@
 """An instance whose agent is gone must go, wherever it was taken out, and stay gone."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

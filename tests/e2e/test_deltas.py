@@ -1,7 +1,5 @@
 """Who follows a service or a tree of keys is told what was added, changed and removed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager

@@ -1,7 +1,5 @@
 """`raftreg demo`: shows what it promises, and leaves nothing behind however it ends."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

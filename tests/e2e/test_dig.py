@@ -1,7 +1,5 @@
 """Output of `dig` for agents and servers."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 

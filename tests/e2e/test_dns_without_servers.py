@@ -1,7 +1,5 @@
 """DNS that keeps answering, from the last view when the servers are away."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

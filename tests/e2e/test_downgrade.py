@@ -1,7 +1,5 @@
 """Under `feature_level_max` a whole cluster is upgraded from a release, and goes back to it."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from pathlib import Path

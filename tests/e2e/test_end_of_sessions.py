@@ -1,7 +1,5 @@
 """Sessions and their locks end with their host or their check."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.e2e.api import Api

@@ -1,7 +1,5 @@
 """`raftreg acl enforce`: from counting missing permissions to refusing requests, under load."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

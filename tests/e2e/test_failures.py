@@ -1,7 +1,5 @@
 """Errors that callers get after failures, and the effects of the failed requests."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An agent that was given one server does not depend on it."""
 
-from __future__ import annotations
-
 from tests.e2e.api import Api
 from tests.e2e.cluster import HTTP_PORT, raftreg
 from tests.e2e.conftest import NewCluster

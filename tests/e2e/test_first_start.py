@@ -1,7 +1,5 @@
 """Real servers that start with `enforce`, while clients keep trying."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """A snapshot restored on a cluster that is not the one it came from."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import io

@@ -1,7 +1,5 @@
 """A store at its quota, and a full disk, with real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import resource

@@ -1,7 +1,5 @@
 """Registering again, a reload or a restart never makes a healthy instance critical."""
 
-from __future__ import annotations
-
 import json
 import signal
 from functools import partial

@@ -1,7 +1,5 @@
 """Real processes on hosts with several addresses, each host in a network namespace of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

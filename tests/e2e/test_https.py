@@ -1,7 +1,5 @@
 """A cluster that talks HTTPS only, with the certificates of `consul tls` and with the real CLI."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import ssl

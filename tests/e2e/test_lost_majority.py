@@ -1,7 +1,5 @@
 """Two of three servers are lost: both ways of recovery, while clients go on through an agent."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

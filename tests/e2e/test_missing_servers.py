@@ -1,7 +1,5 @@
 """A write at the moment of the leader's death."""
 
-from __future__ import annotations
-
 import signal
 
 from tests.e2e.api import Api

@@ -1,7 +1,5 @@
 """A cluster is upgraded from a released version, one server at a time, under load."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gzip

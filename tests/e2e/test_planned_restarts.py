@@ -3,8 +3,6 @@
 Each process stays down for longer than a lease lasts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

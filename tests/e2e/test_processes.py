@@ -1,7 +1,5 @@
 """Protection of the Raft port, and the end of processes."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.e2e.api import Api

@@ -1,7 +1,5 @@
 """A cluster comes back by itself, also with new addresses; no file is edited by hand."""
 
-from __future__ import annotations
-
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster

@@ -9,8 +9,6 @@ an `invitation`. In their settings, `@DIR@` stands for the directory of the unpa
 Since 0.4 they are the datacenter `east`, joined with `west`, whose only server is s9.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import shutil

@@ -1,7 +1,5 @@
 """Removal of a live server, with enforced access control."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.e2e.api import Api

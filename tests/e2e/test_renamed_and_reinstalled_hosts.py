@@ -1,7 +1,5 @@
 """A renamed or reinstalled host, or one with a new address, needs no clean-up."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.e2e.api import Api

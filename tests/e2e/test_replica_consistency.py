@@ -1,7 +1,5 @@
 """The same data on every server, and indexes that never go back."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

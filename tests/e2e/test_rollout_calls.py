@@ -1,7 +1,5 @@
 """Rollouts of real services under load: the leader judges them by the calls of a sidecar."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Rollouts in real clusters, with the reports of an agent that are made here."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """What somebody finds in the files of a server, and in a backup."""
 
-from __future__ import annotations
-
 import gzip
 from contextlib import suppress
 

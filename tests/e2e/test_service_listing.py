@@ -1,7 +1,5 @@
 """One query for all services, with health, tags and metadata, filtered and paged."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 import pytest

@@ -1,7 +1,5 @@
 """Services call each other through their sidecars, whatever happens around them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

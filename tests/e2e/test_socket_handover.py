@@ -1,7 +1,5 @@
 """The sockets of HTTP and DNS outlive a process in the file descriptor store of systemd."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

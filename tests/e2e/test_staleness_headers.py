@@ -1,7 +1,5 @@
 """Without a majority, servers and agents tell the real age of their answers."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

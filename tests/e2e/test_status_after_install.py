@@ -1,7 +1,5 @@
 """`raftreg status` as the first command of an installation with access control."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The released agent on the stream of its view, from a server in this process."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A watch wakes for what it covers, and for nothing else."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

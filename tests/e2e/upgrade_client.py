@@ -5,8 +5,6 @@
 It writes and reads keys until SIGTERM. Each line of its output is a request: "ok", or an error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Configurations of proxies for tests, compiled from configuration entries."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

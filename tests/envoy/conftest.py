@@ -3,8 +3,6 @@
 All tests share one environment, as sidecars are slow to start.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

@@ -1,7 +1,5 @@
 """A registry with an agent, services that tests control, and their sidecars."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

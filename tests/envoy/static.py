@@ -1,7 +1,5 @@
 """Static bootstrap for Envoy with all resources, so that it validates them at once."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

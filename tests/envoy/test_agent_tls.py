@@ -1,7 +1,5 @@
 """The bootstrap names the agent as commands do: by HTTP, by HTTPS, or on a Unix socket."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Calls from sidecar to sidecar, of either kind: mutual TLS, and who is let in."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Envoy's counts become the same sums that our own sidecar tells of."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Envoy as the sidecar of a service that an edge calls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """`raftreg envoy`, as a process of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

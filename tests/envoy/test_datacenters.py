@@ -1,7 +1,5 @@
 """The mesh of two `raftreg dev` with equal names, with sidecars of both kinds as processes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime
@@ -338,7 +336,7 @@ async def is_served(stream: Stream) -> bool:
         stream[1].write(b"GET / HTTP/1.1\r\nHost: api\r\n\r\n")
         head = await stream[0].readuntil(b"\r\n\r\n")
         return head.startswith(b"HTTP/1.1 200") and await stream[0].readexactly(4) == b"west"
-    except (OSError, EOFError):
+    except OSError, EOFError:
         return False
 
 

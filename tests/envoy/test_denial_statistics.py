@@ -1,7 +1,5 @@
 """Calls that an intention denies are counted as such, with sidecars of either kind."""
 
-from __future__ import annotations
-
 import contextlib
 
 import aiohttp

@@ -1,7 +1,5 @@
 """The agent's side of Envoy's discovery protocol."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

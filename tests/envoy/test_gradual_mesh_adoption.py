@@ -1,7 +1,5 @@
 """A service is taken into the mesh instance by instance, and out of it again; no call is lost."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

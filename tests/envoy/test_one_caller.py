@@ -1,7 +1,5 @@
 """One caller keeps nobody else from a service, through each kind of sidecar."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

@@ -1,7 +1,5 @@
 """Calls to outside services: the same rules in both sidecars and in `MeshClient`."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator

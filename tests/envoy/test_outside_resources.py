@@ -1,7 +1,5 @@
 """Envoy's clusters for outside services."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Envoy follows its token file."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

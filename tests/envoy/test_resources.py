@@ -1,7 +1,5 @@
 """Resources for Envoy, which must have the same effect as the configuration of our own sidecar."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 from typing import Any

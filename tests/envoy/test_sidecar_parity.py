@@ -1,7 +1,5 @@
 """Behaviour of calls, the same through each kind of sidecar."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The order in which an Envoy hears of changes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Rollouts whose callers have Envoy: `raftreg envoy` counts the calls to both versions."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

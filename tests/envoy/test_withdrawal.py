@@ -3,8 +3,6 @@
 `pytest -rP` shows the table.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Small HTTP services for proxies, which respond with their name."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

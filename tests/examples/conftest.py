@@ -1,7 +1,5 @@
 """Fixtures for the examples: a running registry, and programs that end with their test."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 

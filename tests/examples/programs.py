@@ -1,7 +1,5 @@
 """Runs the programs that the examples configure, such as nginx or Prometheus."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

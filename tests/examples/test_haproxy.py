@@ -1,7 +1,5 @@
 """HAProxy with `server-template` and SRV records of an agent's DNS."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path

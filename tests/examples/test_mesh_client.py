@@ -1,7 +1,5 @@
 """A Python service that calls another one through `MeshClient`."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """nginx with an agent's DNS as its resolver."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """PostgreSQL kept highly available by Patroni, with an agent as its Consul."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

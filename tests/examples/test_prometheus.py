@@ -5,8 +5,6 @@ which reads the same file and has a discovery of its own, and by Prometheus wher
 is installed understands the file. What Prometheus's discovery asks and needs is tested besides.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

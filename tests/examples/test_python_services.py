@@ -1,7 +1,5 @@
 """The examples for FastAPI and Flask under real servers: from the wheel, with access control on."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess
@@ -97,7 +95,7 @@ async def replaced(server, old, count=WORKERS):
         try:
             present = workers(server)
             is_loaded = all(each.num_threads() > 1 for each in present)
-        except (psutil.NoSuchProcess, IndexError):
+        except psutil.NoSuchProcess, IndexError:
             return False
         return len(present) == count and is_loaded and not set(old) & set(present)
 

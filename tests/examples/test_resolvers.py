@@ -1,7 +1,5 @@
 """dnsmasq and Unbound, which send what ends in .consul to an agent."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import dns.asyncquery

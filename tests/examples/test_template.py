@@ -1,7 +1,5 @@
 """nginx with a configuration that `raftreg template` keeps current."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from pathlib import Path
 

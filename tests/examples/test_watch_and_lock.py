@@ -1,7 +1,5 @@
 """The examples of `raftreg watch` and `raftreg lock`, and the systemd units beside them."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

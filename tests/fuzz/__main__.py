@@ -4,8 +4,6 @@ Each target runs in a process of its own, since libFuzzer ends its process at th
 input of a failure is kept in `crashers/`, and the tests replay it. Fix the fault, and commit both.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

@@ -3,8 +3,6 @@
 atheris must instrument all imports of raftreg, so none may come before it.
 """
 
-from __future__ import annotations
-
 import sys
 
 import atheris

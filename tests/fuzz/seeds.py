@@ -1,7 +1,5 @@
 """Well-formed inputs from which the fuzzer starts, so that it gets past the first checks."""
 
-from __future__ import annotations
-
 import io
 
 import dns.message

@@ -4,8 +4,6 @@ A target may raise the documented errors of its decoder. Any other exception is 
 input must also pass the next steps, such as applying and rendering.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import struct

@@ -1,7 +1,5 @@
 """What fuzzing found stays fixed, and the fuzzer's way in stays open."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from hypothesis import given

@@ -4,8 +4,6 @@ The pages are deploy/README.md, docs/operations/tls.md and docs/operations/acces
 The release is unpacked in /srv/shared/release, so units and samples are its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 

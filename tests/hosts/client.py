@@ -3,8 +3,6 @@
 Usage: client.py TOKEN KIND... It prints a line of JSON for each request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

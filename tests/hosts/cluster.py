@@ -1,7 +1,5 @@
 """The hosts of a cluster, and a reader who follows the pages on them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Fixtures of the tests on several hosts."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import suppress

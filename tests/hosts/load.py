@@ -1,7 +1,5 @@
 """What uses a cluster during a test: a service, a writer, readers, and holders of locks."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

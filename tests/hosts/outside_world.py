@@ -3,8 +3,6 @@
 Each program prints a line for each request.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

@@ -5,8 +5,6 @@ checkout nor raftreg. Commands run as the user `reader`, who may use sudo. The l
 a folder that begins with its name.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A service that starts slowly and dies at SIGTERM, and its customers. Runs on the hosts."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -3,8 +3,6 @@
 Hosts have no package index. Their Python finds the dependencies in the environment of the tests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A unit with a hosts file of its own calls by name, as deploy/examples/by-name shows."""
 
-from __future__ import annotations
-
 from tests.hosts.cluster import ON_PAIR, section
 
 

@@ -1,7 +1,5 @@
 """docs/operations/tls.md changes the CAs of a cluster in use, after a server was lost."""
 
-from __future__ import annotations
-
 import re
 
 from tests.hosts.cluster import INVITATION, section

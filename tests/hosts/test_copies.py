@@ -1,7 +1,5 @@
 """The recipes of docs/operations/copies.md, on clusters from `init` under traffic."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Two clusters from `init`, 150 ms apart, are joined by the guide."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

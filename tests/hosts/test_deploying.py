@@ -1,7 +1,5 @@
 """No request fails while a reader follows docs/guides/deploying.md."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A user without root follows the guides and the examples on a cluster from `raftreg init`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

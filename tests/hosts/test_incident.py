@@ -1,7 +1,5 @@
 """After an incident, the history of a cluster from `init` tells what happened."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """A host is installed under strict defaults, leaks its token, is copied, and is scaled away."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.hosts.cluster import DEPLOY, INVITATION, moved, section

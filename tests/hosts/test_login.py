@@ -1,7 +1,5 @@
 """A CI job, the real Nomad and a real service account log in, by the guide."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """TCP connections between two hosts follow discovery, with each kind of sidecar at each end."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from functools import partial

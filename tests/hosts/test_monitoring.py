@@ -1,7 +1,5 @@
 """A real Prometheus scrapes a cluster from `raftreg init`, by docs/operations/monitoring.md."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """One customer's header, broken page or idle WebSockets cost no other customer a request."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Hosts that imitate RHEL 8: a firewall, an old `python3`, systemd 239, and a dotted name."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

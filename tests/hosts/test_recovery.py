@@ -1,7 +1,5 @@
 """docs/operations/recovery.md brings back a cluster in use that has lost two of three servers."""
 
-from __future__ import annotations
-
 import shutil
 
 from tests.hosts.cluster import moved, section

@@ -1,7 +1,5 @@
 """A remedy works when it is pasted on the host that has printed it."""
 
-from __future__ import annotations
-
 from tests.hosts.cluster import INVITATION
 
 PYTHON = '/opt/raftreg-*/bin/python -c "from raftreg.client.sync import *\n{}"'.format

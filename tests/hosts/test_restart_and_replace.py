@@ -1,7 +1,5 @@
 """Planned changes of a cluster that `init` and `join` have set up, while programs use it."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The hosts of the rig are apart from each other and from this machine."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A newcomer sets up a secure cluster by the first lines of README.md and deploy/README.md."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -3,8 +3,6 @@
 The host `outside` has the database, the payment API, the customers, and pebble as the ACME server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

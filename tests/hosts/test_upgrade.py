@@ -1,7 +1,5 @@
 """Clusters are upgraded and restarted by docs/operations/upgrades.md while programs use them."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 

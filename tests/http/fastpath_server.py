@@ -1,7 +1,5 @@
 """A server without sockets: tests pass bytes to its connections, and read what it writes."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Iterable

@@ -1,7 +1,5 @@
 """Tests of `Cache-Control`: the accepted ages."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.errors import InvalidRequest

@@ -1,7 +1,5 @@
 """Statuses and texts of errors, as programs written for Consul act on them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import raftreg.server.app  # noqa: F401  imports all errors of servers

@@ -1,7 +1,5 @@
 """The guard against requests by web pages."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.http.guard import Guard

@@ -2,8 +2,6 @@
 
 # ruff: noqa: D102 - methods of asyncio's transports and protocols
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

@@ -1,7 +1,5 @@
 """Listeners on several addresses."""
 
-from __future__ import annotations
-
 import errno
 import socket
 

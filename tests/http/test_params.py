@@ -1,7 +1,5 @@
 """Durations, query options and fields."""
 
-from __future__ import annotations
-
 from urllib.parse import parse_qsl
 
 import pytest

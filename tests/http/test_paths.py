@@ -1,7 +1,5 @@
 """Paths in their shortest form."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """`/v1/status/ready` at servers and agents, and the health check of the image that uses it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Certificates that listeners and clients accept."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import aiohttp

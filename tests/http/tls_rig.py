@@ -1,7 +1,5 @@
 """Certificates for tests, and a listener that serves HTTPS."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Random small histories, and a check of linearizability by its definition."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import combinations, permutations
 

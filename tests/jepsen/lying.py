@@ -1,7 +1,5 @@
 """Clients that falsify requests or responses, to test that checkers detect it."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from collections import defaultdict, deque

@@ -1,7 +1,5 @@
 """Builds histories for the tests of checkers: by hand, or from a serial execution."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

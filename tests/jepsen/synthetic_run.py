@@ -1,7 +1,5 @@
 """Creates output folders of runs with any size and content."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random

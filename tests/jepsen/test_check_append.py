@@ -1,7 +1,5 @@
 """The checker of list-append histories: each anomaly by hand, and serial executions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The checker of the bank."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

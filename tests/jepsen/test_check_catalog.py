@@ -1,7 +1,5 @@
 """The checkers of the catalog and of agents' answers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Deaths of hosts: how they are recorded, and which of them are anomalies."""
 
-from __future__ import annotations
-
 import itertools
 from pathlib import Path
 from types import SimpleNamespace

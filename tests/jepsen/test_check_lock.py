@@ -1,7 +1,5 @@
 """The checker of locks with fencing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """The checker of programs that run under locks."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.checkers.lock_programs import check_lock_programs

@@ -1,7 +1,5 @@
 """The checker of calls through the mesh: what must not be is found, and what may be is not."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """The checker of progress during a lasting fault."""
 
-from __future__ import annotations
-
 import pytest
 
 from jepsen_like.checkers.progress import WATCHES, check_progress

@@ -1,7 +1,5 @@
 """The checker of sets and that of unique ids."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The workload `timeline` and its checker. Runs take real time, since the history has a thread."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

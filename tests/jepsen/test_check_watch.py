@@ -1,7 +1,5 @@
 """The checker of watches."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The wall clock of a process is moved while it runs; its monotonic clock is not."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Too few processors: that is noticed, and what may come of it is not held against raftreg."""
 
-from __future__ import annotations
-
 from itertools import accumulate
 from pathlib import Path
 

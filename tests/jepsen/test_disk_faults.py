@@ -1,7 +1,5 @@
 """Faults of disks, clocks and membership on a real cluster: each acts, is proved, and is healed."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 from random import Random

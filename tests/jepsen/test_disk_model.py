@@ -1,7 +1,5 @@
 """The model of the disk, held against a plain one that remembers every state there ever was."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The mounted disk through system calls; where none can be mounted, that it says so."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """Clusters of real processes, in namespaces if the machine permits them."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Runs commands in a sandbox, and checks that nothing of it is left afterwards."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

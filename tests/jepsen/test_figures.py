@@ -1,7 +1,5 @@
 """The figures: what is kept of them, what is made of them, and that their checks find losses."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import shutil

@@ -1,7 +1,5 @@
 """A figure from the command line to its record, on real processes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The real client: what an answer, or the lack of one, means."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

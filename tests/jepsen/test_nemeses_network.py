@@ -1,7 +1,5 @@
 """Faults of the network: shapes of cuts, and what counts as a proof that one acted."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Mapping
 from random import Random

@@ -1,7 +1,5 @@
 """Faults of processes, on a real cluster: each acts, is proved, and leaves a whole cluster."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from random import Random
 from typing import cast

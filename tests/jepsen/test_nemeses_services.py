@@ -1,7 +1,5 @@
 """Faults of services: each hits whom it names, is proved, and leaves everything as it was."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

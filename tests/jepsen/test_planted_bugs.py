@@ -1,7 +1,5 @@
 """The harness finds known bugs. Here the quickest; `make jepsen-prove` proves all of them."""
 
-from __future__ import annotations
-
 import importlib
 import subprocess
 import sys

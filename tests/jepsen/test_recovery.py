@@ -1,7 +1,5 @@
 """What users would suffer after a fault is an anomaly: a lost host, a process without an end."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What the report of a run shows, whatever is in the folder."""
 
-from __future__ import annotations
-
 import re
 import xml.etree.ElementTree as ET
 from html.parser import HTMLParser

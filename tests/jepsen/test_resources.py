@@ -1,7 +1,5 @@
 """Memory, descriptors and disk space: how they are read, and which growth is a leak."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Whole runs with real processes: a matrix of some minutes, and what a run leaves behind."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The load and the nemesis, without a cluster: what they record when things go wrong."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import defaultdict

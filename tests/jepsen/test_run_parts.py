@@ -1,7 +1,5 @@
 """The parts of a run that need no cluster: beats, recorder, menus, times, folders, decisions."""
 
-from __future__ import annotations
-
 import itertools
 import shlex
 import sys

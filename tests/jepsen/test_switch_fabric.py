@@ -1,7 +1,5 @@
 """The rules between hosts, pure: what becomes of each packet."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The shell around the rules: devices and the control connection, here sockets in place of tun."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Workloads, each against a real server: the truth is found valid, and lies are found out."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

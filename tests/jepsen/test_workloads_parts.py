@@ -1,7 +1,5 @@
 """Parts of workloads that no run without faults reaches."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 from random import Random
 from typing import Any

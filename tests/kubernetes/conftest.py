@@ -1,7 +1,5 @@
 """Fixtures of the tests against Kubernetes' control plane."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import closing

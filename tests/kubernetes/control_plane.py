@@ -1,7 +1,5 @@
 """Kubernetes without nodes, on loopback: real etcd, API server and controllers."""
 
-from __future__ import annotations
-
 import json
 import os
 import ssl

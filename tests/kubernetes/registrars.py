@@ -1,7 +1,5 @@
 """A registry that enforces access control, and registrars with the least permissions."""
 
-from __future__ import annotations
-
 import json
 import sys
 import uuid

@@ -1,7 +1,5 @@
 """The Helm chart at a real API server, and its commands at a real server. No pod runs here."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

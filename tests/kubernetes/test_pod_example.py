@@ -1,7 +1,5 @@
 """deploy/examples/pod: Kubernetes admits its pods, and raftreg accepts their settings."""
 
-from __future__ import annotations
-
 import json
 import shutil
 

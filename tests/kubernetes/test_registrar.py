@@ -1,7 +1,5 @@
 """`raftreg kubernetes run` between a real control plane and a real registry."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

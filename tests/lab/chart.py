@@ -1,7 +1,5 @@
 """Installs the Helm chart in the lab, for tests that need servers in Kubernetes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

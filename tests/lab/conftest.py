@@ -1,7 +1,5 @@
 """Fixtures of the tests that need a kubelet or a container engine. They run within `lab.sh`."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import subprocess

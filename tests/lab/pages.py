@@ -1,7 +1,5 @@
 """Follows the steps of a page in a shell of the lab."""
 
-from __future__ import annotations
-
 from tests.docs.page import Step, host_steps
 from tests.support.shell import Shell
 from tests.support.waiting import until

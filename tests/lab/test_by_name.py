@@ -1,7 +1,5 @@
 """Calling by name with Docker and nftables, which continuous integration lacks."""
 
-from __future__ import annotations
-
 import re
 
 from tests.e2e.test_calling_by_name import PROGRAM

@@ -1,7 +1,5 @@
 """The Helm chart with real pods, by the steps of docs/operations/kubernetes.md."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """docs/guides/containers.md with Docker and Podman, and the files of deploy/docker."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

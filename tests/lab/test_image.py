@@ -1,7 +1,5 @@
 """The image in Docker: the compose file, its health check, and the ports of a sidecar."""
 
-from __future__ import annotations
-
 from tests.support.wheel import ROOT
 
 RUN = "docker run --detach --read-only --health-interval 2s --health-timeout 60s"

@@ -1,7 +1,5 @@
 """The registrar of the chart with real pods, by the steps of docs/guides/kubernetes-services.md."""
 
-from __future__ import annotations
-
 import json
 import re
 

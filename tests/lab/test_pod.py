@@ -1,7 +1,5 @@
 """Pods in the mesh, by deploy/examples/pod/README.md, with servers from the chart."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

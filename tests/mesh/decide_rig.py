@@ -1,7 +1,5 @@
 """A mesh with one upstream, which records its events."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reports as proxies send them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

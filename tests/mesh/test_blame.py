@@ -1,7 +1,5 @@
 """What a request causes by itself keeps no other request from the service."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.mesh.events import BreakerChanged, Ejected

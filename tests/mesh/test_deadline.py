@@ -1,7 +1,5 @@
 """Deadlines: reading them, and passing them on."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

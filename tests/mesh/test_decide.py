@@ -1,7 +1,5 @@
 """All decisions for a call: their order, and that an ended call holds nothing."""
 
-from __future__ import annotations
-
 import random
 import weakref
 from typing import Any

@@ -1,7 +1,5 @@
 """In any order of events, every call ends once with a reason, and holds nothing after that."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import msgspec

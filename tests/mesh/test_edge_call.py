@@ -1,7 +1,5 @@
 """Decisions about the calls of customers: breakers, outliers, rollouts and rate limits."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Failing instances get no calls, and all others do."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import msgspec

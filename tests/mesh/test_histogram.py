@@ -1,7 +1,5 @@
 """Histogram: quantiles within 5 %, merging in any order, and invalid reports."""
 
-from __future__ import annotations
-
 import math
 
 import msgspec

@@ -1,7 +1,5 @@
 """Access control by intentions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Routing: rules, splits, targets, and changes of headers and paths."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from typing import Any

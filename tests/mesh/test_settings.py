@@ -1,7 +1,5 @@
 """The block `Raftreg`: checked when it is written, and converted to settings."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal, get_args, get_origin, get_type_hints, is_typeddict
 
 import msgspec

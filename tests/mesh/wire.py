@@ -1,7 +1,5 @@
 """Parts of a report as bytes, to compare them after a round trip and to try any bytes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The OpenAPI document of a server process with its agent, without running one."""
 
-from __future__ import annotations
-
 import tempfile
 from random import Random
 from typing import Any

@@ -9,8 +9,6 @@ which OpenAPI can't express.
 `make fuzz` runs the same with other seeds, for longer.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

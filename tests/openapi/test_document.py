@@ -1,7 +1,5 @@
 """The description of the API: whole, well-formed, and served."""
 
-from __future__ import annotations
-
 import aiohttp
 import pytest
 import schemathesis

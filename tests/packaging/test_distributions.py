@@ -1,7 +1,5 @@
 """What is published: the wheel and the sdist, built as a release would, without a network."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The index of the manual, and the messages that it quotes."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

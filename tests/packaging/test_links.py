@@ -1,7 +1,5 @@
 """The check of links, which `test_tree.py` applies to the project, finds each form of a link."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Names of log events."""
 
-from __future__ import annotations
-
 import re
 
 from tests.packaging.test_tree import ROOT, SHIPPED

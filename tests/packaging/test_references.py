@@ -1,7 +1,5 @@
 """The generated references show the present commands, operations and settings."""
 
-from __future__ import annotations
-
 import difflib
 from itertools import islice
 from types import ModuleType

@@ -1,7 +1,5 @@
 """The locked requirements: pinned, hashed, from nowhere in particular, and in step."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

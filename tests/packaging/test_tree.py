@@ -1,7 +1,5 @@
 """Rules of the project about its own files, kept by tests instead of by memory."""
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

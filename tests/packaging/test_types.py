@@ -1,7 +1,5 @@
 """Types that are read at run time resolve on every supported Python."""
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 from typing import ForwardRef, get_type_hints, is_typeddict

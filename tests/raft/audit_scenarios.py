@@ -6,8 +6,6 @@ message, and returns its findings. Names such as S1 and M4 are those of ADR 0001
 
 # ruff: noqa: D102 - the methods of `Lab` are explained where ours are, in lab.py
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

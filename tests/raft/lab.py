@@ -1,7 +1,5 @@
 """raftreg's nodes, stepped by hand; the counterpart of `plain_engine.py`."""
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator

@@ -8,8 +8,6 @@ parts of PySyncObj when it is imported. Prints the findings of a scenario of `au
 # The stubs in typings/ hold only what our engine uses.
 # mypy: disable-error-code="attr-defined, untyped-decorator"
 
-from __future__ import annotations
-
 import copy
 import json
 import logging
@@ -140,7 +138,7 @@ class PlainLab:
             if name in self.nodes:
                 try:
                     self.nodes[name].doTick(0.0)
-                except (ValueError, RuntimeError):
+                except ValueError, RuntimeError:
                     self.faults += 1
         self._hold()
 

@@ -1,7 +1,5 @@
 """Whole replicas in one process, on sockets of 127.0.0.0/8 and real files."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

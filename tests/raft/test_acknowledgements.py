@@ -1,7 +1,5 @@
 """A follower does not repeat an acknowledgement at once, but replies to each heartbeat."""
 
-from __future__ import annotations
-
 from raftreg.raft.network.wire import decode_message
 from tests.raft.lab import EnvelopeLab
 

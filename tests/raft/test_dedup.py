@@ -1,7 +1,5 @@
 """The memory of applied requests: once, bounded, and the same after a snapshot."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A server comes back whose log ends in entries that the others don't have."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.raft.lab import EnvelopeLab

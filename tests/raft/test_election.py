@@ -1,7 +1,5 @@
 """The election timer and the pre-vote."""
 
-from __future__ import annotations
-
 import random
 
 from hypothesis import given

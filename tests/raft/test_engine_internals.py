@@ -4,8 +4,6 @@ If a test of the first half fails, PySyncObj has changed: compare the changed me
 and the findings of ADR 0001, run test_pysyncobj_faults.py and `make sim`, then update the hash.
 """
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 import re

@@ -1,7 +1,5 @@
 """Commands that are much work to apply do not hold the event loop together."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.raft.engine import APPLY_S_MAX

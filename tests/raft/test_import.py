@@ -1,7 +1,5 @@
 """Importing the consensus package must not change the process."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

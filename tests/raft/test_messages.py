@@ -1,7 +1,5 @@
 """A message with a missing or wrong field never reaches PySyncObj."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

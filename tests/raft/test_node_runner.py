@@ -1,7 +1,5 @@
 """The loop that ticks a node ends loudly, also when following the cluster fails."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

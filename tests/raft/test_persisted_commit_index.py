@@ -1,7 +1,5 @@
 """A restarted server knows what it had committed, before any leader tells it."""
 
-from __future__ import annotations
-
 from tests.sim.world import World
 
 

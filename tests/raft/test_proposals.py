@@ -1,7 +1,5 @@
 """Proposals on their way: every caller hears once, and what it hears is true."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

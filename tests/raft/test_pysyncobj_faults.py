@@ -6,8 +6,6 @@ test_wal_damage), and S12 (pickle before authentication: test_transport, test_se
 authenticated peers: test_engine_internals).
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Replicas over real sockets and files: what a server does with them, and what clients are told."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A follower stops naming a leader that it does not hear."""
 
-from __future__ import annotations
-
 from random import Random
 
 from raftreg.raft.election import Election

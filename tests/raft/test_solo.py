@@ -1,7 +1,5 @@
 """The replica of `raftreg dev` keeps the promises that callers rely on."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.core.commands import KVOp, KVVerb, encode

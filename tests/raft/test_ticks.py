@@ -1,7 +1,5 @@
 """Partial ticks move entries, and leave everything else to a whole tick that follows in time."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.raft.network.wire import decode_message

@@ -1,7 +1,5 @@
 """What programs can rely on: commands, routes, settings, metrics, loggers, Python names."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import re

@@ -1,7 +1,5 @@
 """A released feature level is closed: its servers would not apply a rule that is added later."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from random import Random

@@ -1,7 +1,5 @@
 """The last release opens the log that a killed server of this version leaves."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

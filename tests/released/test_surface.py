@@ -1,7 +1,5 @@
 """A program written for an older release finds all that it used."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

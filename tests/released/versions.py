@@ -1,7 +1,5 @@
 """The released versions, with their sources from the git history."""
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """An agent sends all its requests over one link to a server, and dials seldom."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import AsyncExitStack, asynccontextmanager

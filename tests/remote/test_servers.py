@@ -1,7 +1,5 @@
 """Which servers an agent calls: those of `join`, of the registry's list, and of its file."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """Syncs and replacement of files, also with the system calls of macOS."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """A name whose name server is silent delays only its own users."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

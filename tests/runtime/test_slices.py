@@ -1,7 +1,5 @@
 """Long jobs take turns on the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Conversion of values by the types of their fields, for all forms in files and requests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated, Any, get_args, get_origin, get_type_hints, is_typeddict
 

@@ -1,7 +1,5 @@
 """Definition files as written for Consul."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The filter language: matches, and errors."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

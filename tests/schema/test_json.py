@@ -1,7 +1,5 @@
 """JSON in pieces."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

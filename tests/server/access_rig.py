@@ -1,7 +1,5 @@
 """A server with access control, and tokens with certain rules."""
 
-from __future__ import annotations
-
 from uuid import UUID, uuid5
 
 from raftreg.core.access.commands import AclConfigure, AclPolicySet, AclTokenSet

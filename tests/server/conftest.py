@@ -1,7 +1,5 @@
 """A whole server over a replica without a disk, on a real socket."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """All parts of a server's process, with DNS and its agent, in the process of a test."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A bug in a background task is logged, and the process goes on, unless safety needs its end."""
 
-from __future__ import annotations
-
 import asyncio
 import pkgutil
 import threading

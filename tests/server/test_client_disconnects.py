@@ -1,7 +1,5 @@
 """Callers who leave at any moment are nobody's fault: nothing is logged as one."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Transactions, status, operator, snapshots and the view feed."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gzip

@@ -1,7 +1,5 @@
 """Requests as other clients send them, and responses as they expect them."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

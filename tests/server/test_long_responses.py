@@ -1,7 +1,5 @@
 """Long responses are made in slices, from the state at their start."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

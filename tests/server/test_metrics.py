@@ -1,7 +1,5 @@
 """The metrics of a server under the names that dashboards for Consul read."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """Request ids belong to the token of their request, and their results have a limit."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest

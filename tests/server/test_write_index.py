@@ -1,7 +1,5 @@
 """Every answer to a write carries the registry's index at which the write was applied."""
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64encode
 from typing import Any

@@ -1,7 +1,5 @@
 """The health endpoint in each framework, and what the registrar sends to the agent."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

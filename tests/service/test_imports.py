@@ -1,7 +1,5 @@
 """A program pays only for the parts that it uses."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 `RAFTREG_UWSGI_STARTS=20` repeats the start of uWSGI with 16 workers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """httpx and requests call services with the decisions of the mesh, and behave as usual."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import io

@@ -4,8 +4,6 @@ Seeds that end in 3 run a workload of the harness on whole servers, and those th
 lasting fault. Those that end in 09 or 59 run two datacenters. The others run consensus alone.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections import Counter

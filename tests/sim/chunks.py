@@ -1,7 +1,5 @@
 """Code of the worker processes of `python -m tests.sim`; it can't be in `__main__`."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Sequence
 from typing import TypeAlias

@@ -4,8 +4,6 @@ Any change of the product changes what a seed does. The tests then search on, wh
 longer. `python -m tests.sim.hunt` stores the seeds that find each bug now.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Sequence

@@ -8,8 +8,6 @@ commit is durable on a majority, configurations change one by one, and requests 
 where it is broken: the damage that a client would see needs much rarer schedules.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """All entries that any log has held, with the configuration and cluster time that follow."""
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

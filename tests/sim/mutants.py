@@ -3,8 +3,6 @@
 Each bug is written into a copy of the sources. A bug that is missed takes a whole run of the seeds.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

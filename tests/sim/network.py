@@ -1,7 +1,5 @@
 """Links between simulated servers: delay, interruptions in one or both directions, resets."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Bugs for testing the simulator: each one disables a rule of `raftreg.raft`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Checks that consensus makes progress while a fault lasts, as long as a majority can commit."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 from tests.sim.scheduler import Violation

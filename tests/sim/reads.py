@@ -1,7 +1,5 @@
 """Rules of linearizable reads, checked at each read whether or not its result is stale."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Random faults and load from a seed, then recovery and the final checks."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Simulated time, and the error for a broken invariant."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterator
 

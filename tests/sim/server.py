@@ -1,7 +1,5 @@
 """Simulated server: a real node, with a disk that survives its crashes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
@@ -342,7 +340,7 @@ class SimServer:
             if (due := self.node.tick_part(part)) is None:
                 self._tick_at = float("inf")
                 due = self.node.tick()
-        except (OSError, DiskFailure, SimulatedCrash):
+        except OSError, DiskFailure, SimulatedCrash:
             self.world.invariants.observe(self)  # it may have committed before
             raise
         self._tick(max(self._world_time(due), self.world.scheduler.now + 0.00005))

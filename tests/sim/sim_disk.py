@@ -4,8 +4,6 @@ All decisions come from the given `random.Random`, so a seed always gives the sa
 Callbacks run through a scheduler (`call_later`): a simulated event loop or a heap of events.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Rare states. A bug that acts in one of them is found only if some run reaches it."""
 
-from __future__ import annotations
-
 import enum
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A server that is cut off waits; it does not turn in circles."""
 
-from __future__ import annotations
-
 from tests.sim.schedule import Schedule
 from tests.sim.world import World
 

@@ -1,7 +1,5 @@
 """A leader that was cut off comes back with many entries that nobody else has."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """A leader dies: how many elections it takes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.schedule import Schedule

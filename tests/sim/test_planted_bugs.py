@@ -1,7 +1,5 @@
 """The simulator proves itself: it must find every bug that is planted."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.__main__ import main

@@ -3,8 +3,6 @@
 `make sim SEEDS=…` runs any number of seeds, and CI the first 400.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

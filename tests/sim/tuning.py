@@ -1,7 +1,5 @@
 """Limits that a seed chooses. Small ones let a short run reach the states of a large cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from random import Random

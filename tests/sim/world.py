@@ -4,8 +4,6 @@ The servers are real `RaftNode`s with the real journal, and messages pass throug
 Nothing reads the host's clock or randomness, so a seed always gives the same history and digest.
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Count the bytecodes of operations, and compare them with their budgets."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The stored bytecodes of each operation, and the rule that compares a count with them."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Counts the bytecodes that this thread executes."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

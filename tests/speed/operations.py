@@ -1,7 +1,5 @@
 """The counted operations. Each one starts its hosts, runs `ROUNDS`, and checks every response."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable

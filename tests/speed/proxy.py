@@ -1,7 +1,5 @@
 """The HTTP proxy of a caller's sidecar and the instances behind it, on a simulated host."""
 
-from __future__ import annotations
-
 import asyncio
 from ipaddress import ip_network
 from random import Random

@@ -1,7 +1,5 @@
 """Real servers, agents and proxies in a simulated world with fixed delays, and their clients."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Coroutine, Iterator

@@ -1,7 +1,5 @@
 """No operation gets slower, or faster, without a change of its stored budget."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Intentions of west that name datacenters, with the callers that every proxy must admit."""
 
-from __future__ import annotations
-
 from typing import Any
 
 #: Services with their datacenter.

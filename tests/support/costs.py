@@ -8,8 +8,6 @@ CPU time includes the programs of a test, unless they both begin and are killed 
 namespace within its body.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

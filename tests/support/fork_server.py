@@ -4,8 +4,6 @@ Its stdin is a socket to the test process. A request is a `Start` with the descr
 standard streams. The response is the process id. The server ends when the socket closes.
 """
 
-from __future__ import annotations
-
 import gc
 import importlib
 import os

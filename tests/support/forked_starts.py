@@ -8,8 +8,6 @@ test process adopts it, so signals, pipes and exit codes are those of any child.
 * with an option of `Popen` that is not in `_OPTIONS`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import inspect

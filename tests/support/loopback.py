@@ -3,8 +3,6 @@
 A plugin of pytest. Such a test fails after it has tried to bind or to reach the address.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

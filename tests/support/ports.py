@@ -4,8 +4,6 @@ The kernel may give a free ephemeral port to any connection before the test's se
 each test process has a block of its own below that range, and above the ports of sidecars.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

@@ -4,8 +4,6 @@ A log is a file to which a running descendant of pytest prints, or a file with o
 changed in a temporary directory during the test. So fixtures do not have to announce their logs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Generator, Iterator

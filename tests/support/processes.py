@@ -1,7 +1,5 @@
 """State of processes that may end at any moment."""
 
-from __future__ import annotations
-
 import psutil
 
 

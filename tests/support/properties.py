@@ -1,7 +1,5 @@
 """Number of examples for a property that needs more or fewer than others."""
 
-from __future__ import annotations
-
 from hypothesis import settings
 
 USUAL_EXAMPLES = 100

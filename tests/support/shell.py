@@ -1,7 +1,5 @@
 """Runs commands as a user types them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

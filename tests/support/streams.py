@@ -4,8 +4,6 @@
 cancelled or never began. Python reports it later, as a warning in some other test.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """A forked command behaves as a command with a real start."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The report of a failed test has the logs of its processes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

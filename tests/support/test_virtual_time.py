@@ -1,7 +1,5 @@
 """Virtual time ignores stalls, and never stops."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

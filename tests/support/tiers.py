@@ -12,8 +12,6 @@ Each test is in exactly one tier, which `--tier` selects:
 * `full`, for `.ci/run --full`: the other tests of `FULL_FOLDERS`, and those with the mark `full`.
 """
 
-from __future__ import annotations
-
 import functools
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What some tests need of the machine: programs, which `make test-tools` installs, and rights."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tarfile

@@ -1,7 +1,5 @@
 """Frames for the views of agents, without a server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

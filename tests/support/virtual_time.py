@@ -6,8 +6,6 @@ During `run_in_executor`, time is 50 times slower than real time. It waits for n
 for no process, so tests with those can't use it.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

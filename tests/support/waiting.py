@@ -1,7 +1,5 @@
 """Waiting for a condition. Tests use this instead of sleeping for a fixed time."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable

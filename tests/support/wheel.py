@@ -1,7 +1,5 @@
 """The wheel of the checkout, built and installed without a network. A plugin of pytest."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import sysconfig

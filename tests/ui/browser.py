@@ -1,7 +1,5 @@
 """Chromium for tests, driven by the W3C WebDriver protocol (https://www.w3.org/TR/webdriver2/)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """A server with data, and one browser for all tests of a process."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import AsyncIterator, Iterator

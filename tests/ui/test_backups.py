@@ -1,7 +1,5 @@
 """Backups on the page of the servers."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.server.snapshots.backups import BackupReport

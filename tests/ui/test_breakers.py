@@ -1,7 +1,5 @@
 """The view of breakers in a real browser: the worst first, and calm when all is well."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftreg.http.reply import AGENT_HEADER

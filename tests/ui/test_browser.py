@@ -1,7 +1,5 @@
 """The browser of the tests."""
 
-from __future__ import annotations
-
 
 async def test_a_click_follows_a_button_that_moves_away(browser):
     page = """<button id=late hidden onclick="log.append('late')">a wide button</button>

@@ -1,7 +1,5 @@
 """The view of changes in a real browser: values before and after, and undo of any change."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.server.conftest import Running

@@ -1,7 +1,5 @@
 """The page with a second datacenter: selector, cut and failover."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.server.datacenters.conftest import site

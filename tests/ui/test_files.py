@@ -1,7 +1,5 @@
 """The files of the web page, and their responses."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The history in a real browser: timeline, reasons, the past of a service, versions and undo."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

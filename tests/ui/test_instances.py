@@ -1,7 +1,5 @@
 """The instances of a service in a real browser: their data, their history, and maintenance."""
 
-from __future__ import annotations
-
 import aiohttp
 
 from raftreg.mesh.stats.history import STEP_S

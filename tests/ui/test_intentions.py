@@ -1,7 +1,5 @@
 """The view of intentions in a real browser."""
 
-from __future__ import annotations
-
 from tests.server.conftest import Running
 from tests.ui.browser import ENTER, TAB, Browser
 

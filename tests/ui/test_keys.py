@@ -1,7 +1,5 @@
 """The editor of keys in a real browser: it never overwrites what somebody else has written."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 
 from tests.server.conftest import Running

@@ -1,7 +1,5 @@
 """Live data in a real browser: hidden pages, many pages, and servers that end."""
 
-from __future__ import annotations
-
 from raftreg.runtime.clock import SystemClock
 from tests.server.conftest import Running, running
 from tests.support.waiting import eventually

@@ -1,7 +1,5 @@
 """The map of calls: its layout under Node.js, and its views in a real browser."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Edges and outside services on the map, in a real browser."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.mesh.report_stand import OK

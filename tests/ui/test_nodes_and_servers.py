@@ -1,7 +1,5 @@
 """The views for operators in a real browser: nodes, and the servers of the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime, timedelta
 

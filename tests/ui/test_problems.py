@@ -1,7 +1,5 @@
 """The list of problems in a real browser."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.errors import NotFound

@@ -1,7 +1,5 @@
 """Buttons that follow the token's permissions, and the name of the user, in a real browser."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.core.access.records import Mode

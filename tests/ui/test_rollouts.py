@@ -1,7 +1,5 @@
 """The views of rollouts in a real browser."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

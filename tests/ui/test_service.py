@@ -1,7 +1,5 @@
 """The view of one service in a real browser: checks, traffic, and data without a server."""
 
-from __future__ import annotations
-
 from typing import Any
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """The first screen in a real browser: is anything wrong, and does it stay live?"""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

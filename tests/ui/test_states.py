@@ -1,7 +1,5 @@
 """States that all views of the menu share: no server, live again, and not allowed."""
 
-from __future__ import annotations
-
 from raftreg.runtime.clock import SystemClock
 from tests.server.access_rig import turn_on
 from tests.server.conftest import Running, running

@@ -1,7 +1,5 @@
 """Access control at an agent: decisions by the tables in its view, with or without servers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

@@ -5,8 +5,6 @@ with a token that is gone, is refused at the next full sync and not before. A re
 causes a full sync unless all its rows are unchanged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shlex

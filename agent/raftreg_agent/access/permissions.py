@@ -7,8 +7,6 @@ Errors repeat the ids of the request, and do not name the service behind an id. 
 write nothing on this host is refused whether or not an id exists.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

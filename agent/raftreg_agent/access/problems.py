@@ -1,7 +1,5 @@
 """Problems of the tokens that this process holds or refuses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final

@@ -4,8 +4,6 @@ A token set by the API is kept in `data_dir/tokens.json`. It takes precedence ov
 until it is set to an empty text. Token files are read again when they change, and on SIGHUP.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import re

@@ -1,7 +1,5 @@
 """`/v1/agent/*` for operators: log, host information, reload, leave and join."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Literal, TypedDict

@@ -1,7 +1,5 @@
 """`/v1/agent/chaos/orders`: faults that a sidecar or a parent process must carry out."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Types and functions that the handlers of `/v1/agent/*` share."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import structlog

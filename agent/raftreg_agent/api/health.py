@@ -1,7 +1,5 @@
 """`/v1/agent/health/*`: health of this host's instances as an HTTP status, for load balancers."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 from aiohttp import web

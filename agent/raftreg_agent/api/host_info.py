@@ -6,8 +6,6 @@ its part is null, and the error is in `Errors`.
 """
 
 # ruff: noqa: PLC0415 (psutil takes 1 MiB, and few agents get this request)
-from __future__ import annotations
-
 import platform
 import socket
 from collections.abc import Callable

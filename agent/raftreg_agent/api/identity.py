@@ -1,7 +1,5 @@
 """`/v1/agent/self` and `/v1/agent/members`: identity of this agent and of others."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

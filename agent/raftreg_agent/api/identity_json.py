@@ -4,8 +4,6 @@ https://developer.hashicorp.com/consul/api-docs/agent#read-configuration defines
 the first two. These are the fields that clients read, if they have a meaning here.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 from collections import Counter

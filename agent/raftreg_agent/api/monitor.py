@@ -5,8 +5,6 @@ of structlog. Lines wait in a bounded queue for each client. If it is full, line
 the stream states their number. Writing a log line never waits for a client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

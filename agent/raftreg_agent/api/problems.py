@@ -1,7 +1,5 @@
 """`/v1/agent/problems`: what is wrong on this host now. Not in Consul."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from aiohttp import web

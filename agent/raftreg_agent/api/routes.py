@@ -1,7 +1,5 @@
 """Routes of `/v1/agent/*` and of Envoy's discovery."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import cache
 

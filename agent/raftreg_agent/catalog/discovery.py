@@ -1,7 +1,5 @@
 """Catalog and health reads at an agent, from its view or from a server."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Any
@@ -180,7 +178,7 @@ def _view_or_server(
         if not usable or options.near:
             try:
                 return await ask_server(request)
-            except (NoLeader, DeadlineExceeded):
+            except NoLeader, DeadlineExceeded:
                 if not usable and not (view.ready.is_set() and control.accepts_if_error(age_s)):
                     raise
         return await from_view(request)  # type: ignore[no-any-return, operator]

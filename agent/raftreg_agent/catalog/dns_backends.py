@@ -3,8 +3,6 @@
 They implement the protocols of `raftreg.dns.backends`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from urllib.parse import quote
@@ -83,7 +81,7 @@ class PreparedQueryClient:
         key = (self._token() + self._rights(), name)
         try:
             answer = await self._execute(name, source_address)
-        except (InvalidRequest, Forbidden):
+        except InvalidRequest, Forbidden:
             answer = None  # InvalidRequest: the id of a template, which only names can match
         except RaftregError as error:
             if key not in self._kept and key not in self._empty:

@@ -3,8 +3,6 @@
 Those of local services are updated after each local change, those of other hosts every second.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 

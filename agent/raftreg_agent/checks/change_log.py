@@ -3,8 +3,6 @@
 An output may have any text of a program, and so a secret. The log gets only phrases from a list.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """The runner for each kind of check."""
 
-from __future__ import annotations
-
 from raftreg.schema.catalog.checks import CheckKind
 from raftreg_agent.checks.docker import DockerRunner
 from raftreg_agent.checks.grpc import GrpcRunner

@@ -3,8 +3,6 @@
 The program is started through Docker's API (https://docs.docker.com/reference/api/engine/, "Exec").
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 https://docs.docker.com/reference/api/engine/ describes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import aiohttp

@@ -5,8 +5,6 @@ could disagree about where it ends. A probe reads one response and closes the co
 the status matters. Consul's agent accepts such responses, too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

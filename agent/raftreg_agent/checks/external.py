@@ -14,8 +14,6 @@ Probes connect to any address in the catalog, so they must be enabled in `[exter
 except for the outside services that an operator has listed. Scripts never run here.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from random import Random

@@ -5,8 +5,6 @@ gRPC check. The two messages have one field each and are encoded here (protobuf 
 https://protobuf.dev/programming-guides/encoding/), which saves protobuf and generated code.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib

@@ -1,7 +1,5 @@
 """HTTP/2 checks: passing if the service answers a PING frame (RFC 9113, section 6.7)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

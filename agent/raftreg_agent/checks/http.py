@@ -1,7 +1,5 @@
 """HTTP checks: 2xx is passing, 429 a warning, everything else critical, as in Consul."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from base64 import b64encode

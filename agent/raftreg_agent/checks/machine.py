@@ -19,8 +19,6 @@ A check starts critical unless its definition names another status, or its forme
 (the check was registered again, or the agent restarted while its last result still counts).
 """
 
-from __future__ import annotations
-
 import math
 
 import msgspec

@@ -5,8 +5,6 @@ waits for it. The event loop waits only for the programs that it has started, an
 exit statuses itself. So the agent looks at each zombie before it reaps it (WNOWAIT, waitid(2)).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Checks of operating system services, by the state of a systemd unit."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.model import Status

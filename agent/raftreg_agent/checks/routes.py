@@ -1,7 +1,5 @@
 """`/v1/agent/checks` and `check/*`: the health checks of this host."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Literal
 

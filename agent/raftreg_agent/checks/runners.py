@@ -1,7 +1,5 @@
 """Interface of the runners, and what they share: timeouts, limits of output, error texts."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

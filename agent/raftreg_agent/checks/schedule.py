@@ -5,8 +5,6 @@ and is queued again with the later time when it comes to the top. So a heartbeat
 a dict, and the heap changes once per TTL.
 """
 
-from __future__ import annotations
-
 import heapq
 
 

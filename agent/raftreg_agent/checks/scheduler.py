@@ -1,7 +1,5 @@
 """Runs checks when they are due, a limited number at once, and ends the TTL of TTL checks."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

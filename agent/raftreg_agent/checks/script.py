@@ -4,8 +4,6 @@ There is no shell: `Args` is the program with its arguments. The program runs in
 group. After the timeout the whole group is killed, even if only a child process is left.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """TCP and UDP checks: passing if the port accepts a connection, or does not refuse a datagram."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Coroutine

@@ -1,7 +1,5 @@
 """TLS contexts of probes."""
 
-from __future__ import annotations
-
 import ssl
 
 from raftreg.config.certificates import client_context

@@ -1,7 +1,5 @@
 """Logs the statuses that clients write for hosts without an agent, which no probe has seen."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftreg.core.catalog.table import Catalog

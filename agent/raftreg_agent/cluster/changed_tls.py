@@ -1,7 +1,5 @@
 """Tries changed TLS files on a new connection, since open ones would hide a mistake in them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice

@@ -1,7 +1,5 @@
 """Checks of an address before the agent uses it as a server (`/v1/agent/join`)."""
 
-from __future__ import annotations
-
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import ClientTls
 from raftreg.config.addresses import is_address

@@ -1,7 +1,5 @@
 """Sends the problems of this host to the leader, which lists those of the whole cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from random import Random

@@ -1,7 +1,5 @@
 """TLS of the agent's connections to servers."""
 
-from __future__ import annotations
-
 import ssl
 
 from raftreg.client.tls import ClientTls

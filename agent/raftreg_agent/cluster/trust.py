@@ -1,7 +1,5 @@
 """Lets the agent follow `raftreg tls ca rotate`, so that it stops trusting the former CA."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Queries the copy of another datacenter at the own server that has the best one."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Iterable

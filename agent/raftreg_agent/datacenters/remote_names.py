@@ -4,8 +4,6 @@ For each datacenter with names in use, one blocking query waits at an own server
 of that catalog. The last rows stay while no server answers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import zlib

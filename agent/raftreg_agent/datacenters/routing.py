@@ -1,7 +1,5 @@
 """Takes each request of an agent to its handler, or to the forwarder for other datacenters."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

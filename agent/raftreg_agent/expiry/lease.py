@@ -9,8 +9,6 @@ address and datacenter. So if the registry confirms it, this host needs no claim
 Before a planned restart the last request is a renewal for a longer time (`LeaseKeeper.extend`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,7 +1,5 @@
 """Log of a lasting fault: one line when it begins and one when it is over."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import structlog

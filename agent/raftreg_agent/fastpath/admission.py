@@ -1,7 +1,5 @@
 """Admission of requests at an agent (ADR 51). Lease, checks and view need none."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextvars import ContextVar

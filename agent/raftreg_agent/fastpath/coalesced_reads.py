@@ -13,8 +13,6 @@ Clients share a read only if they send the same token: the server answers by the
 token, and tokens with equal rights today may differ tomorrow.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Fast routes that forward requests for keys, and transactions. A server checks permissions."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Final

@@ -4,8 +4,6 @@ They work on the bytes of a request, without aiohttp. A request that they can't 
 or False and takes the ordinary route.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Coroutine
 from functools import partial

@@ -9,8 +9,6 @@ the token. So for clients that join a query in flight, its response only decides
 then share one more read. So do clients whose wait ends first. With `?stale` any response will do.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from abc import ABC, abstractmethod

@@ -3,8 +3,6 @@
 See https://developer.hashicorp.com/consul/api-docs/agent/connect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, TypedDict
 

@@ -3,8 +3,6 @@
 That concerns outside services, and instances that are called in plaintext.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from raftreg.core.config.entries.gateways import LinkedService

@@ -6,8 +6,6 @@ is not valid yet, since a clock was ahead at its signing. If the renewal fails, 
 served until it expires.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Callable, Iterator

@@ -5,8 +5,6 @@ is compiled once, and again only when its source changes. If the configuration e
 upstream are invalid, only that upstream is missing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import Any, Final, cast
 from weakref import WeakValueDictionary

@@ -5,8 +5,6 @@
 The HTTP routes for sidecars and the discovery service for Envoy both use it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping

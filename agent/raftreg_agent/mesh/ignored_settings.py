@@ -1,7 +1,5 @@
 """Settings in a sidecar's registration that have no effect here. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from raftreg.model import ServiceInstance

@@ -1,7 +1,5 @@
 """Inbound configuration of a sidecar, from its registration and its service's entries. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ The first key loads cryptography, which takes 9 MiB. A host without sidecars nev
 """
 
 # ruff: noqa: PLC0415
-from __future__ import annotations
-
 from raftreg.core.mesh.spiffe import ServiceIdentity
 from raftreg.runtime.late_imports import late_import
 

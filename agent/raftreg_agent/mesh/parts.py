@@ -1,7 +1,5 @@
 """Cache of compiled parts, which the configurations of several proxies share. Pure."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass

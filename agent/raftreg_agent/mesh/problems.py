@@ -1,7 +1,5 @@
 """Lasting troubles of this host's proxies, as problems of the host. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from shlex import quote
 from typing import Final, NamedTuple

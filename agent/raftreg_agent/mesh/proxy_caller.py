@@ -1,7 +1,5 @@
 """Permissions of proxies: each request of one needs `service:write` on its service."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from raftreg.core.access.records import ANONYMOUS_SECRET

@@ -1,7 +1,5 @@
 """Metrics of all proxies of this host on one page, so that Prometheus needs one address."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from ipaddress import ip_address
@@ -80,7 +78,7 @@ class ProxyMetrics:
                 text = await _fetch(http, [f"http://{admin}{page}" for page in PAGES])
                 # A large page takes milliseconds to parse, so this runs in a thread.
                 return await asyncio.to_thread(families, text, label("proxy", name))
-        except (aiohttp.ClientError, TimeoutError, NoMetrics, NoExposition, ValueError):
+        except aiohttp.ClientError, TimeoutError, NoMetrics, NoExposition, ValueError:
             return {}
 
     def _is_here(self, admin: str) -> bool:
@@ -88,7 +86,7 @@ class ProxyMetrics:
         try:
             host, _ = split_host_port(admin, 80)
             return host == self._address or ip_address(host).is_loopback
-        except (ConfigurationError, ValueError):
+        except ConfigurationError, ValueError:
             return False
 
 

@@ -5,8 +5,6 @@ host uses its own sample of a large service, so that the other datacenter does n
 configurations.
 """
 
-from __future__ import annotations
-
 import heapq
 from typing import Final
 

@@ -4,8 +4,6 @@ In a large fleet the leader names a pause after each report (`raftreg.mesh.stats
 start of a rollout or a breaker that opens shortens it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """List of the proxies that use this agent, with their configuration revisions and errors. Pure."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`/v1/agent/mesh/*`: configuration, list, reports and metrics of this host's proxies."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import UTC, datetime
 from operator import itemgetter

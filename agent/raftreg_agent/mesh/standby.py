@@ -4,8 +4,6 @@ A remote target is divided by `CallTerms.serving`. Its other instances form a st
 end of the failover. So proxies of all kinds and versions need no rule of their own for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from raftreg.core.config.chain import TargetRef

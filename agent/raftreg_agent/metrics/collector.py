@@ -1,7 +1,5 @@
 """Metrics of an agent for Prometheus."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

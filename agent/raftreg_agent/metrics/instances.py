@@ -4,8 +4,6 @@ Only the listener for metrics has it. `/v1/agent/metrics` needs no permission fo
 must not list them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

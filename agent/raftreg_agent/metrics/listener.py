@@ -4,8 +4,6 @@ It takes no token. It answers only this host, the other hosts of the cluster, an
 (docs/adr/0043-metrics-by-address.md). No response waits for a server or a leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Tasks that start while the agent runs and end by themselves, or with the agent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from typing import Any

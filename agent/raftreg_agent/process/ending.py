@@ -1,7 +1,5 @@
 """Decides whether a host stays registered when a signal ends its process (ADR 8). Pure."""
 
-from __future__ import annotations
-
 import enum
 import signal
 from typing import Final

@@ -1,7 +1,5 @@
 """Limits of this process: open files, connections and blocking queries."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Iterable, Iterator

@@ -3,8 +3,6 @@
 psutil would also read all connections, and the files of all processes.
 """
 
-from __future__ import annotations
-
 import struct
 from contextlib import suppress
 from ipaddress import IPv6Address, ip_address

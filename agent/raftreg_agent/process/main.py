@@ -1,7 +1,5 @@
 """The process `raftreg agent`: signals, systemd, start and shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Awaitable, Callable

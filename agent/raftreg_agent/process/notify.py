@@ -1,7 +1,5 @@
 """Service notifications for systemd (sd_notify(3)), sent to the socket in `NOTIFY_SOCKET`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """Finds that this host has lost the address that it announces, as after a new DHCP lease."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Callable, Iterator

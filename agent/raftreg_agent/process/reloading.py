@@ -1,7 +1,5 @@
 """Reload of the settings: applies those that can change at run time, and names all others."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Collection, Iterator

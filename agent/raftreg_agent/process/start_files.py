@@ -1,7 +1,5 @@
 """Finds files that a running process has read, and with which it would not start again."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import stat

@@ -5,8 +5,6 @@ whatever the main thread does. At the deadline it logs what still runs and exits
 the data on disk this is a crash, which they survive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import faulthandler

@@ -1,7 +1,5 @@
 """Watches the limits, files, address and certificates of this process for its problems."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The addresses at which the instances of this host are called, and why callers can't use one."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable, Collection, Iterator

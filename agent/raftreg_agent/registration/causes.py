@@ -4,8 +4,6 @@
 probe, is recorded too: the cause of an earlier change must not be sent with it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from contextlib import contextmanager
 from typing import Final

@@ -1,7 +1,5 @@
 """Definitions in `--config-dir`: services and checks in Consul's JSON or HCL."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Registrations that local programs were denied, for `raftreg status`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final

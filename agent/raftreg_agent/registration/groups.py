@@ -4,8 +4,6 @@ A group is an instance with its checks, or one check of the host. Half of a grou
 an instance without its checks counts as healthy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from itertools import filterfalse
 from typing import Final

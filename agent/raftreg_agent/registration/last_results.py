@@ -5,8 +5,6 @@ counts for its interval and `PROBE_GRACE_S`, so that it outlasts a restart of th
 outage. Within one boot of the host the monotonic clock tells the age, since nobody can set it.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

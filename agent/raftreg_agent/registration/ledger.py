@@ -9,8 +9,6 @@ A sync has whole groups of rows (`groups`). After the refusal of a group, a *hea
 statuses into the rows that the registry has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """The limits of the registry (`raftreg.core.limits`) for the registrations of a host. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from raftreg.core.limits.rules import rows_refusal

@@ -8,8 +8,6 @@ them for one host that is renamed or moved again and again. So a copy with a nam
 new id, and one with the same name is refused (`raftreg.core.expiry.clones`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator

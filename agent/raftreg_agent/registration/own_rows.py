@@ -1,7 +1,5 @@
 """The rows that an agent makes by itself: its node, its server's metadata, maintenance checks."""
 
-from __future__ import annotations
-
 from raftreg.config import AgentSettings
 from raftreg.model import (
     FORGET_AFTER_META,

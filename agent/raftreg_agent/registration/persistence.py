@@ -1,7 +1,5 @@
 """Writes this host's registrations to disk after each change, and reads them at start."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
@@ -294,5 +292,5 @@ def boot_id() -> str:
     """Return an id that changes when the host starts; "" if the system has none."""
     try:
         return _BOOT_ID.read_text(encoding="ascii").strip()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""

@@ -4,8 +4,6 @@ The owner keeps a request open, the *hold*. The kernel closes its connection whe
 which no pause or overload of the agent does. Without a hold, the TTL of the owner's check decides.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterator

@@ -9,8 +9,6 @@ the directory).
 Not thread-safe: use it from one thread at a time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import zlib
@@ -176,7 +174,7 @@ def _parse(line: bytes) -> tuple[Key, bytes | None] | None:
         return None
     try:
         table, key, value = _decoder.decode(text)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None
     found = bytes(value)
     return (table, key), None if found == _NULL else found

@@ -5,8 +5,6 @@ that many registrations cost few log entries. If the registry refuses a batch, i
 the refused group of rows is found. Only its health is sent then, and all other groups.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -4,8 +4,6 @@ A change updates the rows, the schedules of checks and the stored records togeth
 for disk or network. `RegistrationRequests` starts the sync and waits if the caller wants that.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path

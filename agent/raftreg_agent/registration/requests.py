@@ -1,7 +1,5 @@
 """Requests of API clients that change registrations: each waits for the disk and the catalog."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Mapping
 from difflib import get_close_matches
 from itertools import islice

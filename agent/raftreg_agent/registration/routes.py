@@ -1,7 +1,5 @@
 """`/v1/agent/services`, `service/*` and `maintenance`: the service instances of this host."""
 
-from __future__ import annotations
-
 import hashlib
 from contextlib import nullcontext
 from functools import partial

@@ -1,7 +1,5 @@
 """Finds the token with which each row of this host is registered."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from raftreg.model import Check, ServiceInstance

@@ -3,8 +3,6 @@
 Time is an argument. Each change marks the changed rows in the ledger. The caller stores and syncs.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping

@@ -17,8 +17,6 @@ The agent starts without either.
 It also starts on a disk that is full or read-only, and writes once that is possible again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

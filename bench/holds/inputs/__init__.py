@@ -1,7 +1,5 @@
 """The most expensive inputs of all routes. A test fails for a route that has none."""
 
-from __future__ import annotations
-
 from bench.holds.inputs import access, agent, catalog, history, keys, limits, mesh, operator
 from bench.holds.inputs.variants import streamed
 from bench.holds.request import Request

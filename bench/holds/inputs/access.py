@@ -1,7 +1,5 @@
 """Inputs of access control."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from bench.holds.inputs.variants import also_refused, listing

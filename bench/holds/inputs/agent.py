@@ -1,7 +1,5 @@
 """Inputs of the routes for the own host, which an agent answers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from bench.holds.inputs.limits import most_tags

@@ -1,7 +1,5 @@
 """Inputs of the catalog, health, the web page, prepared queries, DNS and the routes for agents."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Inputs of the history of changes, and of reads of the past."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from bench.holds.inputs.variants import also_refused, listing

@@ -1,7 +1,5 @@
 """Inputs of keys, transactions, sessions and events."""
 
-from __future__ import annotations
-
 import base64
 import gzip
 from collections.abc import Iterator

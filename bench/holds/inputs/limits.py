@@ -1,7 +1,5 @@
 """Inputs with rows and nodes that are as large as the limits of the catalog allow."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

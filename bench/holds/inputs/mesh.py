@@ -1,7 +1,5 @@
 """Inputs of configuration entries, intentions, gateways, reports, rollouts and experiments."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Inputs of the routes for operators, of documents that do not change, and of snapshots."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from bench.holds.request import Request, Token

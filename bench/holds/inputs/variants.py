@@ -1,7 +1,5 @@
 """Expensive forms of a request that apply to many routes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from urllib.parse import quote_plus
 

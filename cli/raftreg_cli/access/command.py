@@ -1,7 +1,5 @@
 """`raftreg acl`: access control."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

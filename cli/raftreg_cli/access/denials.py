@@ -1,7 +1,5 @@
 """`raftreg acl denials` and `enforce`: from counting missing permissions to refusing requests."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

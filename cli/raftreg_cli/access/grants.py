@@ -1,7 +1,5 @@
 """Options of tokens and roles: their policies and identities."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """`raftreg acl policy`."""
 
-from __future__ import annotations
-
 import click
 
 from raftreg.client.options import Read

@@ -1,7 +1,5 @@
 """`raftreg acl role`."""
 
-from __future__ import annotations
-
 import click
 
 from raftreg.client.options import Read

@@ -1,7 +1,5 @@
 """Tokens, policies and roles on the command line: how they are found, linked and shown."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """`raftreg acl token`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -1,7 +1,5 @@
 """`raftreg chaos`: hits real instances for a short time, and shows what their callers saw."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterable, Mapping

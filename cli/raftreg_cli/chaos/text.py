@@ -1,7 +1,5 @@
 """Texts of `raftreg chaos`. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

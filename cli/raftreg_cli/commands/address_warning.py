@@ -1,7 +1,5 @@
 """Warns of an instance whose address callers can't use. The agent examines it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`raftreg completion`: shell completion of commands and options."""
 
-from __future__ import annotations
-
 import click
 from click.shell_completion import get_completion_class
 

@@ -1,7 +1,5 @@
 """Service definitions of `raftreg services register` and `run`: from options, or from a file."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import Any, Final, TypeVar

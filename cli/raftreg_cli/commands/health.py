@@ -1,7 +1,5 @@
 """`raftreg health`: health checks with their output."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

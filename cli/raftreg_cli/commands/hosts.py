@@ -1,7 +1,5 @@
 """Commands about hosts: `raftreg members`, `nodes`, `forget` and `rtt`."""
 
-from __future__ import annotations
-
 import shlex
 from contextlib import suppress
 from typing import Any

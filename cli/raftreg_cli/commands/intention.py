@@ -1,7 +1,5 @@
 """`raftreg intention`: rules that allow or deny calls between services."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 from uuid import UUID

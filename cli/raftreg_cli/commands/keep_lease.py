@@ -4,8 +4,6 @@ A planned restart needs no help, unless version 0.2 takes part: its processes do
 lease, and its servers forget an extension when the leader changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`raftreg lock`: runs a program while holding a lock."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -1,7 +1,5 @@
 """`raftreg lookup`: addresses of a service."""
 
-from __future__ import annotations
-
 import shlex
 from contextlib import suppress
 from difflib import get_close_matches

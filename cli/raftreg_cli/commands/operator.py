@@ -1,7 +1,5 @@
 """`raftreg operator`: management of the server cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

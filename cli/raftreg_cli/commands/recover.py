@@ -1,7 +1,5 @@
 """`raftreg operator recover`: makes a stopped server a cluster of one, with all that it holds."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """`raftreg run`: runs a program that is registered as a service while it runs."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Coroutine, Mapping, Sequence

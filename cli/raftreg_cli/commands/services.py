@@ -1,7 +1,5 @@
 """`raftreg services`: registration and state of services."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

@@ -1,7 +1,5 @@
 """`raftreg session`: sessions, which hold locks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

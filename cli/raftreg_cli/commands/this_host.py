@@ -1,7 +1,5 @@
 """`raftreg maint` and `raftreg reload`: commands that change the agent or server of one host."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """`raftreg token`: hands the token of this user to other programs."""
 
-from __future__ import annotations
-
 import click
 
 from raftreg.client.access.defaults import find_target

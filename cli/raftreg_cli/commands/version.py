@@ -1,7 +1,5 @@
 """`raftreg version`."""
 
-from __future__ import annotations
-
 import platform
 from importlib.metadata import version
 

@@ -1,7 +1,5 @@
 """Changes of several configuration entries in one request: all take effect, or none."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Warnings about services of HTTP/2 and gRPC that `raftreg proxy` carries as TCP."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Warnings about the calls that a change of entries cuts off. They never fail a command."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Edits of several configuration entries, which become one batch with check-and-set. Pure."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Mapping
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Reads entries into a `Draft`, and writes it; again, if another writer came first."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from random import SystemRandom

@@ -1,7 +1,5 @@
 """`raftreg config`: configuration entries."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

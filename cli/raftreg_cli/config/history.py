@@ -1,7 +1,5 @@
 """`raftreg config history`, `diff` and `restore`: earlier versions of configuration entries."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Mapping
 from typing import Any

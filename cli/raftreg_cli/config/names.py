@@ -1,7 +1,5 @@
 """Host names and service names on a command line. Pure."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`consul info`, which health checks of containers run."""
 
-from __future__ import annotations
-
 import click
 
 from raftreg_cli.call import Call, with_client

@@ -3,8 +3,6 @@
 See https://developer.hashicorp.com/consul/commands/agent and https://hub.docker.com/_/consul.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -134,6 +132,6 @@ def _flags(words: Iterator[str]) -> Iterator[tuple[str, Any]]:
             else:
                 text = text if equals else next(words)
                 yield setting, [text] if kind is list else kind(text)
-        except (KeyError, StopIteration, ValueError):
+        except KeyError, StopIteration, ValueError:
             wanted = {bool: "true or false", int: "a whole number"}.get(kind, "a value")
             raise ConfigurationError(f"{name} needs {wanted}") from None

@@ -1,7 +1,5 @@
 """Replaces a command line for Consul or its image by that of raftreg."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator, Mapping, Sequence

@@ -3,8 +3,6 @@
 `raftreg.config.consul` translates each setting, and `consul_unused` judges those without effect.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

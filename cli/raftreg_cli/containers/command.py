@@ -1,7 +1,5 @@
 """`raftreg containers`: the registrar for Docker and Podman."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """A container, with the fields of `GET /containers/{id}/json` that the registrar needs. Pure."""
 
-from __future__ import annotations
-
 import math
 import signal
 from datetime import datetime

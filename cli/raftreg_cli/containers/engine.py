@@ -1,7 +1,5 @@
 """Requests to Docker or Podman. They only read."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -4,8 +4,6 @@ Names and defaults are Registrator's (docs/guides/containers.md). A variable may
 mistakes name a label or variable and never repeat its value.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

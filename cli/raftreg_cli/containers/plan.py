@@ -4,8 +4,6 @@ All that the registrar must know after a restart is at the agent: metadata that 
 and a check with the state of its container.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@ Events, lists, inspections and writes have a task each. So a stop reaches the ag
 long the engine takes for a list, and an outage of one side leaves the other as it is.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`raftreg datacenter`: joins this cluster with others, and sets what they may do here."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Texts about other datacenters. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Client that calls the sample services at a constant rate and records the results."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter, deque

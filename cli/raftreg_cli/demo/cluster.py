@@ -1,7 +1,5 @@
 """Processes of the demo: servers, agents, sample services, sidecars and the edge."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

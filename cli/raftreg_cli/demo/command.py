@@ -1,7 +1,5 @@
 """Command `raftreg demo`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

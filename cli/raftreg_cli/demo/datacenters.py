@@ -1,7 +1,5 @@
 """Steps of `raftreg demo --datacenters`: a service fails over to a second datacenter and back."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Step of `raftreg demo --once`: a customer's request through the edge."""
 
-from __future__ import annotations
-
 import aiohttp
 import msgspec
 

@@ -1,7 +1,5 @@
 """Chaos step of `raftreg demo --once`: instances are killed again and again; no call fails."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Texts of `raftreg demo` that say what to try. Each line fits into 100 columns."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Live tables of `raftreg demo`, with commands to try."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

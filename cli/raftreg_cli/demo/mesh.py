@@ -1,7 +1,5 @@
 """Mesh steps of `raftreg demo --once`: failures in a chain of services under load."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Awaitable, Callable
 from typing import TypeVar

@@ -1,7 +1,5 @@
 """Steps of `raftreg demo --once`: lookups before, during and after a failure of the leader."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterable
 from functools import partial

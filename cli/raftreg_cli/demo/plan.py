@@ -1,7 +1,5 @@
 """Layout of the demo: hosts, ports, commands and definitions. Pure, except for the port check."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import socket

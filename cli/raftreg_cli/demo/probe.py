@@ -1,7 +1,5 @@
 """Clients of the demo, which query each host directly by HTTP, DNS and CLI."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Report of `raftreg demo --once`: steps with their times and results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import click

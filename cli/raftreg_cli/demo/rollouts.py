@@ -1,7 +1,5 @@
 """Rollout steps of `raftreg demo --once`: a bad version is undone, a good one gets all calls."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from raftreg_cli.demo.calls import Caller

@@ -9,8 +9,6 @@ N lets every Nth `GET /` fail (0: none). To start quickly, the program uses only
 library.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

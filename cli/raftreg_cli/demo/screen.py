@@ -1,7 +1,5 @@
 """A view that fills the terminal and never scrolls."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from rich.console import Console, Group, RenderableType

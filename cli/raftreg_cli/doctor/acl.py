@@ -1,7 +1,5 @@
 """Collects the state of access control from the servers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftreg.client.api import RegistryClient

@@ -1,7 +1,5 @@
 """Collects all facts: from the running process, from the other servers, and from this host."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`raftreg doctor`: checks this host and its cluster, and says how to fix what is wrong."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from functools import cache, partial

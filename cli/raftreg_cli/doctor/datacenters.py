@@ -1,7 +1,5 @@
 """Collects the state of other datacenters, and tries the sidecars there that calls may go to."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final

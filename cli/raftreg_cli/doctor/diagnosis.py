@@ -4,8 +4,6 @@ To add a check, write a function that takes `Facts` and yields findings, and add
 list of its module in `raftreg_cli.doctor.checks`.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Iterable, Iterator
 

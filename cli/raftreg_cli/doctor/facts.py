@@ -1,7 +1,5 @@
 """Facts about a host and its cluster, which the checks of `raftreg doctor` judge."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from typing import TypeVar

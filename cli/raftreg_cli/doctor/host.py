@@ -1,7 +1,5 @@
 """Collects the facts of this host that need no running process: settings, files, disk, names."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os
@@ -227,9 +225,9 @@ async def _answer(resolver: dns.asyncresolver.Resolver, name: str) -> Answer:
     for kind in ("A", "AAAA"):
         try:
             await resolver.resolve(f"{name}.", kind, lifetime=_LOOKUP_S)
-        except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
+        except dns.resolver.NXDOMAIN, dns.resolver.NoAnswer:
             continue
-        except (dns.exception.DNSException, OSError):
+        except dns.exception.DNSException, OSError:
             return Answer.SILENT
         return Answer.FOUND
     return Answer.MISSING

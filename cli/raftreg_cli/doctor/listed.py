@@ -1,7 +1,5 @@
 """Checks that show the cluster's list of problems. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 

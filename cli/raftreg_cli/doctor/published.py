@@ -3,8 +3,6 @@
 Their checks often pass, as these connect to `localhost`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Collects the facts that a running server or agent tells about itself."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from email.utils import parsedate_to_datetime

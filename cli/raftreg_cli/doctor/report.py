@@ -1,7 +1,5 @@
 """Output of `raftreg doctor`: findings first, then what was not checked, then what passed. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`raftreg doctor --services`: findings about services, which the servers look for."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Command group `raftreg edge`."""
 
-from __future__ import annotations
-
 import click
 
 from raftreg_cli.lazy import LazyGroup

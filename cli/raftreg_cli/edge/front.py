@@ -1,7 +1,5 @@
 """`raftreg edge print`: the configuration of a front proxy for the edge of this host."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

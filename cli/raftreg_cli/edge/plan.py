@@ -1,7 +1,5 @@
 """Edits of the entries that `raftreg edge add` and `remove` make. Pure."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress

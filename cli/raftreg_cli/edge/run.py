@@ -1,7 +1,5 @@
 """`raftreg edge run`: runs an edge."""
 
-from __future__ import annotations
-
 import click
 
 from raftreg.dataplane.edge.settings import EdgeSettings

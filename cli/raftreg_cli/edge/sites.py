@@ -1,7 +1,5 @@
 """`raftreg edge add`, `list` and `remove`."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress

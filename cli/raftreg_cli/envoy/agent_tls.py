@@ -1,7 +1,5 @@
 """TLS settings of Envoy for its connections to the agent."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from pathlib import Path

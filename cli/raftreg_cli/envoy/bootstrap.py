@@ -4,8 +4,6 @@ The bootstrap contains only the identity of the sidecar and the address of the a
 everything else. https://www.envoyproxy.io/docs/envoy/latest/configuration/overview
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final

@@ -7,8 +7,6 @@ duration is known. Calls that their callers gave up have no duration, and are no
 https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_conn_man/stats
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """`raftreg envoy`: runs Envoy as the sidecar proxy of a service."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

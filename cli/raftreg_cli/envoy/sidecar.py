@@ -1,7 +1,5 @@
 """Sidecar with Envoy: registration, readiness, call statistics and draining."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import tempfile

@@ -6,8 +6,6 @@ A Lua filter could read the token file itself, but crashes Envoy 1.40 when it en
 requests to the agent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

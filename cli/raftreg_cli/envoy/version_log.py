@@ -4,8 +4,6 @@
 file.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from typing import IO, Final, Literal
@@ -130,7 +128,7 @@ def events(data: bytes, source: str) -> list[Logged]:
                 found.append(_decode_remote(line).event(source))
                 continue
             call = _decode(line) if b'"version":' in line else _decode_blocked(line)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             continue
         if isinstance(call, Blocked):
             found.append(call)

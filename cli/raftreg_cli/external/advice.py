@@ -1,7 +1,5 @@
 """Sentences by which other commands point to `raftreg external`. They never fail a command."""
 
-from __future__ import annotations
-
 import shlex
 from contextlib import suppress
 

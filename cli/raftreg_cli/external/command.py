@@ -1,7 +1,5 @@
 """`raftreg external add`, `list` and `remove`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 

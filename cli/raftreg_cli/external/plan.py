@@ -4,8 +4,6 @@
 never exists without its intentions and its TLS settings, wherever a command is interrupted.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from typing import Any, Final, cast

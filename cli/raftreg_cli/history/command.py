@@ -1,7 +1,5 @@
 """`raftreg history` and `raftreg kv history`: the timeline, and former values of keys."""
 
-from __future__ import annotations
-
 from contextlib import aclosing, suppress
 from typing import Any
 

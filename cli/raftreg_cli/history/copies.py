@@ -1,7 +1,5 @@
 """Names the files that an erasure does not reach, or has not reached yet."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

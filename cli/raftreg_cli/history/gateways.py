@@ -1,7 +1,5 @@
 """The part of `raftreg why` about edges and outside services."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 

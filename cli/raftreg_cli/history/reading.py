@@ -1,7 +1,5 @@
 """Common parts of commands that read the history: moments, gaps, and reads without a leader."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Awaitable, Callable, Iterable

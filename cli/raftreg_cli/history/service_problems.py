@@ -1,7 +1,5 @@
 """The part of the cluster's list of problems that `raftreg why` prints."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Times as people type and read them, in the local zone."""
 
-from __future__ import annotations
-
 import re
 from datetime import date, datetime, time, timedelta, timezone
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """`raftreg kv undo`: reverts the keys of some writes, by check-and-set transactions."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator, Sequence

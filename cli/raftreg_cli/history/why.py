@@ -1,7 +1,5 @@
 """`raftreg why`: the reasons for which instances are not in discovery."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

@@ -4,8 +4,6 @@ The names are those of Consul's catalog sync:
 https://developer.hashicorp.com/consul/docs/k8s/service-sync
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Wakes the loop that compares."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """The group of commands `raftreg kubernetes`."""
 
-from __future__ import annotations
-
 import click
 
 from raftreg_cli.lazy import LazyGroup

@@ -1,7 +1,5 @@
 """Maps Services to instances, and compares them with the registered ones. Pure."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from typing import Any, Final

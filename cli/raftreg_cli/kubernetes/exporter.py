@@ -1,7 +1,5 @@
 """Writes the instances of exported Services to the registry."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Maps instances of the registry to EndpointSlices, and compares them with present ones. Pure."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import ip_address

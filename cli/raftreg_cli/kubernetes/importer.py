@@ -1,7 +1,5 @@
 """Fills the EndpointSlices of Services that import a service of the registry."""
 
-from __future__ import annotations
-
 import asyncio
 from http import HTTPStatus
 from typing import Final

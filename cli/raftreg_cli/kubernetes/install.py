@@ -1,7 +1,5 @@
 """`raftreg kubernetes secret` and `setup`: the keys and tokens that the Helm chart needs."""
 
-from __future__ import annotations
-
 import base64
 import json
 from pathlib import Path

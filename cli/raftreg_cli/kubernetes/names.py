@@ -1,7 +1,5 @@
 """Names by which other commands find a registrar in the registry."""
 
-from __future__ import annotations
-
 from typing import Final
 
 #: The name of the cluster follows in the name of a registrar's node.

@@ -3,8 +3,6 @@
 https://kubernetes.io/docs/reference/kubernetes-api/service-resources/
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

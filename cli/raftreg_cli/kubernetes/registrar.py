@@ -4,8 +4,6 @@ After any failure of either side it frees the lock and starts again with complet
 acts on a copy that has missed events, and a replica that reaches both sides takes over.
 """
 
-from __future__ import annotations
-
 import asyncio
 import platform
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The node of a registrar in the registry, and the permissions that it needs."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

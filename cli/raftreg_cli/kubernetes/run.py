@@ -1,7 +1,5 @@
 """`raftreg kubernetes run`: the registrar's options and its process."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

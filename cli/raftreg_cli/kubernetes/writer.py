@@ -1,7 +1,5 @@
 """The right to write for a cluster: the ownership of its node, and the lock among replicas."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Export and import of keys, in the format of Consul's commands."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Sequence

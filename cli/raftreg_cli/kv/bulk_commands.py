@@ -1,7 +1,5 @@
 """`raftreg kv export` and `raftreg kv import`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """`raftreg kv`: the key-value store."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shlex

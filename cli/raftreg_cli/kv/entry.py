@@ -1,7 +1,5 @@
 """An entry that `raftreg kv import` writes, and its forms in a file. Pure."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final
 
 import msgspec

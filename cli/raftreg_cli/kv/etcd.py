@@ -4,8 +4,6 @@ etcd's keys are bytes and often begin with "/", which is removed here: a path of
 need it escaped. See https://etcd.io/docs/v3.5/dev-guide/api_grpc_gateway/.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import Any, Final

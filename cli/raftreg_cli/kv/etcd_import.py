@@ -1,7 +1,5 @@
 """`raftreg kv import --etcd`: copies keys from etcd, once or continuously."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import itertools

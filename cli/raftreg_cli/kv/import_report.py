@@ -1,7 +1,5 @@
 """The keys that an import has created and replaced, and the command that reverts it."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

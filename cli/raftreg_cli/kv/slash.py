@@ -4,8 +4,6 @@ An export has the keys of both forms. Other reads of present keys drop the slash
 write or deletion never does: it would reach keys that were not named.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import click

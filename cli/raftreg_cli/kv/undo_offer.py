@@ -1,7 +1,5 @@
 """The command that undoes some writes of keys. It is printed only if the history allows it."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """`raftreg login` and `raftreg logout`."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from tempfile import TemporaryDirectory

@@ -1,7 +1,5 @@
 """Reads the present JWT of a workload from a file or a command. No error shows the JWT."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """`raftreg acl auth-method`."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

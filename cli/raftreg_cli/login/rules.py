@@ -1,7 +1,5 @@
 """`raftreg acl binding-rule`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

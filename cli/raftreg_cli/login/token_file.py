@@ -1,7 +1,5 @@
 """Keeps a valid token in a file, by logins with the present JWT of a workload."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

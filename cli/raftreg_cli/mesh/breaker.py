@@ -1,7 +1,5 @@
 """`raftreg mesh breaker test`: simulation of a service's circuit breaker."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from random import Random

@@ -1,7 +1,5 @@
 """Output of `raftreg mesh breaker test`: timeline, transitions and balance. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

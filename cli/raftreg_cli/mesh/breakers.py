@@ -1,7 +1,5 @@
 """`raftreg mesh breakers`: breakers and bulkheads of all proxies."""
 
-from __future__ import annotations
-
 import click
 
 from raftreg.mesh.stats.breaker_view import BreakerCountJson, BreakerJson, BreakersJson

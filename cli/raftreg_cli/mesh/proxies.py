@@ -1,7 +1,5 @@
 """`raftreg mesh proxies` and `sidecars`: proxies of a host, and sidecars of each service."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

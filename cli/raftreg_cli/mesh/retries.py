@@ -1,7 +1,5 @@
 """`raftreg mesh retries`: learned retry delays of a service, and the measurements behind them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from urllib.parse import quote

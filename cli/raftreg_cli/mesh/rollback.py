@@ -1,7 +1,5 @@
 """`raftreg mesh rollback`: undoes the last change of a service's routing."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import click

@@ -1,7 +1,5 @@
 """`raftreg mesh rotate-root`."""
 
-from __future__ import annotations
-
 import click
 
 from raftreg_cli.call import Call, with_client

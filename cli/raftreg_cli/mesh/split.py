@@ -1,7 +1,5 @@
 """`raftreg mesh split`: sends a share of a service's calls to a subset of its instances."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Text forms of numbers, and bars made of characters. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 _EIGHTHS = " ▏▎▍▌▋▊▉"

@@ -1,7 +1,5 @@
 """`raftreg mesh top`: live table of the calls between services."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from functools import partial

@@ -1,7 +1,5 @@
 """`raftreg bridge`: commands to migrate from Consul host by host."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import re

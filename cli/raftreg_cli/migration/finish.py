@@ -1,7 +1,5 @@
 """`raftreg bridge finish`: raftreg goes on without Consul."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

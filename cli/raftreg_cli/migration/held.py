@@ -8,8 +8,6 @@ The same holds for a host that goes back to Consul, until Consul's agent has che
 Copies of nodes and services that the token may not read stay as they are, without a time limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Set
 from typing import Final
 

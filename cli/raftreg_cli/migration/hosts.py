@@ -6,8 +6,6 @@ equal rows are equal objects. Copies lack identifiers of nodes, which must be un
 of checks, which the source runs, and settings of the mesh.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Set
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """`raftreg bridge share-keys` and `raftreg bridge switch`: migrate keys and locks."""
 
-from __future__ import annotations
-
 import click
 
 from raftreg.errors import Conflict

@@ -4,8 +4,6 @@ Programs that write such a key in Consul lose the write: the bridge undoes it, a
 in raftreg below `LOST`. It also keeps the copies there that it undoes after a restore of raftreg.
 """
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64decode
 from collections.abc import Iterable, Sequence

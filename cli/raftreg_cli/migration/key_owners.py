@@ -1,7 +1,5 @@
 """Reads and changes the owners of shared keys (`raftreg.core.migration.shared_keys`)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from typing import Final
@@ -71,7 +69,7 @@ class KeyOwners:
                 f'it needs key_prefix "{prefix}" {{ policy = "write" }}, and no exception'
             )
 
-    def follow(self) -> AsyncGenerator[Change[Owners], None]:
+    def follow(self) -> AsyncGenerator[Change[Owners]]:
         """Yield the owners now and after each change."""
         return self._raftreg.watch(PATH, _decode)
 

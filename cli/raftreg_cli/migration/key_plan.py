@@ -1,7 +1,5 @@
 """Compares keys of both registries, and plans the changes that make them equal. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Counts the shared keys of each owner."""
 
-from __future__ import annotations
-
 from raftreg.client.api import RegistryClient
 from raftreg.core.migration.shared_keys import RESERVED
 from raftreg_cli.migration.key_copies import LOST

@@ -4,8 +4,6 @@ It keeps no state, and writes only what is missing. So several bridges of one na
 when one dies, the others go on without a pause.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import platform

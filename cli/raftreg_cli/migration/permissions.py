@@ -1,7 +1,5 @@
 """Asks a registry what a token may do. A registry leaves out of its lists what it may not read."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

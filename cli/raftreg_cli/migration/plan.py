@@ -5,8 +5,6 @@ an original node of the same name, because agents of both run on the host, needs
 that node is down or about to leave. Only copies with the name of this bridge are changed.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Iterator, Mapping, Set
 from itertools import count

@@ -1,7 +1,5 @@
 """Finds out which instances still accept connections after a registry has lost them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Set
 from contextlib import suppress
@@ -67,7 +65,7 @@ async def _accepts(host: str, port: int) -> bool:
     try:
         async with asyncio.timeout(_CONNECT_S_MAX):
             _, writer = await resolver.open_streams(host, port)
-    except (OSError, ValueError):  # ValueError: the address is no host name
+    except OSError, ValueError:  # ValueError: the address is no host name
         return False
     writer.close()
     with suppress(OSError):

@@ -1,7 +1,5 @@
 """Decides whether Consul's agent on a host can be stopped."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from raftreg_cli.migration.hosts import Host, Hosts, Instance, copies, rank

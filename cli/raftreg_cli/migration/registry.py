@@ -5,8 +5,6 @@ bridge knows as Consul's. Lists tell which registry they come from, and every tr
 requires that a key is missing that raftreg has.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterable, Set

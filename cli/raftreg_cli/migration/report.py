@@ -1,7 +1,5 @@
 """The report of `raftreg bridge status`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 

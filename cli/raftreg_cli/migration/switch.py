@@ -5,8 +5,6 @@ step only. Each step can fail or be interrupted: then the present owner stays, a
 starts again.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Transactions that turn a registered copy into the wanted one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 

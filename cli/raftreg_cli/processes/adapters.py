@@ -1,7 +1,5 @@
 """Adapters between the parts of a server process: state, replica, agent, DNS and checks."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 import math

@@ -14,8 +14,6 @@ Frozen objects are still freed with their last reference, but not if they are pa
 | long | leader | if both hold, or above `LEADER_GROWTH_MAX`. It first transfers its leadership |
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

@@ -1,7 +1,5 @@
 """Founds a cluster of one server from a given state, before that server starts."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field

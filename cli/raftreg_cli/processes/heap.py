@@ -4,8 +4,6 @@ Python collects garbage only while the number of objects grows, so the cycles of
 glibc returns only the end of its heap, so one live block would keep all free memory below it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

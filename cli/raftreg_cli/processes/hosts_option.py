@@ -1,7 +1,5 @@
 """The option `--print-hosts` of both kinds of sidecars."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import click

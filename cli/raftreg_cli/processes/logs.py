@@ -1,7 +1,5 @@
 """Log output of the long-running processes: one line per event, on stderr."""
 
-from __future__ import annotations
-
 import functools
 import logging
 import sys

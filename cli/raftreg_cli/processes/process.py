@@ -1,7 +1,5 @@
 """Event loop, garbage collector and signals of a process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

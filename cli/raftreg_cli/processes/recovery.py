@@ -1,7 +1,5 @@
 """`raftreg server --restore`, and the check that a cluster is lost before it is replaced."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Settings of a server's replica."""
 
-from __future__ import annotations
-
 from raftreg.config import ServerSettings
 from raftreg.raft.node import Timing
 from raftreg.raft.reads.catch_up import LAG_S_MAX

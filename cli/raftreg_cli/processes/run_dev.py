@@ -1,7 +1,5 @@
 """Process `raftreg dev`: a server in memory, with its agent."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 from random import SystemRandom

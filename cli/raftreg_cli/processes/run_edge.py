@@ -1,7 +1,5 @@
 """The process of `raftreg edge run`."""
 
-from __future__ import annotations
-
 from random import SystemRandom
 
 import structlog

@@ -1,7 +1,5 @@
 """`raftreg proxy`: runs the sidecar proxy of a service, and optionally the service itself."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Process `raftreg server`: a server whose replica stores its log on disk."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from random import SystemRandom

@@ -1,7 +1,5 @@
 """`raftreg server`, `raftreg agent` and `raftreg dev`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING

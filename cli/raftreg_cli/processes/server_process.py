@@ -1,7 +1,5 @@
 """Server process: starts and stops the parts of `raftreg server` and `raftreg dev` in order."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import errno

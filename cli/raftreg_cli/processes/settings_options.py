@@ -4,8 +4,6 @@ Each setting with a `raftreg.config.Flag` becomes an option. click reads no envi
 here: `raftreg.config.load` combines flags, environment and settings file.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 from collections.abc import Callable, Iterator

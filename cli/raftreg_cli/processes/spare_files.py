@@ -3,8 +3,6 @@
 Sources are kept compressed. A compiled library is kept open, which preserves a deleted file.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import zlib

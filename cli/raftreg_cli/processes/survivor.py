@@ -1,7 +1,5 @@
 """A stopped server whose cluster has lost its majority, and its change into a cluster of one."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftreg.config import ServerSettings

@@ -1,7 +1,5 @@
 """`raftreg rollout`: gives a new version of a service more calls, step by step."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Texts of `raftreg rollout`. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

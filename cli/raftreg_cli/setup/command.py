@@ -1,7 +1,5 @@
 """`raftreg init`, `raftreg join` and `raftreg leave`."""
 
-from __future__ import annotations
-
 import functools
 import shlex
 import sys

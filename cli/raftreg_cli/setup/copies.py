@@ -1,7 +1,5 @@
 """Tells a copy of a joined host, as from an image, from the original. Both have the same token."""
 
-from __future__ import annotations
-
 import hashlib
 import socket
 from contextlib import suppress

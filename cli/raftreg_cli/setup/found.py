@@ -1,7 +1,5 @@
 """Makes this host the first server of a cluster: an empty one, or one from a backup."""
 
-from __future__ import annotations
-
 import secrets
 import tempfile
 from pathlib import Path

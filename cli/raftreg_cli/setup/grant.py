@@ -1,7 +1,5 @@
 """`raftreg grant`: gives a user of this host a token for some services; lists and revokes them."""
 
-from __future__ import annotations
-
 import functools
 import os
 import pwd

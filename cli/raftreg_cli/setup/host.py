@@ -1,7 +1,5 @@
 """Steps that `raftreg init` and `raftreg join` share: check the host, write its files, start it."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import shlex

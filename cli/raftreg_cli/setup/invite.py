@@ -1,7 +1,5 @@
 """`raftreg invite`: creates, lists and revokes invitations."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import click

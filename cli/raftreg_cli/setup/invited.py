@@ -1,7 +1,5 @@
 """Requests of a host with an invitation. It verifies a server before it sends the secret."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 from collections.abc import Sequence
@@ -58,7 +56,7 @@ class Inviter:
             return bool(self._own)
         try:
             self._tls = await self._find_server()
-        except (NotVerified, NoServerReached):
+        except NotVerified, NoServerReached:
             return False
         return True
 

@@ -1,7 +1,5 @@
 """Makes this host a member of a cluster, by an invitation."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The files of a host that `raftreg init` or `raftreg join` sets up, and who may read them."""
 
-from __future__ import annotations
-
 import enum
 import fcntl
 import grp
@@ -196,7 +194,7 @@ def is_ours(path: Path, mark: str = MARK) -> bool:
     """Return whether a file begins with a mark, also after an editor has saved it."""
     try:
         return file_text(path.read_bytes()).lstrip().startswith(mark)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

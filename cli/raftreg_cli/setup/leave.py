@@ -1,7 +1,5 @@
 """Takes this host out of its cluster. Each step can be repeated."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import tempfile

@@ -1,7 +1,5 @@
 """Lets a person use a cluster from a machine without an agent, by an invitation."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

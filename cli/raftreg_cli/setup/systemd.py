@@ -1,7 +1,5 @@
 """Installs, starts and removes the systemd unit of a host."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

@@ -1,7 +1,5 @@
 """The text of the settings files that `raftreg init` and `raftreg join` write. Pure."""
 
-from __future__ import annotations
-
 import json
 import tomllib
 from collections.abc import Mapping, Sequence
@@ -107,7 +105,7 @@ def parsed_pairs(pairs: Sequence[str]) -> Values:
             raise ConfigurationError("--set data_dir: use --dir, or mount the disk at its place")
         try:
             value = tomllib.loads(f"value = {text}")["value"]
-        except (tomllib.TOMLDecodeError, RecursionError):
+        except tomllib.TOMLDecodeError, RecursionError:
             value = text
         is_text = name.startswith("node_meta.") and not isinstance(value, str)
         values[name] = text if is_text else value

@@ -1,7 +1,5 @@
 """`raftreg snapshot`: backup and restore of the whole registry."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections.abc import AsyncIterator, Iterator
@@ -139,7 +137,7 @@ async def _own_cluster(call: Call) -> ClusterJson | None:
     """Return the cluster that the command calls; None if it does not tell."""
     try:
         own: ClusterJson = (await call.client.request("GET", CLUSTER_PATH)).json(ClusterJson)
-    except (NotFound, Forbidden):
+    except NotFound, Forbidden:
         return None
     return own
 

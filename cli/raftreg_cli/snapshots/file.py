@@ -1,7 +1,5 @@
 """Snapshot archives as files: their metadata and contents, and errors that name the file."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`raftreg status`: state of the cluster, with its problems first."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Coroutine, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Problems that a server or agent reports about its own host, for `status` and `doctor`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Reads the cluster's list of problems, for `status`, `doctor` and `why`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.client.api import RegistryClient

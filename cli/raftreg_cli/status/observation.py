@@ -1,7 +1,5 @@
 """The facts that `raftreg status` collects about servers, hosts and checks. Pure."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

@@ -1,7 +1,5 @@
 """Combines the servers' list of problems with what only this command can see. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

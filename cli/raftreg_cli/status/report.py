@@ -1,7 +1,5 @@
 """Output of `raftreg status`: the problems, then one line for each part. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from datetime import datetime

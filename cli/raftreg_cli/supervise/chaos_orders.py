@@ -4,8 +4,6 @@
 holds for ten seconds at most, and nothing here prolongs it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -110,7 +108,7 @@ class OrderFollower:
                 wait_s = RETRY_S
             else:
                 self._orders.replace(await self._ask(), asked_s)
-        except (Forbidden, NotFound):  # the host has not agreed, or its agent is too old
+        except Forbidden, NotFound:  # the host has not agreed, or its agent is too old
             self._host_agrees = False
             self._orders.replace((), asked_s)
             wait_s = REFUSED_S

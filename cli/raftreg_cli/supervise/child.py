@@ -1,7 +1,5 @@
 """Runs a program as a child process: no shell, signals are forwarded, its exit code is returned."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -166,5 +164,5 @@ def _in_foreground() -> bool:
     """
     try:
         return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False

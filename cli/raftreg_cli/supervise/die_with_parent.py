@@ -7,8 +7,6 @@ prctl(2)). Without prctl (macOS) the program runs unguarded. There are two ways:
 - `command` returns `python die_with_parent.py PPID SIGNAL CMD…`, which becomes CMD by exec.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import resource

@@ -1,7 +1,5 @@
 """The registration of one `raftreg run` at its agent (ADR 53)."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from itertools import count

@@ -1,7 +1,5 @@
 """Runs a program to completion: no shell, with limits for its time and its captured output."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

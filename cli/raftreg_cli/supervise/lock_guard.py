@@ -8,8 +8,6 @@ a *mark*: an environment variable that they have inherited.
 process id from stdin, and acts when stdin is closed.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 import time

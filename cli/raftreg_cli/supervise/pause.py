@@ -1,7 +1,5 @@
 """Pauses a program for a chaos experiment, by a process of `pause_guard`."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -9,8 +9,6 @@ its own. Both readers let the processes go on if this one is killed. So the prog
 paused when its parent and this process are killed at the same moment.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

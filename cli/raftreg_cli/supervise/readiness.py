@@ -1,7 +1,5 @@
 """Waits until a program has opened its port, and until callers can use it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

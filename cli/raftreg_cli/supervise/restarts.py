@@ -1,7 +1,5 @@
 """Tells whether a process is started again after a failure, by `raftreg run` or by systemd."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re
@@ -32,7 +30,7 @@ async def is_restarted() -> bool:
     try:
         unit = unit_of(await asyncio.to_thread(_CGROUP.read_text))
         return bool(unit) and restarts(await _properties(unit), os.getpid())
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return False
 
 

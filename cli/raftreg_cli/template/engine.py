@@ -6,8 +6,6 @@ is an error, not an empty place in a configuration file. While a template is ren
 discarded: the caller fetches the missing results and renders again.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

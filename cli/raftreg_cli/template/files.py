@@ -8,8 +8,6 @@ A *mark* file records that the command of a file still has to run. It is created
 changes and removed when the command has succeeded, so that it survives a crash in between.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -1,7 +1,5 @@
 """Keeps the results of a changing set of queries current, with one watch per query."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import aclosing

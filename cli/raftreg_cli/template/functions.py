@@ -1,7 +1,5 @@
 """Registry queries of templates, and the types of their results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, assert_never
 

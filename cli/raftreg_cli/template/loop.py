@@ -4,8 +4,6 @@ All steps run in one task, one after the other. A failed step is logged and leav
 is repeated after a growing delay, or when the data has changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Mapping, Sequence

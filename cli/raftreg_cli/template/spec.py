@@ -1,7 +1,5 @@
 """Options of `raftreg template`, from the command line or a TOML file."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import tomllib

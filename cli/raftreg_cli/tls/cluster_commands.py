@@ -1,7 +1,5 @@
 """`raftreg tls ca rotate`, `status` and `update`: the CAs of a cluster from `raftreg init`."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """`raftreg tls`: makes a CA and certificates, as `consul tls` does: same options and file names."""
 
-from __future__ import annotations
-
 import datetime
 import os
 import re

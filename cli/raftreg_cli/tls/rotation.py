@@ -4,8 +4,6 @@ Only the servers hold state. Each step goes to them in the order of their names,
 only a later step than its own. So the first server decides between two commands that run at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """`raftreg watch`: runs a program after each change of data in the registry."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 from typing import Any

@@ -1,7 +1,5 @@
 """Types of `raftreg watch`: the API read of each type, and the data for the next run. Pure."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import AsyncGenerator, Callable, Container
 from typing import Any, assert_never
@@ -70,7 +68,7 @@ class BlockingRead(msgspec.Struct, frozen=True):
 
     def watch(
         self, client: RegistryClient, patience_s: float | None
-    ) -> AsyncGenerator[Change[Any], None]:
+    ) -> AsyncGenerator[Change[Any]]:
         """Yield the value now and after each change, see `RegistryClient.watch`."""
         return client.watch(
             self.path,

@@ -6,8 +6,6 @@
 It finds `stock` through the local agent (RAFTREG_HTTP_ADDR, or else 127.0.0.1:8500).
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable

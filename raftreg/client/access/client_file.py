@@ -1,7 +1,5 @@
 """The file `client.toml` of a host or a person, which `raftreg init` and `raftreg join` write."""
 
-from __future__ import annotations
-
 import functools
 import os
 import pwd

@@ -3,8 +3,6 @@
 The order is: arguments, variables, the `client.toml` of the user, and that of the host.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from ssl import SSLContext

@@ -1,7 +1,5 @@
 """Refuses a list that may be empty only because of the token. Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 from urllib.parse import unquote
 

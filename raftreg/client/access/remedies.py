@@ -1,7 +1,5 @@
 """Remedies that fit the host and the user that print them, on a cluster from `raftreg init`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from typing import Final

@@ -1,7 +1,5 @@
 """Token of a client, from its arguments, from the environment, or from a file."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The timeline, former states, and the settings of the history: `client.history`."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import AsyncGenerator, Callable, Sequence
 from datetime import datetime, timedelta
@@ -56,7 +54,7 @@ class HistoryAPI:
         page_size: int = 100,
         read: Read = DEFAULT_READ,
         **filters: Unpack[Filters],
-    ) -> AsyncGenerator[Page, None]:
+    ) -> AsyncGenerator[Page]:
         """Yield pages of the changes after `since` and up to `until`, by default newest first.
 
         The filters are `service`, `node`, `key`, `prefix` and `accessor`.
@@ -72,7 +70,7 @@ class HistoryAPI:
 
     async def follow(
         self, *, since: Moment | None = None, **filters: Unpack[Filters]
-    ) -> AsyncGenerator[Page, None]:
+    ) -> AsyncGenerator[Page]:
         """Yield each change after `since` (None: now) once, in pages, oldest first and without end.
 
         Only the first page may be empty. After that page, failures of servers are retried for ever.
@@ -131,7 +129,7 @@ class HistoryAPI:
         query = read.params(keys="", separator=separator or None)
         return await self._past(key_path(prefix), at, query, records.kv_keys)
 
-    async def undo_pages(self, index: int) -> AsyncGenerator[tuple[FormerKey, ...], None]:
+    async def undo_pages(self, index: int) -> AsyncGenerator[tuple[FormerKey, ...]]:
         """Yield the keys that the write at an index changed, as they were before. Only reads."""
         cursor: str | None = None
         while cursor is None or cursor:

@@ -1,7 +1,5 @@
 """Results of `client.history`, with the fields of the JSON of /v1/history."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Generic, TypeVar
 

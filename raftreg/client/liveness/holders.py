@@ -4,8 +4,6 @@ Each holds a shared lock on one file. The kernel releases the lock of a process 
 holder that can get the lock exclusively is the last one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

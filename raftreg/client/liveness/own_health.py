@@ -1,7 +1,5 @@
 """The function by which a program reports its own health."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Callable
 

@@ -5,8 +5,6 @@ agent does, when the port that accepted connections refuses them. Consul and age
 see an ordinary TCP check, and deregister the instance after a minute or two.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 _ID_PREFIX: Final = "raftreg-port:"

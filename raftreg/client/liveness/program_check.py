@@ -3,8 +3,6 @@
 Each `raftreg run` has a check id of its own, so the check also says who owns the instance.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """An event loop in a background thread, on which the blocking clients run the async ones."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import weakref
@@ -182,7 +180,7 @@ class BackgroundLoop:
         finally:
             self._thread().settle(future)
 
-    def iterate(self, values: AsyncIterator[_T]) -> Generator[_T, None, None]:
+    def iterate(self, values: AsyncIterator[_T]) -> Generator[_T]:
         """Yield the values of an async iterator; close it when the caller stops."""
         try:
             while (value := self.run(_next(values))) is not _END:
@@ -199,7 +197,7 @@ class BackgroundLoop:
     @contextmanager
     def enter(
         self, manager: AbstractAsyncContextManager[_T]
-    ) -> Generator[tuple[_T, asyncio.Task[None]], None, None]:
+    ) -> Generator[tuple[_T, asyncio.Task[None]]]:
         """Enter an async context manager while the caller's block runs.
 
         Gives the manager's value and the task in which it is entered. The task ends early if the
@@ -251,7 +249,7 @@ async def _next(values: AsyncIterator[Any]) -> Any:
     return _END
 
 
-async def _close_generator(values: AsyncGenerator[Any, None]) -> None:
+async def _close_generator(values: AsyncGenerator[Any]) -> None:
     if not getattr(values, "ag_running", False):  # else a cancelled step is ending it
         await values.aclose()
 

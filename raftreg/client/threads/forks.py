@@ -6,8 +6,6 @@ Python's hooks alone would not do: uWSGI forks without them. Nor would the proce
 time a descendant gets the id of an ancestor that has ended.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import traceback

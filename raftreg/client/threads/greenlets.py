@@ -5,8 +5,6 @@ asyncio's record of the running loop: a second loop can't start, and Django refu
 database. A real thread would not do: callbacks use the program's sockets, which belong to its hub.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import sys

@@ -5,8 +5,6 @@ main thread, but those of uWSGI end the interpreter where they are. In a backgro
 would wait for its own locks, and the worker would go on serving.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A connector for aiohttp that looks names up by `raftreg.runtime.resolver`."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

@@ -1,7 +1,5 @@
 """One HTTP/1.1 connection of the client. h11 writes and parses the messages."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 import zlib

@@ -1,7 +1,5 @@
 """Opens the connections of a client: by TCP, TLS, a Unix socket, a function or a tunnel."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable

@@ -6,8 +6,6 @@ would limit that, but it also ends the connection to a live peer that pauses rea
 get a short interval where the system can do that, and `is_dead` covers the other systems.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import sys

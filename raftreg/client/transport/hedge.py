@@ -4,8 +4,6 @@ A short time limit leaves a dead server quickly, but alone it would never let a 
 (Dean and Barroso, "The Tail at Scale", CACM 2013).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Generic, Self, TypeVar

@@ -1,7 +1,5 @@
 """The open connections of a client."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -1,7 +1,5 @@
 """Time limits that a slow transfer does not reach: they count the time without progress."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator
 from typing import Final

@@ -1,7 +1,5 @@
 """A request to any server, and the errors of sending it."""
 
-from __future__ import annotations
-
 import os
 import socket
 import string
@@ -87,7 +85,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
                 for name, value in (*headers, *self.headers.items())
             ]
             return h11.Request(method=self.method.upper(), target=self.target, headers=fields)
-        except (h11.LocalProtocolError, UnicodeError):  # their texts may quote the token
+        except h11.LocalProtocolError, UnicodeError:  # their texts may quote the token
             fault = "its path or a header has a forbidden character, such as a line break"
             raise InvalidRequest(f"this request can't be sent: {fault}") from None
 

@@ -1,7 +1,5 @@
 """Ids by which servers recognise a repeated write."""
 
-from __future__ import annotations
-
 from raftreg.client.threads.forks import forks
 from raftreg.runtime.clock import new_id
 

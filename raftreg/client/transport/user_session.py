@@ -3,8 +3,6 @@
 Only such a client imports this module, and with it aiohttp (docs/adr/0032).
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 

@@ -1,7 +1,5 @@
 """Rules that come with the product: fixed policies, identities and templates, as in Consul."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

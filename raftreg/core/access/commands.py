@@ -4,8 +4,6 @@ A command that creates a row is refused if there is one with the same id, and an
 none. So neither undoes a deletion that was made meanwhile.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftreg.core.access.records import AclPolicy, AclRole, AclToken, Mode

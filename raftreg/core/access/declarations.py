@@ -1,7 +1,5 @@
 """Declarations of the commands for access control, invitations and grants."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.core.access import host_writes, invitation_writes, writes

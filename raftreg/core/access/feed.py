@@ -1,7 +1,5 @@
 """Rows of access control that servers stream to agents."""
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 import msgspec

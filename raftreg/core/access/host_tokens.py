@@ -4,8 +4,6 @@ Their accessors follow from the name of the host. So the table of tokens tells w
 taken, also while a host is stopped and not in the catalog.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Rules for the tokens of a host after it has joined: its grants, and their end with its node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Rules for invitations: which host or person is admitted, and under which name."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Invitations, by which hosts and people get their tokens: rows and commands."""
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Principals: tokens with the rights that follow from their policies, roles and identities."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -4,8 +4,6 @@ They are rows of the replicated state and of snapshots, so a new field needs a d
 level (`raftreg.core.compatibility`).
 """
 
-from __future__ import annotations
-
 import enum
 import hashlib
 from typing import Final

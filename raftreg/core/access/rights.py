@@ -5,8 +5,6 @@ name, deny wins over write, and write over read; weak rules come last. Without a
 applies, except for access control itself: as in Consul, only a rule for `acl` permits its use.
 """
 
-from __future__ import annotations
-
 import enum
 import hashlib
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Limit for the rules of one token. Every server and agent parses them in one piece."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

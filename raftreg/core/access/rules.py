@@ -13,8 +13,6 @@ rule loses against others for its name, implies no access to intentions, and has
 resource without names. The same holds here, except that "DENY" always denies.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NoReturn

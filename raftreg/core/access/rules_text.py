@@ -1,7 +1,5 @@
 """Writer of rules in HCL, and translation of rules from before Consul 1.4."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

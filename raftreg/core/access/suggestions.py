@@ -1,7 +1,5 @@
 """Rules that would give missing permissions, as text. Pure."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The tables of access control. Servers have them in their state, agents have a copy."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Iterator
 from typing import Final, TypeVar

@@ -5,8 +5,6 @@ The rules are Consul's (`agent/structs/aclfilter`): a node needs `node:read`; an
 as its node if it belongs to none. Only the list of service names does without `node:read`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from copy import copy
 from itertools import filterfalse

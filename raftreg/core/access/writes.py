@@ -4,8 +4,6 @@ Rules of policies are checked before they are proposed, since servers of two ver
 different resources.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, TypeVar
 

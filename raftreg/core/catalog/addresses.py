@@ -1,7 +1,5 @@
 """Comparison of the addresses in the catalog, for the index of reverse DNS queries."""
 
-from __future__ import annotations
-
 import zlib
 from contextlib import suppress
 from ipaddress import ip_address

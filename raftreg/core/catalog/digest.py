@@ -1,7 +1,5 @@
 """A hash over the rows of a host, equal on agent and server if their content is equal."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ Rows never change, so a copy needs only the tables. Most tables have thousands o
 them. A write replaces such a dict (`writable`), so that copies can share it.
 """
 
-from __future__ import annotations
-
 from copy import copy
 from typing import Any, Final, TypeVar
 

@@ -6,8 +6,6 @@ comparison per field. A row only shares with rows next to it in the tables, so t
 values to clean up.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import force_setattr

@@ -1,7 +1,5 @@
 """The problem of a service that clients still look up, although it has left discovery. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from shlex import quote
 from typing import Final, NamedTuple, TypeVar

@@ -3,8 +3,6 @@
 Each command is validated completely before its first write, so a refusal changes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Set
 from typing import Any
 

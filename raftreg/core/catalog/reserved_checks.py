@@ -1,7 +1,5 @@
 """Check ids with a meaning for the registry: the lease of a host, and maintenance."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.core.changes import fold

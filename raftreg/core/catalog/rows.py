@@ -8,8 +8,6 @@ case, as in DNS (RFC 4343): `instances`, `connected`, `node_named` and `find_nod
 spelling. All other methods expect a name as it is stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Self, TypeVar

@@ -1,7 +1,5 @@
 """Instances together with their sidecars: calls of the mesh need both to be healthy."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from raftreg.core import reads

@@ -12,8 +12,6 @@ Names that only differ in letter case are one name for readers and share their l
 Snapshots store it for each spelling.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import groupby

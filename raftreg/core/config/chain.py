@@ -9,8 +9,6 @@ multiplied weights. The size of a chain is limited, since a few nested splitters
 number of splits.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any

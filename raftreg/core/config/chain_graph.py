@@ -1,7 +1,5 @@
 """Types of a compiled discovery chain, and the graph operations of its compilation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import NotRequired, TypedDict, TypeVar
 

@@ -1,7 +1,5 @@
 """Validation shared by several kinds of configuration entries."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

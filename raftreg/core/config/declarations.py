@@ -1,7 +1,5 @@
 """Declarations of the commands for configuration entries and intentions."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.core.commands import (

@@ -4,8 +4,6 @@ A change is refused if a valid chain would no longer compile. Chains that are br
 example by a restored snapshot, do not block other changes.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping, Set
 from itertools import islice

@@ -12,8 +12,6 @@ that received the request (cluster time is not a date, see docs/adr/0006). None 
 decision.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice

@@ -6,8 +6,6 @@ Consul's documentation of each kind
 (https://developer.hashicorp.com/consul/docs/connect/config-entries).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final

@@ -5,8 +5,6 @@ were never validated. The table therefore checks the type of each entry once, wh
 Invalid entries are inactive: they are listed, but have no effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ All changes are applied, then validated together, and reverted if a discovery ch
 (`raftreg.core.config.entry_graph`). Successful changes are recorded in the history.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 

@@ -4,8 +4,6 @@
 entry that matches its type. They raise `BadEntry` for the first broken rule.
 """
 
-from __future__ import annotations
-
 from raftreg.core.config.chain import HTTP_PROTOCOLS
 from raftreg.core.config.common_rules import WILDCARD, require
 from raftreg.core.config.entries.gateways import (

@@ -4,8 +4,6 @@ This is Consul's older API, which names intentions by id. Both APIs write the sa
 there is one intention for each source, peer and destination. An intention with an id has no peer.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftreg.core.changes import Changes

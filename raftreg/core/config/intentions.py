@@ -17,8 +17,6 @@ exact          `*`      8
 datacenter comes first, then `local`, then the intention without `Peer`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator
 from typing import Any

@@ -4,8 +4,6 @@ The entry named `external` lists a service with or without TLS. Any other entry,
 lists only the services for which it demands TLS. `raftreg.mesh.outside` says how they are called.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ view, `Sources` therefore has only what is safe for all of them, and `_EXACT` ha
 `intentions.without_peers` applies the same rule for sidecars and clients.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

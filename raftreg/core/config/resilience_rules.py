@@ -5,8 +5,6 @@ out every block that passes. The functions that return an iterator yield an erro
 broken rule; it begins with the path of the field (`where`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
@@ -211,7 +209,7 @@ def _fault(fault: Mapping[str, Any], where: str) -> Iterator[str]:
     yield from _one_of(fault, FAULT_KINDS, where)
     try:
         until_unix_s(fault.get("Until", ""))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         yield f"{where}.Until must be a moment such as 2030-01-31T12:00:00Z"
     if 0 < fault.get("Abort", {}).get("Status", 503) < 200:
         yield f"{where}.Abort.Status must be 0, or from 200 to 599"

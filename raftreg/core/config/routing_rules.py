@@ -4,8 +4,6 @@
 entry that matches its type. They raise `BadEntry` for the first broken rule.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Index of the sources in service-intentions entries, by name and by id."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from raftreg.core.changes import fold

@@ -4,8 +4,6 @@ Segments are matched as in Consul: a host in one segment is compared within that
 several segments (a server) is compared within the other host's segment.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TypeVar

@@ -3,8 +3,6 @@
 Coordinates have their own indexes and topics, so a change wakes no watcher of the catalog.
 """
 
-from __future__ import annotations
-
 from raftreg.core.changes import Changes, Topic, fold
 from raftreg.core.commands import CoordinateUpdate
 from raftreg.core.reads import Found

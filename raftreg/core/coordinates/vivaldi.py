@@ -9,8 +9,6 @@ Embedding of Internet Hosts", 2006); a median filter and gravity (Ledlie, Gardne
 comparable with Consul's.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict, deque
 from collections.abc import Sequence

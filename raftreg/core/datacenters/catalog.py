@@ -1,7 +1,5 @@
 """The catalog of another datacenter. Its rows are untrusted, and are applied in short steps."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import groupby
@@ -52,7 +50,7 @@ class RemoteCatalog(Catalog):
         datacenter: str,
         bytes_max: int,
         publish: Callable[[Iterable[Topic]], None],
-    ) -> Generator[None, None, None]:
+    ) -> Generator[None]:
         """Return the steps that apply the rows of a frame, and publish their topics.
 
         Raises:

@@ -1,7 +1,5 @@
 """Declarations of the commands for other datacenters."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.core.datacenters import writes

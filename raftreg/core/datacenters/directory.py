@@ -1,7 +1,5 @@
 """The public facts about the joined datacenters, in an entry that agents get with their view."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The rows of this catalog that another datacenter may copy."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Rows of other datacenters, and the commands that change them."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """The rights of a forwarded request: the caller's rules, within the grants of the receiver."""
 
-from __future__ import annotations
-
 import base64
 import zlib
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The rows of one service or node of another datacenter, as DNS and sidecars read them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Literal
 

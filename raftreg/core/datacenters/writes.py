@@ -1,7 +1,5 @@
 """Rules for the rows of other datacenters."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftreg.core.access.invitation_writes import ENDED, count_use, invitation_with

@@ -4,8 +4,6 @@
 `State.absent_since` has the joined hosts without a valid lease. Both are in cluster time.
 """
 
-from __future__ import annotations
-
 from raftreg.core import levels
 from raftreg.core.access import host_writes
 from raftreg.core.access.host_tokens import host_of

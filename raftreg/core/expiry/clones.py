@@ -5,8 +5,6 @@ lease. An agent at another address may be that host after a move, so it gets the
 registered address has been silent for a lease's term.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

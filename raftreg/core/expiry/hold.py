@@ -17,8 +17,6 @@ The delay counts from the end of each lease, so no sequence of reasons keeps a s
 longer than `LONG_S` and the time in which the pace gets through the fleet. See ADR 28.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -6,8 +6,6 @@ outdated one is corrected when it reaches the top (the scheme of etcd's lessor,
 monotonic clock, in seconds.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 import re

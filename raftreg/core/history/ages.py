@@ -1,7 +1,5 @@
 """The age of records by cluster time, which a wrong wall clock can't change. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

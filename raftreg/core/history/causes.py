@@ -3,8 +3,6 @@
 `apply` names the causes of its other side effects itself: see `Changes.because`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final

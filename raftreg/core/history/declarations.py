@@ -1,7 +1,5 @@
 """Declarations of the commands for the history."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.core.changes import Changes

@@ -1,7 +1,5 @@
 """What one server knows of erasures beyond the replicated list, and which records they name."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Actor and wall time of a command. Both travel in the log, unseen by `apply`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -4,8 +4,6 @@ All servers derive the same records from a command, in the same order. So an ind
 name a record on every server. New fields of a record come last, where older versions ignore them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, Literal, get_args
 

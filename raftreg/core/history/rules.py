@@ -1,7 +1,5 @@
 """The replicated part of the history: whether former values are kept, and which are erased."""
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """The stretches of the log for which a history file has all records, and the gaps between them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Reasons for which instances are not in discovery, from the present rows alone."""
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 from raftreg.core.catalog.reserved_checks import is_maintenance

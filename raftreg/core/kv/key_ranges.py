@@ -1,7 +1,5 @@
 """Ranges of keys. Lists and transactions read only the ranges that their caller may see."""
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence

@@ -4,8 +4,6 @@ Lists and exports of a larger part of the store leave them out. Otherwise an exp
 imported again, and each change of them would wake the watchers of all keys.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.core.kv.key_ranges import KeyRange, gaps, prefix_range, within

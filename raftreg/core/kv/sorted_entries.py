@@ -5,8 +5,6 @@ entries, and a write copies a block that a selection may refer to. So the size a
 range cost a step for each block, and a selection stays the same while it is read in slices.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import accumulate, chain

@@ -11,8 +11,6 @@ Methods that write a row record it in a `Changes`. The others take its list `und
 append the steps that revert the change; None if no rollback is needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 

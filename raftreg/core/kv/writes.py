@@ -13,8 +13,6 @@ TTLs are an extension of Consul's API:
   expire as well, without a lock delay.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -4,8 +4,6 @@ The unit is the write of one catalog row. A small command can be heavy: the remo
 deletes all its rows and ends its sessions. No result depends on the estimate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

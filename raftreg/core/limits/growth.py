@@ -5,8 +5,6 @@ a way out of a full store, and whose rows have limits of their own: access contr
 the mesh, events, coordinates, the steps of rollouts and experiments, and restores.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple

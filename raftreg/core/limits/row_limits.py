@@ -4,8 +4,6 @@ A field may exceed its limit if it does not grow. So a row from before the limit
 again, for example with another status.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar

@@ -7,8 +7,6 @@ and counts above a limit stay valid. `raftreg.core.limits.row_limits` has the li
 The counts bound the work of one command: a node is removed with all its rows, sessions and locks.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence, Set
 from typing import Final, Protocol

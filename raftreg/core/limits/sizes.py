@@ -3,8 +3,6 @@
 A size depends only on the content of a row, so it is the same on all servers and after a restore.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

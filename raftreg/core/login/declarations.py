@@ -1,7 +1,5 @@
 """Declarations of the commands for logins."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.core.declaration import Declaration

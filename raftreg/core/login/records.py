@@ -1,7 +1,5 @@
 """Rows and commands of logins. Agents get none of these rows."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """The tables of logins."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """Rules for changes of auth methods and binding rules, and for logins."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final
 

@@ -10,8 +10,6 @@ leader proposes the removal (`raftreg.server.mesh.root_expiry`).
 snapshots and in the response of `/v1/snapshot`. No other response, message or log line shows them.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftreg.core.changes import Changes, Note, action_of

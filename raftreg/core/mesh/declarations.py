@@ -1,7 +1,5 @@
 """Declarations of the commands for the mesh's certificate authority."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.core.changes import Changes

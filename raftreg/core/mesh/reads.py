@@ -1,7 +1,5 @@
 """Queries about the mesh: endpoints that accept mTLS, and services behind gateways."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec

@@ -4,8 +4,6 @@
 https://github.com/spiffe/spiffe/blob/main/standards/SPIFFE-ID.md.
 """
 
-from __future__ import annotations
-
 import re
 from urllib.parse import quote, unquote
 

@@ -1,7 +1,5 @@
 """Declarations of the commands for keys that are shared with Consul."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.core import levels

@@ -1,7 +1,5 @@
 """The owners of keys in a state, and the commands that they rule out."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftreg.core import levels

@@ -9,8 +9,6 @@ The owners are a configuration entry, so all servers agree on them at each index
 are raftreg's.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Changes of the owners of shared keys, and copies of Consul's keys; see `shared_keys`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from raftreg.core.changes import Changes

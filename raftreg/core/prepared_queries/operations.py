@@ -4,8 +4,6 @@ Semantics are Consul's (https://developer.hashicorp.com/consul/api-docs/query). 
 rendered in `raftreg.server.prepared_queries.templates` before a query is executed here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

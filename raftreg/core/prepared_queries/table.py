@@ -3,8 +3,6 @@
 Names are compared without letter case, as in DNS (RFC 4343).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

@@ -8,8 +8,6 @@ So a lost permit leaves the key PREFIX/.lock-delay/SESSION, whose TTL is the ses
 While that key exists, the permit counts as taken. Its expiry wakes the waiting clients.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The table of sessions, with indexes by node and by check."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TypeVar
 

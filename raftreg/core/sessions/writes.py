@@ -1,7 +1,5 @@
 """Sessions: creation, and their end by request, by expiry, or through their node or checks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 

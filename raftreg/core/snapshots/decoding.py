@@ -1,7 +1,5 @@
 """Decoding of a snapshot: checks its frames and rows, and builds the state from them."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Generator, Iterable, Iterator
 

@@ -4,8 +4,6 @@
 So the iterator can run in another thread while the state changes.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable, Iterator
 from typing import Any

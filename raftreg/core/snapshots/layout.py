@@ -11,8 +11,6 @@ and a restore keeps it: equal states produce equal bytes on every server, withou
 `tables.py` declares the tables.
 """
 
-from __future__ import annotations
-
 import struct
 
 import msgspec

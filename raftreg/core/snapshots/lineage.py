@@ -3,8 +3,6 @@
 It is part of the state, so new members get it with their first snapshot, and backups hold it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final

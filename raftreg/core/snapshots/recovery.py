@@ -4,8 +4,6 @@ The lost cluster may have gone on after that state. Clients may have seen higher
 hold locks that the state does not show.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

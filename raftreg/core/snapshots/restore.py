@@ -4,8 +4,6 @@ Decoding a large snapshot takes longer than an election timeout. So empty parts 
 data, and each of them does a small share of that work. The last part does whatever is left.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

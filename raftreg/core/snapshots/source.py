@@ -1,7 +1,5 @@
 """The cluster from which a snapshot comes, and whom it trusts."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from raftreg.core.access.records import AclSettings, AclToken

@@ -1,7 +1,5 @@
 """Parts of a snapshot that is being restored through the log."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Generator
 from dataclasses import dataclass

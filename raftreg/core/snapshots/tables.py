@@ -5,8 +5,6 @@ A loader gets the state so far, the rows of its table, and the rows of all table
 generator: a restore may pause where it yields.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Self

@@ -1,7 +1,5 @@
 """Changed rows and configuration entries that servers stream to the views of agents."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -3,8 +3,6 @@
 Two reads of a row return equal objects, but not always the same one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator
 from copy import copy
 from itertools import islice

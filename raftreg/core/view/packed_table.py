@@ -6,8 +6,6 @@ row or key would triple that. So rows are joined to pages, and the keys of a nod
 hashes.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Generator, Hashable, Iterable, Iterator
 from copy import copy

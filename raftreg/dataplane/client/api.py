@@ -9,8 +9,6 @@ the service's settings in the registry, which the local agent provides. See
 docs/guides/mesh-client.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -1,7 +1,5 @@
 """Request bodies of `MeshClient`, and whether a retry can send them again."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Calls of `MeshClient`: carry out the decisions of the mesh, and create the `Response`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from functools import partial

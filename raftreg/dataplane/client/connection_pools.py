@@ -3,8 +3,6 @@
 The bulkheads of the mesh limit the number of requests that use a pool at the same time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl
@@ -306,7 +304,7 @@ async def _without_retry(
     """
     try:
         return await send(request)
-    except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
+    except aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError:
         raise
     except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
         text = getattr(error, "strerror", "") or str(error)

@@ -3,8 +3,6 @@
 Both are stored in a context variable, so tasks that are started inside the block inherit them too.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

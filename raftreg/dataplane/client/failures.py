@@ -1,7 +1,5 @@
 """Exceptions of `MeshClient`."""
 
-from __future__ import annotations
-
 from raftreg.errors import InvalidRequest, RaftregError, TooLarge, Unreachable
 from raftreg.mesh.advice import advice
 from raftreg.mesh.steps import Refusal

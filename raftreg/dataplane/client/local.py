@@ -1,7 +1,5 @@
 """Proxy configuration without an agent, for `MeshClient.local`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 

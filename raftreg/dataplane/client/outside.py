@@ -1,7 +1,5 @@
 """Calls to hosts outside the mesh, with the same retries, circuit breakers and limits."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 from yarl import URL

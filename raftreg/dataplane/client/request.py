@@ -1,7 +1,5 @@
 """HTTP request of one call: its upstream, and its attempts with aiohttp."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -1,7 +1,5 @@
 """`Response`: the response to a call of `MeshClient`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from email.message import Message
 from typing import Any, TypeVar, overload

@@ -1,7 +1,5 @@
 """Sources of a client's configuration: the local agent, or a fixed configuration."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 from typing import Final

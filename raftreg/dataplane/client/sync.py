@@ -9,8 +9,6 @@ It runs the async client in a background thread. Threads may share a client, and
 may go on using it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
@@ -170,7 +168,7 @@ class MeshClient:
     @contextmanager
     def stream(
         self, method: str, url: str | URL, *, buffer_bytes: int = 0, **options: Unpack[Options]
-    ) -> Generator[Response, None, None]:
+    ) -> Generator[Response]:
         """Call a service, and give the response as soon as its head has arrived."""
         options["data"] = async_body(options.get("data"))
         client = self._loop.run(self.threaded.client())

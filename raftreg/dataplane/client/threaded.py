@@ -1,7 +1,5 @@
 """`MeshClient` in a background thread, for blocking programs and for other event loops."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Mapping
 from contextvars import Context, copy_context

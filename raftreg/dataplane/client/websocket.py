@@ -1,7 +1,5 @@
 """WebSocket connections to services."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress

@@ -4,8 +4,6 @@ A front proxy can repeat any request whose connection is refused, but no other P
 open only when requests can be served, and close only when the front proxy has no idle connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import socket

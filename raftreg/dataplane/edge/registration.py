@@ -4,8 +4,6 @@ Called sidecars recognise edges by the catalog. So the registration outlasts a r
 agent removes it when the check has been critical for some time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Settings of an edge, loaded by `raftreg.config.load` like those of the other processes."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Annotated
 

@@ -5,8 +5,6 @@ anew: the sender's chunk sizes, chunk extensions and white space never reach the
 that the two can't disagree on where the body ends.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """What an edge believes of a customer's request, and what it shows of a response. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from ipaddress import IPv4Network, IPv6Network, ip_network
@@ -92,7 +90,7 @@ def _parsed(text: str) -> tuple[str, bytes]:
             text = found[1] or found[2] or ""
         family = AF_INET6 if ":" in text else AF_INET
         packed = inet_pton(family, text.partition("%")[0]).removeprefix(_MAPPED)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return "", b""
     return inet_ntop(AF_INET if len(packed) == 4 else AF_INET6, packed), packed
 

@@ -5,8 +5,6 @@ loop each time would be expensive, so the existing one stays: when it fires too 
 again for the current deadline. The event loop sees about one timer per timeout period.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Connection of a client: parses its requests strictly and answers them in order."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable

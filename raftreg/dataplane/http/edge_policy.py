@@ -4,8 +4,6 @@ Requests come from customers, through a front proxy. They choose a service only 
 can't instruct the mesh, and learn nothing about it (`customer`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, cast
 

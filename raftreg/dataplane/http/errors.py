@@ -1,7 +1,5 @@
 """Errors in HTTP messages, each with the status code that the client gets."""
 
-from __future__ import annotations
-
 from raftreg.errors import RaftregError
 
 

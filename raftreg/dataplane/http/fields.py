@@ -5,8 +5,6 @@ characters except tab. Folded lines are refused. Clients repeat most of their li
 lines are cached.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Final, TypeVar

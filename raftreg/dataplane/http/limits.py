@@ -1,7 +1,5 @@
 """Limits on what clients and instances may use of a proxy."""
 
-from __future__ import annotations
-
 import msgspec
 
 

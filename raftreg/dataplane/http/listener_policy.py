@@ -4,8 +4,6 @@ A sidecar has listeners for calls of its own service (outbound) and for calls to
 share one HTTP implementation and differ in the policy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from abc import ABC, abstractmethod

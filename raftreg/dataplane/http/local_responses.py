@@ -1,7 +1,5 @@
 """Responses that the proxy generates itself: refusals, bad requests and fallbacks. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from http import HTTPStatus
 from math import ceil

@@ -1,7 +1,5 @@
 """Names of the header fields that a proxy must interpret. It copies all others unread."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.mesh.deadline import ENVOY_EXPECTED, GRPC_TIMEOUT, RAFTREG_DEADLINE

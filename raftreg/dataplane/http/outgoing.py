@@ -1,7 +1,5 @@
 """Heads as they are forwarded, with the changes of a route and the deadline. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
 from typing import Final

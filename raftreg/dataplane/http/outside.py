@@ -1,7 +1,5 @@
 """Head of a request to an outside service. Pure."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftreg.dataplane.http.fields import encoded

@@ -1,7 +1,5 @@
 """Connects to instances, and holds the pool of each."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """`HttpProxy`: all HTTP listeners and connections of one sidecar."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Strict parser of request lines (RFC 9112, section 3). Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Final

@@ -9,8 +9,6 @@ every request. Their combination is therefore interpreted once and cached, while
 request id, a trace) are copied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

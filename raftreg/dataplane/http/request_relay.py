@@ -8,8 +8,6 @@ the event loop. Writes in a row take less CPU time than writes between the decis
 kernel's TCP code and wakes a peer.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 import operator

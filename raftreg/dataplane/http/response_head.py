@@ -4,8 +4,6 @@ As with requests (`request_fields`), the combination of control fields is interp
 cached, and all other fields are copied.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

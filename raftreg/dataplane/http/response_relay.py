@@ -5,8 +5,6 @@ the body fails, the client's connection is aborted, so that the client can't tak
 whole. (A response that arrives in one piece, as most do, is written by `request_relay`.)
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

@@ -3,8 +3,6 @@
 HTTP/1.0 clients don't know chunked encoding, and must be told when their connection stays open.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

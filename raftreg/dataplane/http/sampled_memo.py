@@ -1,7 +1,5 @@
 """A cache for keys of which many never come again. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, TypeVar
 

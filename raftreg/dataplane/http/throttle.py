@@ -1,7 +1,5 @@
 """Writes at a limited bandwidth, for injected faults."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """Two connections joined into one: used after a protocol switch (status 101) or CONNECT."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

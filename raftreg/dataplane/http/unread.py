@@ -5,8 +5,6 @@ section 9.6). The client's next write fails. Event loops then drop the connectio
 response waits in its socket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

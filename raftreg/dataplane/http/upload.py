@@ -1,7 +1,5 @@
 """Request bodies that are forwarded while they arrive, with a buffer for retries."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.dataplane.http.body import chunk, last_chunk

@@ -1,7 +1,5 @@
 """Connections to an instance: `UpstreamConnection`, and the `Pool` that reuses them."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 from typing import Final, Protocol, cast

@@ -10,8 +10,6 @@ GET  /mesh      ports, targets with their circuit breakers, certificate, agent
 POST /drain     shut down, as SIGTERM does
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol
 from urllib.parse import parse_qsl, unquote, urlsplit

@@ -1,7 +1,5 @@
 """HTTP/1.1 server of the admin port. aiohttp would add a fifth to the memory of a sidecar."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

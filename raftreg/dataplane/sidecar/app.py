@@ -1,7 +1,5 @@
 """`Sidecar`: the proxy beside a service, with its registration and the order of its shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Mapping

@@ -4,8 +4,6 @@ A sidecar that crashes makes its service unreachable. So an unexpected exception
 traceback, and ends one connection only, or restarts one part after a second.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, TypeVar

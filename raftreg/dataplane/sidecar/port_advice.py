@@ -1,7 +1,5 @@
 """Advice on the ports of upstreams, for the log and `/ready` of both kinds of sidecars."""
 
-from __future__ import annotations
-
 import errno
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Listeners of a sidecar, opened and closed as its configuration changes."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """`ProxyProcess`: the parts that a sidecar and an edge share, from start to shutdown."""
 
-from __future__ import annotations
-
 import abc
 import asyncio
 import contextlib

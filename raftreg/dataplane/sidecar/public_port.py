@@ -1,7 +1,5 @@
 """Choice of the address and port at which a sidecar accepts calls."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket
@@ -41,7 +39,7 @@ async def abandoned_ports(agent: AgentClient, service: str) -> list[int]:
             params = {"stale": "", "filter": f"Node.Node == {json.dumps(node)}"}
             known = await agent.ask("GET", f"/v1/health/connect/{segment(service)}", params=params)
             present = await agent.ask("GET", "/v1/agent/services")
-    except (RaftregError, TimeoutError):
+    except RaftregError, TimeoutError:
         return []
     taken = {each.get("Port") for each in present.json(dict[str, dict[str, Any]]).values()}
     return [

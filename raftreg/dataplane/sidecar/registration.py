@@ -12,8 +12,6 @@ which callers prefer other instances.
 A sidecar under `raftreg run` serves the instance of that process, whichever id it has got.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

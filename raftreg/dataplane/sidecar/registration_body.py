@@ -1,7 +1,5 @@
 """JSON of a sidecar's registration and of its TTL check, as the agent's API has it. Pure."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from raftreg.client.liveness.program_check import PROGRAM

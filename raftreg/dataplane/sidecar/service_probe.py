@@ -4,8 +4,6 @@ When a service stops before its sidecar, callers would see it as healthy until t
 check. The sidecar notices the first failed call, and can report it at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping

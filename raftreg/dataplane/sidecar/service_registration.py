@@ -4,8 +4,6 @@ Look-ups, DNS and the page list services, not their sidecars. So a sidecar with 
 registers its service, too. This registration gives way to any other one of the same program.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from typing import Any, Final

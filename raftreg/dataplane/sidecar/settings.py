@@ -1,7 +1,5 @@
 """Settings of a sidecar, loaded by `raftreg.config.load` like those of the other processes."""
 
-from __future__ import annotations
-
 import os
 from typing import Annotated, Final
 

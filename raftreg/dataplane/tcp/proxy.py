@@ -1,7 +1,5 @@
 """`TcpProxy`: carries out the decisions of the mesh for TCP connections."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

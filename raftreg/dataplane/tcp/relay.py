@@ -1,7 +1,5 @@
 """Relay between the connections of a client and of an instance; each direction ends separately."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

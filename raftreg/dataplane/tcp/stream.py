@@ -1,7 +1,5 @@
 """Connection of a TCP relay, with or without TLS."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any, Protocol, cast

@@ -5,8 +5,6 @@ the event loop. If the thread can't keep up, lines are dropped and counted. The 
 each batch, so log rotation needs no signal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import queue

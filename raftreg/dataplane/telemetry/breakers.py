@@ -1,7 +1,5 @@
 """States of a proxy's breakers and bulkheads, for its reports."""
 
-from __future__ import annotations
-
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.mesh.resilience.breaker import State
 from raftreg.mesh.stats.breaker_rows import EJECTED_MAX, PROXY_ROWS_MAX, BreakerRow, worst

@@ -6,8 +6,6 @@ the registry needs windows. Clients can choose some of the names, so there are a
 cells. Further combinations are counted under "*". Idle counters end.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterator, Mapping

@@ -4,8 +4,6 @@ Many series take many milliseconds. Large families are therefore returned in par
 caller can let the event loop run in between.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """`CallObserver`: writes finished calls to the access log, and sends them as trace spans."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

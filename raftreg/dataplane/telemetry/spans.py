@@ -5,8 +5,6 @@ https://opentelemetry.io/docs/specs/semconv/http/http-spans/. The SDK queues the
 them from its own thread. Spans that don't fit into its queue are dropped.
 """
 
-from __future__ import annotations
-
 import threading
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """`Telemetry`: call statistics of one process, for Prometheus and for the registry."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping

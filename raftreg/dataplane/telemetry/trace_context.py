@@ -3,8 +3,6 @@
 W3C Trace Context, https://www.w3.org/TR/trace-context/#traceparent-header.
 """
 
-from __future__ import annotations
-
 import re
 from random import Random
 from typing import Final

@@ -10,8 +10,6 @@ times as long as the rest of an answer. When a question is asked more than about
 second, packets of its ring are reused: with so many answers the load is still even.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from random import Random

@@ -5,8 +5,6 @@ compressed by pointers to earlier ones (RFC 1035, 4.1.4). `raftreg.dns.fit` puts
 into a packet by means of dnspython.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 

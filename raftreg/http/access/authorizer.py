@@ -1,7 +1,5 @@
 """Finds the rights of HTTP callers by their tokens, for servers and agents."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Counts requests that lacked a permission, for `raftreg acl denials`."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import Annotated, Final, NamedTuple

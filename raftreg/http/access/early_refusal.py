@@ -5,8 +5,6 @@ complete check of the handler would refuse later. They count nothing in audit mo
 each denial to that check.
 """
 
-from __future__ import annotations
-
 from raftreg.core.access.rights import Level, Resource
 from raftreg.http.access.permissions import Authorization
 

@@ -1,7 +1,5 @@
 """What servers and agents do about callers from other hosts that have no token."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

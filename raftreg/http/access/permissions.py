@@ -15,8 +15,6 @@ permissions before it validates a body (`raftreg.http.access.early_refusal`).
 `raftreg.http.access.authorizer` finds the rights of a caller.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from itertools import takewhile
 from typing import ClassVar, Final, NamedTuple, TypeVar

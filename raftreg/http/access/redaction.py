@@ -1,7 +1,5 @@
 """Redaction of secrets in logs. Pure."""
 
-from __future__ import annotations
-
 import re
 import traceback
 

@@ -1,7 +1,5 @@
 """Reports the tokens of logins that a process sees in use. Tokens without a report expire."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from itertools import count

@@ -3,8 +3,6 @@
 The mark depends on the request and the rights alone, so it reveals no row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from raftreg.core.access.rights import Level, Resource

@@ -1,7 +1,5 @@
 """Counts requests with `?token=`: URLs end up in logs, also in those of proxies and browsers."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

@@ -5,8 +5,6 @@ A client sends the same header fields with each request, so its token is kept wi
 the default token change.
 """
 
-from __future__ import annotations
-
 from raftreg.core.access.records import ANONYMOUS_SECRET
 from raftreg.http.access.authorizer import NO_TOKEN, Authorizer, Token, or_default
 from raftreg.http.access.permissions import UNCHECKED, Authorization

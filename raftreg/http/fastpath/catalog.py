@@ -3,8 +3,6 @@
 `raftreg.http.reads.discovery` defines the queries, bodies and headers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

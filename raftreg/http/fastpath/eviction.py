@@ -1,7 +1,5 @@
 """Makes room for new connections at an agent: its clients have no other one to ask (ADR 51)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection
 from functools import cache

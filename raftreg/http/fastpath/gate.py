@@ -4,8 +4,6 @@ Requests that arrive during a confirmation share the next one (Raft dissertation
 describes the same for the leader's heartbeat rounds).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Coroutine

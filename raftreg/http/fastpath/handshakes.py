@@ -1,7 +1,5 @@
 """Queue of TLS handshakes. Each costs as much CPU time as some hundred renewals."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable

@@ -10,8 +10,6 @@ request is unknown here, and aiohttp reads the rest of the connection. Two parse
 about the end of a request allow request smuggling (RFC 9112, section 11.2).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Connections to the HTTPS port: the TLS handshake, and TLS below `Connection`."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from typing import Final, Protocol, cast

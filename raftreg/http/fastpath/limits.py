@@ -1,7 +1,5 @@
 """Limits on open connections, in total and per client address."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

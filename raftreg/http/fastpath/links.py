@@ -1,7 +1,5 @@
 """The links that agents have opened to a server (`raftreg.http.link`)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The HTTP listener of a process: the fast path in front of an aiohttp application."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -1,7 +1,5 @@
 """Reads on the fast path: answered at once, after a confirmation, or after a change."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections import deque

@@ -5,8 +5,6 @@ source, and in `Date`. The bytes are built again only when one of these has chan
 depends on the caller's token.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Final
 

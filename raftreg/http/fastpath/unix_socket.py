@@ -1,7 +1,5 @@
 """Unix sockets to listen on."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

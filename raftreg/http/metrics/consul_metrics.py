@@ -4,8 +4,6 @@ https://developer.hashicorp.com/consul/docs/agent/telemetry. The tables below ma
 Consul to the metric of raftreg with the same meaning. Names without a counterpart are left out.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, groupby

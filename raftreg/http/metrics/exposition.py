@@ -5,8 +5,6 @@ a metric family to be together, with one HELP and TYPE. The merger moves lines u
 and formatting them would take a hundred times as long.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -5,8 +5,6 @@ The counts are plain numbers, converted to Prometheus's form on demand. The coun
 µs.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterator

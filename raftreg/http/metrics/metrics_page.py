@@ -5,8 +5,6 @@ ten seconds. Here they cover the time since the start of the process, as Prometh
 `Rate` and `Stddev` are 0. The names are the same in both formats.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

@@ -7,8 +7,6 @@ their next step in a `StepQueue`, and new ones trickle in meanwhile.
 Waiting requests take turns by kind, then by flow, then by path (ADR 51).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ The programs of a host have one address and often one token, so their requests m
 A wrong group changes only the order of requests. So heads are searched here, not parsed.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Signs that a server is overloaded, so that it may have missed renewals of healthy hosts."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

@@ -3,8 +3,6 @@
 Servers and agents run them on a `Catalog`. `raftreg.http.reads.discovery` has the endpoints.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any

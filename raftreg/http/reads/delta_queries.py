@@ -1,7 +1,5 @@
 """Streams of deltas for catalog queries (see `raftreg.http.reads.deltas`)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping
 from typing import Any, Final
 

@@ -12,8 +12,6 @@ missed, or a snapshot if that is smaller; no events are queued for it.
 https://html.spec.whatwg.org/multipage/server-sent-events.html
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator, Mapping
 from contextlib import contextmanager
@@ -319,7 +317,7 @@ async def _end(response: web.StreamResponse, request: web.Request) -> None:
     try:
         async with asyncio.timeout(1.0):
             await response.write_eof()
-    except (TimeoutError, ConnectionError):
+    except TimeoutError, ConnectionError:
         if request.transport is not None:
             request.transport.abort()
 

@@ -14,8 +14,6 @@ Otherwise it gets the whole result again. Deltas between *other* indexes would b
 row that the client saw changed, and that was changed back since.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping

@@ -4,8 +4,6 @@ A server answers from the replicated state, an agent from its view: each is a `C
 responses to the same query at the same index share their rendered bytes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """Collects the services that clients look up by HTTP, for the problems of this process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final

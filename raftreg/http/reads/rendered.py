@@ -1,7 +1,5 @@
 """Bodies of responses that many clients share: made once, in slices, and cached."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable, Iterator, Sized
 from dataclasses import dataclass

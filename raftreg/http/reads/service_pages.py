@@ -11,8 +11,6 @@ services, a page may be short or empty and still have a cursor.
 With `Accept: text/event-stream`, the response is a stream of all services without pages.
 """
 
-from __future__ import annotations
-
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from bisect import bisect_right
@@ -165,7 +163,7 @@ def read_cursor(text: str) -> str:
         if len(text) > _NAME_CHARS_MAX or data[:1] != b"1":
             raise InvalidRequest("Invalid after: it must be the After of the previous page")
         return data[1:].decode("utf-8", "surrogatepass")
-    except (UnicodeError, binascii.Error):
+    except UnicodeError, binascii.Error:
         raise InvalidRequest("Invalid after: it must be the After of the previous page") from None
 
 

@@ -1,7 +1,5 @@
 """Summaries of services for /v1/health/services: health, tags and metadata of their instances."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NotRequired, TypedDict
 

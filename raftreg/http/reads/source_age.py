@@ -1,7 +1,5 @@
 """When a server or an agent is current, and when its waiting queries fail (ADR 37)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

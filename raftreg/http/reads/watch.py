@@ -5,8 +5,6 @@ one future and one timer, no task and no polling. The topic `("kv-prefix", p)` e
 waiters: it is notified of each change of a key under `p`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from collections.abc import Callable, Iterable

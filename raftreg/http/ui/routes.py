@@ -8,8 +8,6 @@ The browser asks for `index.html` each time. This file names the others below a 
 with their content, `/ui/VERSION/app.js`. So the browser keeps them, and does not mix two versions.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from functools import cached_property

@@ -6,8 +6,6 @@ https://developer.hashicorp.com/consul/docs/reference/config-entry/service-resol
 Hashes are the same on every host and in every process, unlike Python's own.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol

@@ -9,8 +9,6 @@ are idle. The other candidates are drawn evenly from the rest. `peak_ewma` uses 
 another cost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Annotated, Generic, TypeVar
 

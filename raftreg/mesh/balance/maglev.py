@@ -7,8 +7,6 @@ leaves, a few keys of the others move too. Weights follow Envoy: an instance tak
 only when the sum of its weight, relative to the heaviest, has reached the next whole turn.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import count, cycle

@@ -5,8 +5,6 @@ at once and decays slowly. The load is this latency times the number of open cal
 https://twitter.github.io/finagle/guide/Clients.html#power-of-two-choices-p2c-least-loaded
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

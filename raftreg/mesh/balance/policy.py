@@ -1,7 +1,5 @@
 """Load balancing policies: the union of their settings, and the balancer of each."""
 
-from __future__ import annotations
-
 from typing import assert_never
 
 import msgspec

@@ -1,7 +1,5 @@
 """Choice of an instance of one upstream: health, locality and load balancing policy together."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from raftreg.core.config.entries.mesh_settings import Share, SlowStart

@@ -7,8 +7,6 @@ heaviest instance or a limit requires it. So the points of an instance hardly ev
 others come and go, and only the keys of those move.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 from array import array

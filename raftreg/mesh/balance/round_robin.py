@@ -8,8 +8,6 @@ not come in a row between the turns of a heavy one. The first position is random
 that start together do not all begin with the same instance.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Sequence
 from typing import Final

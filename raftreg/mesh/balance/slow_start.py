@@ -6,8 +6,6 @@ https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/upstream/load_ba
     weight' = weight * max(min_weight, (age / window) ^ (1 / aggression))
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ M. D. Vose, "A linear algorithm for generating random numbers with a given distr
 Transactions on Software Engineering 17 (9), 1991.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

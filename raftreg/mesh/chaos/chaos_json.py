@@ -1,7 +1,5 @@
 """JSON of experiments, for `/v1/mesh/chaos` and the command line. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Annotated, Literal, NotRequired, Required, TypedDict, assert_never
 

@@ -4,8 +4,6 @@ Every function in `_FINDERS` looks for one kind of finding. A text in a command 
 users choose the names of services and keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypedDict
 

@@ -3,8 +3,6 @@
 A fault needs the agreement of three parties: the owner of the service, the host and the cluster.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Hours of the week, such as "Mon-Fri 09:00-15:00" or "Sun-Thu 22:00-04:00". Pure."""
 
-from __future__ import annotations
-
 import re
 from datetime import datetime, timedelta
 from typing import Final

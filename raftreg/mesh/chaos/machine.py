@@ -11,8 +11,6 @@
 A person can end an experiment at any time by writing the state "after".
 """
 
-from __future__ import annotations
-
 from typing import Final, Literal, assert_never
 
 import msgspec

@@ -5,8 +5,6 @@ gets what arrives within it. Retries and fallbacks count as callers see them: wh
 the question of an experiment. Calls that an intention or a rate limit blocks do not count.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 from functools import reduce

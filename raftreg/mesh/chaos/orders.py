@@ -5,8 +5,6 @@ when it sent its request, and nobody prolongs it. So every fault ends within `OR
 leader, the agent or the network between them is gone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

@@ -3,8 +3,6 @@
 Three groups of twelve columns each; a column has the worst of its windows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ whether an instance is killed then, and which one. The id of the experiment is m
 minute, so it happens once at most.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Sequence
 from datetime import datetime

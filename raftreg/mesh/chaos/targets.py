@@ -1,7 +1,5 @@
 """The rules for faults that agents check, too. Only servers need the others, in `gates`. Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.core.catalog.rows import mesh_service

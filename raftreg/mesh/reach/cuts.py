@@ -5,8 +5,6 @@ that list it, and the services with recent calls. The list of problems and the w
 both use `Reach.cuts`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Generator, Iterable, Mapping
 from contextlib import suppress
 from itertools import product

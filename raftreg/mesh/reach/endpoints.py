@@ -20,8 +20,6 @@ This module decides for all proxies which instances get calls (ADR 44):
   live host has an instance, they count as failing: callers may reach hosts that the servers don't.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from typing import Any, Final, TypedDict

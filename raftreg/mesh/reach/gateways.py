@@ -4,8 +4,6 @@ Their calls are judged like all others, in `cuts`. An `ingress-gateway` entry co
 add` wrote it, or if its edge is registered: others may come from Consul, and never be meant to run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The targets that the entries send the calls of an upstream to. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cached_property
 from itertools import islice

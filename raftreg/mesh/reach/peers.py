@@ -1,7 +1,5 @@
 """Finds the intentions that name a datacenter which is not joined. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from raftreg.core.config import intentions

@@ -1,7 +1,5 @@
 """Problems of calls that the state cuts off, and warnings of writes that would do so. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
 from copy import copy
 from functools import partial

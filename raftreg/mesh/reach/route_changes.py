@@ -4,8 +4,6 @@ A sidecar sees a request after the changes of its route, and the caller's proxy 
 permissions depend on such a change, plaintext instances get no calls.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Tells whether a target has an instance that takes calls, and why not. Pure."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Generator, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Fact and remedy of calls that are cut off, and the permissions to read them. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -4,8 +4,6 @@ These are the upstreams in its registration (`Proxy.Upstreams`), those that it r
 the fallbacks of both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, cast
 

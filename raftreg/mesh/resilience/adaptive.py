@@ -19,8 +19,6 @@ Known weakness: the normal duration is learned from measurements. If the limit s
 service is overloaded already, the queue counts as normal. So `limit_initial` should be low.
 """
 
-from __future__ import annotations
-
 import enum
 
 from raftreg.core.config.entries.mesh_settings import AdaptiveSettings

@@ -5,8 +5,6 @@ Backoff And Jitter", AWS Architecture Blog, 2015). The defaults are Envoy's: 25 
 times that. `Retry-After` is defined in RFC 9110 section 10.2.3.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
@@ -56,6 +54,6 @@ def _http_date(text: str) -> datetime | None:
         return None
     try:
         found = parsedate_to_datetime(text)
-    except (ValueError, OverflowError, IndexError):
+    except ValueError, OverflowError, IndexError:
         return None
     return found if found.tzinfo else found.replace(tzinfo=UTC)

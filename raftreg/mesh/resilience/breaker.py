@@ -16,8 +16,6 @@ polling, large uploads), and would never be called again. So if such a trial suc
 next ones get twice the time that it took.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Callable, Iterable

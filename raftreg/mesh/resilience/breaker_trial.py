@@ -5,8 +5,6 @@ calls. The breaker is the real one; only calls and time are simulated. The resul
 breaker opened and closed, and what callers met with it and without it.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Iterator

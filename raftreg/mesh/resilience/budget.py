@@ -6,8 +6,6 @@ bucket, and each retry takes one token. Tokens older than the window are dropped
 second are free, for callers with little traffic.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

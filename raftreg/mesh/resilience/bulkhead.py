@@ -13,8 +13,6 @@ There are no timers here: the owner of a waiting ticket waits until `until_s` an
 `give_up`.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections import OrderedDict

@@ -4,8 +4,6 @@ The last quarter of a bulkhead, and of its streams, is for customers with few op
 nobody is limited, as many people can be behind one address.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable
 from typing import Final

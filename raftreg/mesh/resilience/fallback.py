@@ -4,8 +4,6 @@ Steps are tried in order: another service, a fixed response, the last good respo
 has a fallback, since that would give out what intentions protect; nor has a bad request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import assert_never
 

@@ -7,8 +7,6 @@ The black hole, which never responds, is an addition. Of each kind the first rul
 counts, so one rule can delay a call and another one abort it.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated, assert_never

@@ -5,8 +5,6 @@ shared by all callers: a response for a single caller, or one that forbids stori
 The purpose is that of `stale-if-error` (RFC 5861 section 4), with the age limit set here.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping
 

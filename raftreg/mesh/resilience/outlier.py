@@ -12,8 +12,6 @@ interval in which the instance was in use. Only a share of the instances can be 
 and never all.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Iterable, Sequence

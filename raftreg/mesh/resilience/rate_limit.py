@@ -9,8 +9,6 @@ room for a new source, it shares a bucket with all others like it. So inventing 
 and no source exceeds its share.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Mapping
 

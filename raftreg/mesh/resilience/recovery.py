@@ -10,8 +10,6 @@ self-consistency iteration (B. W. Turnbull, "The Empirical Distribution Function
 Grouped, Censored and Truncated Data", J. R. Statist. Soc. B 38, 1976).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from itertools import accumulate

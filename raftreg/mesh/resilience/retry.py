@@ -5,8 +5,6 @@ allow it. The wait is taken from a learned plan (`retry_planner`), otherwise fro
 backoff with full jitter (`backoff`).
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Mapping

@@ -8,8 +8,6 @@ the request: no connection was made, or the peer said so (RFC 9113 section 8.7; 
 header).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final

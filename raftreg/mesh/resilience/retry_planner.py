@@ -25,8 +25,6 @@ time has no influence. A plan then recovers about as many calls as the default, 
 than necessary, and may omit the second retry if most attempts fail.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

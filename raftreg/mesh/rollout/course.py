@@ -3,8 +3,6 @@
 The verdict does not depend on it. All calls count, also those that are not judged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

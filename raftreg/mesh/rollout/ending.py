@@ -4,8 +4,6 @@ A service exists while it has an instance, routing that a person has written, or
 another service.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.core.changes import fold

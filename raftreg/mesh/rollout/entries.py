@@ -4,8 +4,6 @@ The entry of a rollout, the splitter and the resolver of its service change toge
 nobody has changed any of them meanwhile. So a person's command is never overwritten.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
@@ -57,7 +55,7 @@ def read_rollout(body: Mapping[str, Any] | None) -> Rollout | None:
     """Return the rollout in the body of an entry; None if it can't be read."""
     try:
         found = msgspec.convert(body, Rollout)
-    except (msgspec.ValidationError, MeshConfigError):
+    except msgspec.ValidationError, MeshConfigError:
         return None
     return found if 0 <= found.step < len(found.steps) else None
 

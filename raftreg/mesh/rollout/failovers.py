@@ -5,8 +5,6 @@ version a failover to the others, which would leave `*` without effect. So the t
 those of such a failover. This is no rule of `apply`: entries are validated as they are written.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 These are means; `python -m bench.rollouts` shows the spread.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final, TypedDict
 

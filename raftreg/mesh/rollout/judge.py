@@ -4,8 +4,6 @@ Calls are compared within the same report, caller and route only. So a failing d
 both versions, is no difference.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Counts the calls to both versions of services in a rollout, until the next report. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Recent calls to both versions of services in a rollout, for `raftreg mesh top --legs`. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from raftreg.mesh.histogram import from_wire

@@ -5,8 +5,6 @@ failovers and fallbacks hide failures, so they do not count. Only splits of a ro
 legs (`Split.Raftreg.Leg`), so other services have no such counts.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final

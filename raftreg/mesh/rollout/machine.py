@@ -16,8 +16,6 @@
 | done | only the new version has instances | leader | done | the split is removed |
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from types import MappingProxyType

@@ -25,8 +25,6 @@ All this takes calls as independent. `verdict` adds what bursts and slow hosts r
 All products are kept as sums of logarithms.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from typing import Final

@@ -8,8 +8,6 @@ burst falls into one or two moments, so `LEFT_OUT_MAX` of them cover two bursts.
 A version that fails all calls does not wait for that: see `Moments.breakdown`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """The problem of a rollout that does not go on by itself. Pure."""
 
-from __future__ import annotations
-
 from shlex import quote
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The leader's knowledge of the present step of a rollout, and the decisions that follow. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Final

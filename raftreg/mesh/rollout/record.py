@@ -1,7 +1,5 @@
 """The stored record of a rollout's present step. Pure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

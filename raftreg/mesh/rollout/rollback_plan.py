@@ -7,8 +7,6 @@ split, with all calls at the old version, and keeps the subsets that exclude the
 The versions are objects of the API (`GET /v1/mesh/config/:kind/:name/versions`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """JSON of rollouts, for `/v1/mesh/rollouts` and the command line. Pure."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, NotRequired, Required, TypedDict
 
 from msgspec import Meta

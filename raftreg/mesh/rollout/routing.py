@@ -1,7 +1,5 @@
 """Splitter and resolver of a service during and after a rollout. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Any, Final

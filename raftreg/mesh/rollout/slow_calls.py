@@ -7,8 +7,6 @@ Hosts differ in speed, and all calls to an instance share its host. So for that 
 evidence is the number of instances, not of calls: see `slower_by_hosts`.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

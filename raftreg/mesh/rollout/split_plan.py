@@ -4,8 +4,6 @@ Each named subset gets its share. The other legs of the split keep their proport
 leg to "all instances" would include the named subsets, so it becomes one to the other instances.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 

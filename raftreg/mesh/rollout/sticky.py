@@ -8,8 +8,6 @@ The numbers of values are hashes. Two values with the same number therefore coun
 happens to both versions alike, so the comparison stays fair.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Figures of a rollout as text. Pure."""
 
-from __future__ import annotations
-
 from raftreg.core.config.entries.rollout import RolloutLimits
 from raftreg.mesh.rollout.verdict import LATENCY, StepSums, Verdict
 

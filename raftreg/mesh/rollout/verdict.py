@@ -14,8 +14,6 @@ its p90 is not over the limit. Otherwise the verdict is **unclear**. `bench.roll
 result.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from typing import Final

@@ -1,7 +1,5 @@
 """Watches a rollout after its comparison: calls at 100 %, and the end of the old version. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Final

@@ -4,8 +4,6 @@ A proxy has a breaker and a bulkhead for each target that it calls. Unlike count
 replaces the one before: the latest report of a proxy is all that is needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from heapq import nsmallest
 from typing import Annotated, Final

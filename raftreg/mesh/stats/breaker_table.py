@@ -1,7 +1,5 @@
 """The latest breaker states of many senders: of proxies at an agent, of agents at the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import nsmallest
 from typing import Final

@@ -4,8 +4,6 @@ Only the leader has them, in memory. A new leader builds them anew from the next
 seconds; meanwhile proxies keep the plans that they have.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, Generic, TypeVar
 

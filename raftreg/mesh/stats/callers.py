@@ -1,7 +1,5 @@
 """The pairs of services with recent calls, from the reports of all proxies. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """Counts of failed attempts and refused calls by cause, which proxies report. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

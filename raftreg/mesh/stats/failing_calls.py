@@ -6,8 +6,6 @@ recent calls fail, so a healthy mesh costs no memory. Counts decay exponentially
 for one call in ten seconds and for thousands a second.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterator

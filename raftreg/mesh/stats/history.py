@@ -3,8 +3,6 @@
 A step that was not watched from its begin to its end is unknown, which is not the same as 0.
 """
 
-from __future__ import annotations
-
 import math
 from array import array
 from collections.abc import Callable, Iterable

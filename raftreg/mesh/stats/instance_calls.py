@@ -5,8 +5,6 @@ added up, so there are as many rows as instances. They have a mean duration inst
 as they are the longest part of a report.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

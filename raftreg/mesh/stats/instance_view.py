@@ -1,7 +1,5 @@
 """Recent calls by instance, for `GET /v1/mesh/traffic`. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from raftreg.mesh.stats.instance_calls import LEADER_KEYS_MAX, InstanceCalls, InstanceRow

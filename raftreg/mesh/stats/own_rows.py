@@ -6,8 +6,6 @@ through. Other rows are left out, and the report is not refused: an agent's repo
 many proxies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Mapping
 from functools import cache, partial
 

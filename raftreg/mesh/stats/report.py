@@ -5,8 +5,6 @@ proxies and sends one report to a server, which passes it to the leader. The res
 `MeshPlans`: plans for retries, learned from the failures of all callers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Annotated, Final
 

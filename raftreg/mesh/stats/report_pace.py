@@ -6,8 +6,6 @@ no count of the agents, and spreads those that report together. In a small fleet
 never full, and agents report every `REPORT_EVERY_S`.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -7,8 +7,6 @@ for all names. So totals are complete, a key that grows later still gets its own
 costs O(1), amortised over these sums.
 """
 
-from __future__ import annotations
-
 import enum
 import heapq
 from collections.abc import Iterable, Iterator

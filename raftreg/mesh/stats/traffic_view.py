@@ -4,8 +4,6 @@
 arrived, by the clock of the registry.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from msgspec import Meta as Limits

@@ -6,8 +6,6 @@ pinned set comes into force when every server in it is known to have pinned it (
 different sets that share a server can't both come into force, because that server pins only one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

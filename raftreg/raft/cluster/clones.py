@@ -16,8 +16,6 @@ had started. The clone then marks its data directory and never takes part again,
 the original has acknowledged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 

@@ -8,8 +8,6 @@ The feature level is part of the configuration and rises by the same kind of cha
 is too old for the new level therefore cannot join at the same moment.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cached_property
 

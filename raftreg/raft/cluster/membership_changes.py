@@ -6,8 +6,6 @@ old id first. The leader also raises the feature level once every member support
 and as far as no member holds it (ADR 0021).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

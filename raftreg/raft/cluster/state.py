@@ -4,8 +4,6 @@
 are in `bootstrap.py`). `membership_changes.py` changes the configuration of an existing one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """The file by which a server remembers that a recovered cluster has replaced its own (ADR 0031)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

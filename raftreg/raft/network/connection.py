@@ -6,8 +6,6 @@ keep. It is a protocol instead of a pair of streams, because a frame is then han
 that delivers its last byte.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

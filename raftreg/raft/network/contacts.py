@@ -6,8 +6,6 @@ an earlier message, as in RTCP (RFC 3550, section 6.4.1). So a message was not s
 second time, however long it has waited in a queue, and that time is one round trip ago.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Fingerprints of the keys and CAs of the Raft port, for peers and for operators."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib
@@ -75,6 +73,6 @@ def _has_signed(ca: bytes, certificate: bytes) -> bool:
     try:
         issuer = x509.load_der_x509_certificate(ca)
         x509.load_der_x509_certificate(certificate).verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion):
+    except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion:
         return False
     return True

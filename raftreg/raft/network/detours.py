@@ -13,8 +13,6 @@ Time is counted in ticks, so a pause of this process is no silence of its peers.
 version 0.4 ignore these messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

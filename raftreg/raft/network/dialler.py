@@ -1,7 +1,5 @@
 """Keeps one IP address connected: dials, waits for the hello, and dials again after a loss."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -9,8 +9,6 @@ own has replaced; a recovered cluster adds `led` (it has a leader) and `alone` (
 `cluster/clones.py` adds fields of its own. Version 0.1 sends only the required fields.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 from collections.abc import Callable, Mapping

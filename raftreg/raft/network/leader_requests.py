@@ -3,8 +3,6 @@
 Their messages have the types "question" and "answer".
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
@@ -182,7 +180,7 @@ class LeaderRequests:
                     await self._runner.until(self._leader_reachable, timeout_s)
                     try:
                         return await self._request_once(channel, payload)
-                    except (Unreachable, NoLeader):
+                    except Unreachable, NoLeader:
                         await asyncio.sleep(_RETRY_S)
                     except RemoteError as error:
                         if error.remote_code != NoLeader.code:

@@ -1,7 +1,5 @@
 """Accepts connections from peers and limits unauthenticated ones."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os
@@ -110,7 +108,7 @@ class Listener:
         for _ in range(_ACCEPTED_AT_ONCE_MAX):
             try:
                 accepted, remote = listening.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError as error:
                 # Usually out of file descriptors; peers wait in the backlog meanwhile.

@@ -1,7 +1,5 @@
 """Resolves the host names of peers to all their IP addresses, and keeps these up to date."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final

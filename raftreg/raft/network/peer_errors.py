@@ -1,7 +1,5 @@
 """Counts and logs the errors of connections between servers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Value types of the transport: addresses and limits."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftreg.config.addresses import join_host_port

@@ -1,7 +1,5 @@
 """Asks running servers for their hellos, from a process that is no member and opens no port."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Problems of the Raft port. A server finds them without a leader."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from raftreg.problems import Problem

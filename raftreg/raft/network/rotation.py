@@ -7,8 +7,6 @@ a key or CA that was accepted at its start has been withdrawn, and it is still o
 later. That also ends the connections of version 0.2, which replaces none and dials again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import structlog

@@ -71,12 +71,12 @@ class Security:
         self.reload()
 
     @classmethod
-    def plain(cls) -> "Security":
+    def plain(cls) -> Security:
         """Check only protocol and version: for loopback and trusted networks."""
         return cls(Mode.PLAIN)
 
     @classmethod
-    def shared_key_file(cls, path: Path) -> "Security":
+    def shared_key_file(cls, path: Path) -> Security:
         """Authenticate peers and frames by a secret that all servers hold; nothing is encrypted.
 
         The key in `FILE.next` is used, too, while that file exists. A key is any bytes, also
@@ -98,7 +98,7 @@ class Security:
         ca: str | Path,
         *,
         datacenter: str = "dc1",
-    ) -> "Security":
+    ) -> Security:
         """Use TLS 1.3, where each side presents a certificate that `ca` signed.
 
         The certificate must contain the role name ``server.<datacenter>.raftreg``, or the node name

@@ -24,8 +24,6 @@ Invalid data from a peer closes its connection and affects nothing else. Each qu
 beyond it `send` returns False and drops the message, since Raft repeats what matters.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine, Iterable, Mapping

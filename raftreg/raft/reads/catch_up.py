@@ -5,8 +5,6 @@ lag is measured as a time: each commit index of a leader is noted with the time 
 The age grows whatever keeps entries away: a cut, a queue on a slow line, a hung disk.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Final

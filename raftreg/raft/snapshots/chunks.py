@@ -1,7 +1,5 @@
 """Format of the chunks in a snapshot: header, applied requests, data of the state machine."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 

@@ -8,8 +8,6 @@ Each server does this by itself, in rounds. A round covers all erasures before i
 4. A file records the erasure, so that a server that stops before this step repeats the round.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import Final

@@ -5,8 +5,6 @@ Received parts wait in memory meanwhile: at most those of the snapshot that was 
 smaller than the state that is restored from it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress

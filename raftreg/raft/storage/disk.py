@@ -14,8 +14,6 @@ A `Disk` guarantees only this:
 * After an error a file must not be written again, because its content is unknown.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress

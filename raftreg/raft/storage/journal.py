@@ -14,8 +14,6 @@ Changes are not durable when a method returns. Before an acknowledgement, a vote
 votes is sent, `durable_lsn` must have reached the `lsn` that was read after the change.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 from collections.abc import Callable

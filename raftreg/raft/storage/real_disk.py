@@ -1,7 +1,5 @@
 """`Disk` on a directory of the operating system. `disk.py` lists the guarantees."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -5,8 +5,6 @@ entry, the list also keeps the log sequence number (LSN) of the record that stor
 with the index, because an entry that replaces another is written after all earlier ones.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import TypeAlias
 

@@ -31,8 +31,6 @@ All other damage is an error. One case remains undetected: a power cut loses the
 a sync, and the last record of that batch is damaged as well.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterable, Iterator

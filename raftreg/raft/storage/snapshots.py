@@ -13,8 +13,6 @@ All functions are synchronous: large snapshots are written and verified in a wor
 or receiver may be used by one thread at a time; different ones may run in parallel.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import re

@@ -1,7 +1,5 @@
 """How long the syncs of the log take, and whether the disk has stalled. No I/O."""
 
-from __future__ import annotations
-
 from collections import deque
 
 

@@ -13,8 +13,6 @@ data, other than entries, that is still needed from older segments. Compaction t
 removes whole old segments. `segment.py` describes the format and the rule for cutting a torn tail.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 from collections.abc import Callable, Iterable

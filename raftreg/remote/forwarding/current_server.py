@@ -5,8 +5,6 @@ sends a beat every second. So queries wait at that server. Only while the view g
 wait, the agent asks the servers for their age.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -5,8 +5,6 @@ it. After any other response, a lost connection or a delay, `RegistryClient.requ
 connection and continues the same attempt. So only the client decides about retries and timeouts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable

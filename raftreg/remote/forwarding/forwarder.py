@@ -5,8 +5,6 @@ blocking query waits at a server that is current (`current_server`). Responses a
 are, without the headers of the connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Mapping

@@ -3,8 +3,6 @@
 That server retries at the other datacenter, so its errors and its delay are no reason to leave it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from typing import Any, Final

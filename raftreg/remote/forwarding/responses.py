@@ -1,7 +1,5 @@
 """Responses of servers, in the form in which an agent passes them on. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Request and response of a read that many clients of an agent share. Pure."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftreg.client.options import encode_params

@@ -5,8 +5,6 @@ the stream resumes by index and epoch, at another server if one fails or is sile
 can be reached, the last content stays, and `age_s` grows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Hashable, Iterable

@@ -4,8 +4,6 @@ The `entries` of a frame are a compressed list. All nodes come first, then the d
 pages of the checks, then those of the instances.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator
 from copy import copy

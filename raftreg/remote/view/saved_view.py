@@ -8,8 +8,6 @@ Restoring a large catalog takes seconds. So the tables of access control, which 
 frames, are restored by themselves before the agent takes requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import zlib

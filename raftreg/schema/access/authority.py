@@ -1,7 +1,5 @@
 """Formats by which `raftreg tls ca` and agents learn and change the CAs of the servers."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

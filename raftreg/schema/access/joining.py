@@ -1,7 +1,5 @@
 """Formats of joining a cluster: the text of an invitation, and the bodies of its requests."""
 
-from __future__ import annotations
-
 import base64
 import zlib
 from typing import Annotated, Final, Literal
@@ -89,7 +87,7 @@ def parse_word(text: str) -> Word:
         data = base64.b32decode(digits + "=" * (-len(digits) % 8), casefold=True)
         if data[-_CHECK_BYTES:] == _check(data[:-_CHECK_BYTES]):
             return _decoder.decode(data[:-_CHECK_BYTES])
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         pass
     raise ConfigurationError("the invitation is cut short or mistyped: copy the whole word again")
 

@@ -3,8 +3,6 @@
 https://developer.hashicorp.com/consul/docs/reference/service/health-check describes the fields.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from typing import Any, Final, Required, TypedDict

@@ -6,8 +6,6 @@ With `external-probe: true`, servers also probe the node itself, by a TCP connec
 `external-probe-port`, or else to the port of its first TCP or HTTP check.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -117,6 +115,6 @@ def _port_of(definition: CheckDefinition) -> int:
         if definition.kind is CheckKind.HTTP:
             url = urlsplit(definition.url)
             return url.port or (443 if url.scheme == "https" else 80)
-    except (ConfigurationError, ValueError):
+    except ConfigurationError, ValueError:
         return 0
     return 0

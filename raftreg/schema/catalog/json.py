@@ -4,8 +4,6 @@ Fields have the names of Consul's API (https://developer.hashicorp.com/consul/ap
 empty lists are those of Consul 1.8. They differ between endpoints, and clients rely on them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final, Literal, NotRequired, TypedDict
 

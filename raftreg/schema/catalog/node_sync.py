@@ -4,8 +4,6 @@ The request is the command of the log with more fields, such as the tokens of it
 earlier versions ignore these fields, and agents of earlier versions do not send them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -5,8 +5,6 @@ TLS itself. `Connect.SidecarService` registers a proxy together with its service
 https://developer.hashicorp.com/consul/docs/connect/registration/service-registration.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final, Literal, TypedDict
 
 import msgspec

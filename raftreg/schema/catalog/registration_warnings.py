@@ -4,8 +4,6 @@ Consul accepts fields without effect and checks with a wrong URL, and programs r
 agent accepts them too, and logs and returns these warnings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

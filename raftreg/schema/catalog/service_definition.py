@@ -101,7 +101,7 @@ class ServiceDefinition(msgspec.Struct, frozen=True):
     #: Id of the service if this is its sidecar, else "".
     sidecar_of: str = ""
     #: The sidecar registered with it. If its port is 0, the agent chooses a free one.
-    sidecar: "ServiceDefinition | None" = None
+    sidecar: ServiceDefinition | None = None
 
 
 _FIELDS = known_fields(ServiceBody)

@@ -1,7 +1,5 @@
 """The zone of a node or an instance, which is its metadata `zone`. Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.errors import InvalidRequest

@@ -3,8 +3,6 @@
 Both values are percent-encoded UTF-8. They are recorded in the history, and not verified.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 AUTHOR_HEADER: Final = "X-Raftreg-Author"

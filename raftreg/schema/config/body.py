@@ -5,8 +5,6 @@ The names of fields may be in any letter case (see `raftreg.schema.coerce`); the
 `Config` and similar fields stay unchanged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache
 from typing import Any, Final

@@ -4,8 +4,6 @@ The command line sends such entries to a server, and a server reads its initial 
 file of Consul, only the entries in `config_entries { bootstrap … }` are read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final

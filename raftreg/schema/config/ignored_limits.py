@@ -4,8 +4,6 @@ Without them the rule would allow more than it names. Servers refuse such a rule
 it, so stored ones still apply; `raftreg status` names those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 

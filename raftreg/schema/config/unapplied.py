@@ -5,8 +5,6 @@ there. Such a field is refused in new writes, and a stored one is a problem. The
 warning, so that files written for Consul work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """The response by which commands see whether all processes apply the entries of gateways."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """/v1/acl/absent-hosts: an operator lists and forgets the joined hosts that have vanished."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

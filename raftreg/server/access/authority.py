@@ -3,8 +3,6 @@
 The keys never enter the log of Raft. Who may read them here can also save a snapshot with them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Shared parts of the endpoints of access control."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from functools import wraps

@@ -1,7 +1,5 @@
 """Parses and validates the tokens, policies and roles in request bodies. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from datetime import datetime

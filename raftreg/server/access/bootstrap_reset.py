@@ -5,8 +5,6 @@ format of the file are Consul's: the index of the last bootstrap. `raftreg acl r
 instead.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 
@@ -50,7 +48,7 @@ class BootstrapReset:
             if text not in (LAST, str(last_index)):
                 return 0
             self._file.unlink()
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return 0
         except OSError as problem:
             _log.warning("bootstrap_reset_unusable", path=str(self._file), reason=problem.strerror)

@@ -8,8 +8,6 @@ the new row is checked before that for the row which it replaces. So a refusal t
 the state to a caller who could not write the row anyway.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Denials of the whole cluster, and the switch between counting and refusing. Not in Consul."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Literal, NotRequired, TypedDict
 

@@ -1,7 +1,5 @@
 """The time after the start of a server in which it has no tables of access control yet."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from raftreg.config import AccessSettings

@@ -1,7 +1,5 @@
 """/v1/acl/hosts/NODE/grants: a joined host gives a part of its rights to its local users."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

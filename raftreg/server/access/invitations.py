@@ -1,7 +1,5 @@
 """/v1/acl/invitations: an operator creates, lists and revokes invitations."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterable

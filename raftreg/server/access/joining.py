@@ -1,7 +1,5 @@
 """/v1/acl/join and /v1/acl/hosts: a host or person uses an invitation, and gives tokens back."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final

@@ -3,8 +3,6 @@
 See https://developer.hashicorp.com/consul/api-docs/acl.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from typing import Final, NotRequired, TypedDict

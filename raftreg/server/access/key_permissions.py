@@ -1,7 +1,5 @@
 """Permissions for operations on keys, alone or in a transaction. The rules are Consul's."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

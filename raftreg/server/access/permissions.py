@@ -3,8 +3,6 @@
 The rules are Consul's. Those of the catalog are in `raftreg.server.access.catalog_permissions`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 See https://developer.hashicorp.com/consul/api-docs/acl/policies and …/acl/roles.
 """
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from raftreg.core.access.commands import AclPolicyDelete, AclPolicySet, AclRoleDelete, AclRoleSet

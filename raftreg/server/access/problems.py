@@ -1,7 +1,5 @@
 """Problems of policies, of joined hosts, and of invitations. Pure."""
 
-from __future__ import annotations
-
 import shlex
 from bisect import bisect
 from collections.abc import Callable

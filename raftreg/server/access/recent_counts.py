@@ -1,7 +1,5 @@
 """Limits how often something happens in a minute, for routes that anybody can call."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@ Only hashes of secrets are stored, but some programs read a token right after cr
 its secret. So the leader remembers it for a few minutes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import cache
 from typing import Final

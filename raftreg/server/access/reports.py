@@ -8,8 +8,6 @@ Most denials count requests. A *lasting* one is a permission that the next regis
 would lack. It is listed while that host is alive and repeats it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Iterable, Iterator

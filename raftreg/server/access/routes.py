@@ -5,8 +5,6 @@ that clients match on. Their permissions are required in audit mode, too: a toke
 create there would be valid later.
 """
 
-from __future__ import annotations
-
 from typing import Final, NoReturn, NotRequired, TypedDict
 
 from aiohttp import web

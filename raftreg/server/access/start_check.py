@@ -1,7 +1,5 @@
 """Compares the protections in a server's settings with those that its cluster has. Pure."""
 
-from __future__ import annotations
-
 from raftreg.config import ServerSettings
 from raftreg.core import levels
 from raftreg.core.config.intentions import exact

@@ -6,8 +6,6 @@ another new check of a service need `service:write`, by the token of their regis
 agent's own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Secrets are not stored, so a response has the secret of a token only if it is th
 was created within the last minutes.
 """
 
-from __future__ import annotations
-
 import math
 
 import msgspec

@@ -5,8 +5,6 @@ tokens, makes those of absent hosts dormant, and replaces tokens in prepared que
 versions by their hashes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """/v1/internal: registrations and views of agents."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Remembers the services whose last instance has left the catalog together with its host."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.core.changes import Topic, fold

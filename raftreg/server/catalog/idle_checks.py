@@ -1,7 +1,5 @@
 """The problem of a check that nobody runs, on a host without an agent. Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.core.catalog.table import Catalog

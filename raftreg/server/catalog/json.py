@@ -1,7 +1,5 @@
 """Request bodies of /v1/catalog, and the parts that transactions use too. Pure."""
 
-from __future__ import annotations
-
 from typing import Any, Required, TypedDict
 
 import msgspec

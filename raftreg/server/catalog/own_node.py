@@ -1,7 +1,5 @@
 """Writes that need the node of the host that was asked, which serves before it is registered."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from aiohttp import web

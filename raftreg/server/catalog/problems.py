@@ -3,8 +3,6 @@
 Commands run these rules themselves while no leader can, so this module imports little.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain

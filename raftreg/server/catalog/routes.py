@@ -3,8 +3,6 @@
 The reads of /v1/catalog are in `raftreg.http.reads.discovery`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from aiohttp import web

@@ -4,8 +4,6 @@ Node names match in any letter case, as in reads. But commands in the log name r
 write gets the stored spelling before it is proposed.
 """
 
-from __future__ import annotations
-
 from typing import TypeVar
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """/v1/operator/usage: the size of the catalog."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from aiohttp import web

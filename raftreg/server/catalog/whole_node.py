@@ -1,7 +1,5 @@
 """Refuses the removal of a node if input that it would ignore stands for a part of it. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from difflib import get_close_matches
 

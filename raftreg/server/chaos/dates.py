@@ -1,7 +1,5 @@
 """Dates the registry's index once a day, as the leader (`raftreg.core.dates`)."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """/v1/mesh/findings: what would not survive a failure. Not in Consul."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from raftreg.http.access.permissions import BY_HANDLER

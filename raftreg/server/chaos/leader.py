@@ -8,8 +8,6 @@ What this leader knows about the present experiments is in memory. An experiment
 has begun is ended.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 from random import Random

@@ -1,7 +1,5 @@
 """Observations of the leader for chaos experiments: agreements of hosts, and calls to services."""
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import chain
 from typing import Final

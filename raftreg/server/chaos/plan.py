@@ -1,7 +1,5 @@
 """Plans of chaos experiments: which instance a request would hit, and whether it may."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from random import Random
 from typing import Final

@@ -1,7 +1,5 @@
 """The warning of a fault that an entry injects: a test may have been forgotten. Pure."""
 
-from __future__ import annotations
-
 from raftreg.core.config.entries import PROXY_DEFAULTS, SERVICE_DEFAULTS
 from raftreg.core.config.resilience_rules import BLOCK, until_unix_s
 from raftreg.mesh.remedies import command

@@ -1,7 +1,5 @@
 """/v1/mesh/chaos: experiments with faults of instances. Not in Consul."""
 
-from __future__ import annotations
-
 from typing import Any, Final, TypeVar
 
 import msgspec

@@ -7,8 +7,6 @@ operator, or when another one with its name joins; a new server votes as soon as
 redundancy zones and upgrade migrations belong to Consul Enterprise.
 """
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from typing import Any, Final, Literal, TypedDict

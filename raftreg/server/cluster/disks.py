@@ -5,8 +5,6 @@ memory. The response to a report has those of all servers, from which each one l
 store the disks and the memory can hold.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import shutil

@@ -1,7 +1,5 @@
 """JSON objects of the Raft cluster: members and their health."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 

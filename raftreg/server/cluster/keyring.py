@@ -6,8 +6,6 @@ these endpoints answer like a Consul cluster without encryption: status 500, wit
 server.
 """
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from aiohttp import web

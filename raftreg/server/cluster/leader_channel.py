@@ -4,8 +4,6 @@ Requests and responses are msgpack. A prefix tells the kinds of request apart; p
 are part of the protocol between servers of different versions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Generic, TypeVar
 

@@ -1,7 +1,5 @@
 """Tells whether this server certainly leads, so that its state has every acknowledged change."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

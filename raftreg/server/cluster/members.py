@@ -1,7 +1,5 @@
 """The state of each server, for the rules of problems and for commands. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The list of servers that agents follow."""
 
-from __future__ import annotations
-
 from raftreg.config import is_loopback
 from raftreg.core.catalog.table import Catalog
 from raftreg.model import SERVER_SERVICE

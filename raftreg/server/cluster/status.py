@@ -1,7 +1,5 @@
 """/v1/status and /v1/operator/raft: the leader, and the members of the cluster."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource

@@ -1,7 +1,5 @@
 """Batches of configuration changes, and restores of earlier versions. Pure."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, TypedDict
 
 import msgspec

@@ -1,7 +1,5 @@
 """The first configuration entries of a cluster, which a leader writes from a directory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import structlog

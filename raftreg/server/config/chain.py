@@ -1,7 +1,5 @@
 """/v1/discovery-chain: https://developer.hashicorp.com/consul/api-docs/discovery-chain."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Literal, TypedDict
 

@@ -3,8 +3,6 @@
 `/v1/mesh/rollback` undoes the last change of a service's routing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from heapq import nlargest
 from typing import Any, Final, NotRequired, TypedDict

@@ -1,7 +1,5 @@
 """/v1/connect/intentions: https://developer.hashicorp.com/consul/api-docs/connect/intentions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Annotated, Any, Literal, NotRequired, TypedDict

@@ -1,7 +1,5 @@
 """Stored configuration entries with a restriction that has no effect. Pure."""
 
-from __future__ import annotations
-
 from raftreg.core.access.rights import Level
 from raftreg.core.config.entry_table import Key
 from raftreg.mesh.remedies import command

@@ -1,7 +1,5 @@
 """/v1/config: https://developer.hashicorp.com/consul/api-docs/config."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import structlog

@@ -1,7 +1,5 @@
 """/v1/coordinate: https://developer.hashicorp.com/consul/api-docs/coordinate."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from aiohttp import web

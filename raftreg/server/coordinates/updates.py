@@ -5,8 +5,6 @@ and a few batches per second are written: the first one at once. A node repeats 
 lost, because the response to its next measurement says that its coordinate is unknown.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The rows of single names in other datacenters, for agents (`raftreg.schema.remote_rows`)."""
 
-from __future__ import annotations
-
 import asyncio
 from time import perf_counter
 from typing import Final

@@ -9,8 +9,6 @@ OpenSSL takes the first trusted certificate with the name and key id of an issue
 second one. A foreign root must therefore not have the key id of any other trusted certificate.
 """
 
-from __future__ import annotations
-
 import datetime
 import hashlib
 import ssl

@@ -1,7 +1,5 @@
 """Confirms the rights of a caller who reads another datacenter, as for the same local read."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -4,8 +4,6 @@ A beat may have waited in a slow link, so beats don't count for the age. The age
 moment at which this server sent the last poll whose index the copy has reached.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Iterable, Mapping

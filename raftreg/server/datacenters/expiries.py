@@ -1,7 +1,5 @@
 """Finds the certificates of other datacenters that expire. Pure."""
 
-from __future__ import annotations
-
 from raftreg.config.certificate_ends import last_end_s
 from raftreg.problems import Found, Problem
 from raftreg.problems.thresholds import expiry

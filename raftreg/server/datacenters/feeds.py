@@ -1,7 +1,5 @@
 """The feeds of this catalog for other datacenters: one for each grant that hides other rows."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from raftreg.core import levels

@@ -1,7 +1,5 @@
 """Forwards a request to another datacenter, with the caller's rules in place of its secret."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """Requests from the servers of other datacenters: polls, the feed, and forwarded requests."""
 
-from __future__ import annotations
-
 import hmac
 from collections import Counter
 from collections.abc import Iterator

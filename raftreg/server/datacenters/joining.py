@@ -1,7 +1,5 @@
 """The join of two datacenters. Each side checks the other before the invitation is used."""
 
-from __future__ import annotations
-
 import hmac
 import re
 from collections.abc import AsyncIterator, Sequence

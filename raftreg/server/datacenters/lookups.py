@@ -1,7 +1,5 @@
 """Reads of another datacenter's catalog and health, from the copy of this server."""
 
-from __future__ import annotations
-
 from typing import Final, cast
 
 from aiohttp import web

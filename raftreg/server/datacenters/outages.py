@@ -1,7 +1,5 @@
 """Problems of other datacenters that are down. These are warnings: each works alone. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 

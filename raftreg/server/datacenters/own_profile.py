@@ -1,7 +1,5 @@
 """The profile that this datacenter tells the others."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Packs the rows of one service or node of a copy, once for all agents that follow the name."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import zlib

@@ -4,8 +4,6 @@ After the join, each request has the secret of its datacenter as its token, and 
 in its query. The fast path knows neither parameter, so it leaves these requests to `Guests`.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Annotated, Final
 

@@ -4,8 +4,6 @@ A poll every second does all small jobs: it dates the copy, confirms reads, meas
 keeps a connection open at a server with a leader, and brings changed addresses and CAs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Keeps a `Remote` for each row of a datacenter. Without rows nothing runs."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import shutil

@@ -1,7 +1,5 @@
 """Takes each request of a server to its handler, to a copy, or to another datacenter."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 
 from aiohttp import web

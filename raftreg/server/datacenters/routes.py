@@ -1,7 +1,5 @@
 """/v1/datacenters: an operator lists, changes and removes other datacenters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tells other datacenters which instances get calls here, as after a rollback. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

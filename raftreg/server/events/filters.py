@@ -6,8 +6,6 @@ that service. A Consul agent applies them when it receives an event. Here they a
 events are listed, to the services registered at that time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """/v1/event: https://developer.hashicorp.com/consul/api-docs/event."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from typing import TypedDict
 from urllib.parse import unquote

@@ -6,8 +6,6 @@ and the leader checks their tokens by its own tables. This only restarts the ter
 leases: responses and revivals still wait for the confirmation.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress

@@ -6,8 +6,6 @@ stalled one expires nothing before it could hear heartbeats again. Only a change
 is written to the log, on the condition that the check is still at the index that was judged.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

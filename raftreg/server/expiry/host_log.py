@@ -1,7 +1,5 @@
 """Log lines about single hosts, which become one line when thousands of hosts are affected."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -9,8 +9,6 @@ After an election or a stall the leader waits a little, since no key could be re
 a key may end a few seconds late, but never early.
 """
 
-from __future__ import annotations
-
 import structlog
 
 from raftreg.core.changes import ALL, Topic

@@ -5,8 +5,6 @@ like the group commit of a log. So an idle server adds no delay. Each request co
 messages, so a server that many hosts renew at sends only one every `BATCH_EVERY_S`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

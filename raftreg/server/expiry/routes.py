@@ -1,7 +1,5 @@
 """PUT /v1/internal/renew: renewals of leases, on the fast path and by the framework."""
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from functools import partial

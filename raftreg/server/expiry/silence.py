@@ -1,7 +1,5 @@
 """Watches the fleet for mass silence on the leader, and reports the hold (`core.expiry.hold`)."""
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

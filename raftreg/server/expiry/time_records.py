@@ -4,8 +4,6 @@ A restarted server continues from the last stamp in its log. Without these recor
 before the restart would be counted a second time.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from raftreg.core.history.ages import VALUES_MS

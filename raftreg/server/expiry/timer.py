@@ -1,7 +1,5 @@
 """Parts that the leader's expiry loops share: leases, keys with a TTL, external TTL checks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ An overloaded server refuses the first two: they can wait, and a round trip that
 says nothing about the network.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

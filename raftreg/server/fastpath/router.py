@@ -1,7 +1,5 @@
 """Fast path of a server: its router, and reads of a key."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ A write runs to its end even if its client disconnects. aiohttp gets the request
 or lack a permission: it explains the error, and counts the denial.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from operator import attrgetter

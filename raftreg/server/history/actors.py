@@ -1,7 +1,5 @@
 """Actors of commands, for the history."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 from urllib.parse import unquote

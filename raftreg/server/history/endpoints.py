@@ -1,7 +1,5 @@
 """Shared parts of the history's handlers."""
 
-from __future__ import annotations
-
 from raftreg.core.history.spans import Span
 from raftreg.errors import InvalidRequest
 from raftreg.http.params import Query

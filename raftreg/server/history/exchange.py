@@ -5,8 +5,6 @@ and respond with their own gaps and with records for the other side's gaps. The 
 first, so that a full file ends the exchange. A repeated or lost message does no harm.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Final

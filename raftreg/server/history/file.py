@@ -1,7 +1,5 @@
 """A history file: the spans that it covers, its size, and the erasure and expiry of its content."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final

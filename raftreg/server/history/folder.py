@@ -4,8 +4,6 @@ Only age and the size limit remove records, the oldest first. An error or a lack
 removes nothing: `Recorder` then stops recording, and reports it.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """JSON objects of the history, with their texts for people. Times are by RFC 3339."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, TypedDict
 

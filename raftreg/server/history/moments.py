@@ -1,7 +1,5 @@
 """Moments in requests, and the indexes that they stand for."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from datetime import UTC, datetime

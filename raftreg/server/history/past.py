@@ -4,8 +4,6 @@ The rows at an index are the present rows that were not changed since, and the s
 replaced since. So no baseline is needed, and a gap can only leave out rows.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from copy import copy

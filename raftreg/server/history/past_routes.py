@@ -1,7 +1,5 @@
 """Reads of the past: `?at=` for services and keys, and the former values for an undo."""
 
-from __future__ import annotations
-
 import heapq
 from base64 import b64encode
 from collections.abc import Iterable, Iterator

@@ -5,8 +5,6 @@ can't write, commands wait there. A full queue is dropped, which leaves a gap in
 files. Erasures wait apart from that queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Sequence

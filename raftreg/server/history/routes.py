@@ -1,7 +1,5 @@
 """/v1/history: the timeline, the erasure of former values, settings and status."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import suppress

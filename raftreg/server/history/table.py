@@ -4,8 +4,6 @@
 a statement inserts many records, and returns many records as one value.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence

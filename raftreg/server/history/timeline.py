@@ -1,7 +1,5 @@
 """The timeline: the records that a filter selects and that a caller may see, in their order."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import reduce

@@ -1,7 +1,5 @@
 """/v1/history/why: reasons from the present rows, with times and actors from the history."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial

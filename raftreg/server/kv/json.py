@@ -1,7 +1,5 @@
 """JSON objects of keys."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Writes of keys: their operations, permissions and responses, for handlers and the fast path."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

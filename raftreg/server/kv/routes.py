@@ -1,7 +1,5 @@
 """/v1/kv: https://developer.hashicorp.com/consul/api-docs/kv."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Hashable, Iterator
 from urllib.parse import unquote_to_bytes

@@ -1,7 +1,5 @@
 """The largest store that fits into the memory which this process may use."""
 
-from __future__ import annotations
-
 import os
 import resource
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ size opens. Locks, sessions and the catalog have reserves above the quota, so th
 fills the store stops neither failover nor discovery.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

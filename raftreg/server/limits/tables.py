@@ -1,7 +1,5 @@
 """The limits at which tables refuse new rows, and the rule that reports them in time. Pure."""
 
-from __future__ import annotations
-
 import heapq
 import shlex
 from collections.abc import Callable, Iterable, Mapping

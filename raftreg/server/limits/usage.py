@@ -1,7 +1,5 @@
 """Size and quota of the store, and the texts about them."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """Binding rules: turns the claims of a workload into rights. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Reads the `Config` of each type of auth method. Pure."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Requests to an issuer, which may be slow, silent or wrong."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping

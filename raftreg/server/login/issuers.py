@@ -1,7 +1,5 @@
 """The verifiers of all auth methods at this server."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shlex

@@ -3,8 +3,6 @@
 See https://developer.hashicorp.com/consul/api-docs/acl/auth-methods and …/acl/binding-rules.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final, NotRequired, TypedDict
 

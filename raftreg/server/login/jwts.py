@@ -1,7 +1,5 @@
 """Verifies a JWT by known keys, and maps its claims. Pure; PyJWT does the cryptography."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Sequence
@@ -103,7 +101,7 @@ def key_id(text: str, config: JwtConfig) -> str:
     jwt = _pyjwt()
     try:
         header = jwt.get_unverified_header(f"{text.partition('.')[0]}..")  # decodes no other part
-    except (jwt.PyJWTError, RecursionError):
+    except jwt.PyJWTError, RecursionError:
         raise BadJwt("is malformed: its header is invalid") from None
     if "crit" in header:  # RFC 7515, 4.1.11: no extension is supported. Older PyJWT ignores it.
         raise BadJwt("is malformed: its header is invalid")
@@ -131,7 +129,7 @@ def signed_claims(text: str, kid: str, keys: Sequence[Key], config: JwtConfig) -
                 audience=config.audiences or None,
                 issuer=config.issuers or None,
             )
-        except (jwt.InvalidSignatureError, jwt.InvalidKeyError, TypeError):
+        except jwt.InvalidSignatureError, jwt.InvalidKeyError, TypeError:
             continue  # another key, or one of another type
         except (jwt.PyJWTError, RecursionError) as error:
             raise _refusal(error, text, config) from None

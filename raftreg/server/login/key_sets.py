@@ -1,7 +1,5 @@
 """Auth methods of the type `jwt`: keeps the keys of an issuer, and verifies by them."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Coroutine

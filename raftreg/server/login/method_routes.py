@@ -1,7 +1,5 @@
 """/v1/acl/auth-method and /v1/acl/binding-rule."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from aiohttp import web

@@ -1,7 +1,5 @@
 """Problems of auth methods: JWTs and CAs that expire, and ignored restrictions. Pure."""
 
-from __future__ import annotations
-
 import base64
 import shlex
 from contextlib import suppress
@@ -88,5 +86,5 @@ def _ends(method: AuthMethod) -> list[tuple[float, str]]:
 def _jwt_end_s(jwt: str) -> float | None:
     try:
         return _claims_decoder.decode(base64.urlsafe_b64decode(jwt.split(".")[1] + "==")).exp
-    except (IndexError, ValueError, msgspec.DecodeError):
+    except IndexError, ValueError, msgspec.DecodeError:
         return None

@@ -3,8 +3,6 @@
 Python's own rules know no ranges of addresses, and send requests for loopback to the proxy.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """/v1/acl/login and /v1/acl/logout. Anybody can send a login, so a refusal proposes nothing."""
 
-from __future__ import annotations
-
 import hashlib
 import shlex
 from collections.abc import Iterator

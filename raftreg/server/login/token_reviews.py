@@ -1,7 +1,5 @@
 """Auth methods of the type `kubernetes`: the API server verifies each JWT."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Records which tokens of logins are in use, by the reports of agents and of this server."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from aiohttp import web

@@ -3,8 +3,6 @@
 https://developer.hashicorp.com/consul/api-docs/connect/ca
 """
 
-from __future__ import annotations
-
 import datetime
 from types import MappingProxyType
 from typing import Annotated, Any, Final, Literal, NotRequired, TypedDict, cast

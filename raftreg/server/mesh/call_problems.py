@@ -1,7 +1,5 @@
 """The problem of a service whose calls fail, with the cause that counts and entries show. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from shlex import quote
 from typing import Final

@@ -5,8 +5,6 @@ leader's event loop, which handles leases and the log, is not blocked. The stati
 a new leader starts without any.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

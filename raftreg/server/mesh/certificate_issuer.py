@@ -1,7 +1,5 @@
 """The certificate authority of the mesh: creates, renews and uses the root certificate."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -5,8 +5,6 @@ X.509 by RFC 5280; identities by SPIFFE's X509-SVID
 `digitalSignature` for leaves, `keyCertSign` and `cRLSign` for authorities.
 """
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Iterable
 
@@ -299,7 +297,7 @@ def _is_authority(certificate: x509.Certificate) -> bool:
         extensions = certificate.extensions
         constraints = extensions.get_extension_for_class(x509.BasicConstraints).value
         usage = extensions.get_extension_for_class(x509.KeyUsage).value
-    except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension):
+    except ValueError, x509.ExtensionNotFound, x509.DuplicateExtension:
         return False
     return constraints.ca and usage.key_cert_sign
 
@@ -308,7 +306,7 @@ def _signs_itself(certificate: x509.Certificate) -> bool:
     """Report whether a certificate is signed by its own key."""
     try:
         certificate.verify_directly_issued_by(certificate)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True
 

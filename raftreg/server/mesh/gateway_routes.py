@@ -1,7 +1,5 @@
 """Services and instances of gateways: /v1/catalog/gateway-services, /v1/health/ingress."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from aiohttp import web

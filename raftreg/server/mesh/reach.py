@@ -1,7 +1,5 @@
 """Gives the rules of `raftreg.mesh.reach` their input: recent calls and other datacenters."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from copy import copy
 from functools import partial

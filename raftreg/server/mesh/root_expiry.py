@@ -1,7 +1,5 @@
 """Ends the trust in replaced roots of the mesh, and reports the end of an imported one. Pure."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from msgspec import UNSET

@@ -1,7 +1,5 @@
 """/v1/mesh: traffic between services, breakers, and learned retry delays. Not in Consul."""
 
-from __future__ import annotations
-
 from typing import TypeVar
 
 import msgspec

@@ -4,8 +4,6 @@ The calls come with the reports of proxies (`raftreg.server.mesh.call_records`).
 from the catalog, and computed again only for services that have changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

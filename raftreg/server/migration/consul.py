@@ -1,7 +1,5 @@
 """Requests to Consul's servers, for keys, locks and sessions that belong to Consul."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from random import Random
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """/v1/internal/shared-keys: owners of the keys that are shared with Consul, for bridges."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

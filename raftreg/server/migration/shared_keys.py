@@ -13,8 +13,6 @@ each change of the owners. A request with an id is claimed in the log first: if 
 it at another server, that one does not send it to Consul again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial, wraps

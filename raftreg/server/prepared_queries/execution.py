@@ -1,7 +1,5 @@
 """Execute prepared queries over this server's state, for HTTP and DNS."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 
@@ -186,7 +184,7 @@ class QueryRunner:
                 access = await self._authorizer.authorize(Token(self.dns_token(), "dns"))
             done = self.execute(name, access, QueryClient(address=source_address))
             access.count_hidden()
-        except (InvalidRequest, Forbidden):
+        except InvalidRequest, Forbidden:
             return None
         if done is None:
             return None

@@ -3,8 +3,6 @@
 See https://developer.hashicorp.com/consul/api-docs/query.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NotRequired, TypedDict
 
 from raftreg.core.access.records import stored_secret

@@ -1,7 +1,5 @@
 """/v1/query: https://developer.hashicorp.com/consul/api-docs/query."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from aiohttp import web

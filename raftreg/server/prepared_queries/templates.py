@@ -6,8 +6,6 @@ an escaped `${`. All other expressions of Consul's interpolation language (HIL) 
 query is written, so that executing it can't fail.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import Final

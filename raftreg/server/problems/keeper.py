@@ -1,7 +1,5 @@
 """Runs the rules on the leader, collects the reports of hosts, and logs and counts the result."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter

@@ -4,8 +4,6 @@ Only the leader's ledger counts. Nothing of it is in the Raft log: followers kee
 entries, and a new leader goes on from its copy.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final

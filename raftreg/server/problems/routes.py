@@ -1,7 +1,5 @@
 """/v1/problems: what is wrong in the cluster now. Not in Consul."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

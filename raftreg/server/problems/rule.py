@@ -1,7 +1,5 @@
 """Input and form of a rule that finds problems."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 

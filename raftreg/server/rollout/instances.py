@@ -1,7 +1,5 @@
 """Instances of the new version of services in a rollout, and of the others."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import msgspec

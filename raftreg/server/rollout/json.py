@@ -1,7 +1,5 @@
 """Requests about rollouts: what they ask for, and what they need of the state. Pure."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from raftreg.core import reads

@@ -5,8 +5,6 @@ the leader has read it. So a person's command always wins. The sums of the prese
 under a key, from which a new leader continues, and any server shows the comparison.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Mapping, Sequence

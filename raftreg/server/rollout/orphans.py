@@ -3,8 +3,6 @@
 The time at which a rollout lost its service is stored under a key, so that it outlasts leaders.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """/v1/mesh/rollouts: new versions of services that get more calls step by step. Not in Consul."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

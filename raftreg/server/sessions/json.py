@@ -1,7 +1,5 @@
 """JSON objects of sessions."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypedDict
 
 from msgspec import Meta as Limit

@@ -1,7 +1,5 @@
 """The permission to change a session."""
 
-from __future__ import annotations
-
 from msgspec import UNSET
 
 from raftreg.core.access.rights import EVERYTHING, Level, Resource

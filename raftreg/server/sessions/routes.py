@@ -1,7 +1,5 @@
 """/v1/session: https://developer.hashicorp.com/consul/api-docs/session."""
 
-from __future__ import annotations
-
 from aiohttp import web
 from msgspec.structs import replace
 

@@ -8,8 +8,6 @@ Consul and version 0.2 refuse a further member, but ignore a further field.
 These functions block, so they run in a thread. They copy from file to file in limited memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import hashlib
@@ -164,7 +162,7 @@ def members_in(meta: Mapping[str, Any]) -> dict[str, str]:
     """Return the Raft addresses of the servers in meta.json by id; empty if it lists none."""
     try:
         members = msgspec.convert(meta["Configuration"]["Servers"], list[_Member])
-    except (KeyError, TypeError, msgspec.ValidationError):
+    except KeyError, TypeError, msgspec.ValidationError:
         return {}
     return {member.ID: member.Address for member in members}
 
@@ -230,7 +228,7 @@ class Verified(msgspec.Struct, frozen=True):
         """Return the fields of meta.json; empty if it is no JSON object."""
         try:
             return msgspec.json.decode(self.meta, type=dict[str, Any])
-        except (msgspec.DecodeError, ValueError, RecursionError):
+        except msgspec.DecodeError, ValueError, RecursionError:
             return {}
 
 

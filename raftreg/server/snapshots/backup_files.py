@@ -8,8 +8,6 @@ An extra backup, after a change of whom the cluster trusts, ends in -extra.snap.
 replaces it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -6,8 +6,6 @@ and one without its present rights and datacenters admits revoked ones again. So
 causes an extra backup, outside the schedule.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tells whose snapshot a restore has (ADR 58). Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """/v1/snapshot: https://developer.hashicorp.com/consul/api-docs/snapshot."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from contextlib import suppress

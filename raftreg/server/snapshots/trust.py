@@ -4,8 +4,6 @@ A restore gives nobody a right that the cluster does not give now, unless an opt
 `apply` can't ensure that at the cluster's feature level, the restore is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final

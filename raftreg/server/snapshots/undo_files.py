@@ -1,7 +1,5 @@
 """The snapshots that a server saves before each restore, so that the restore can be undone."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Final

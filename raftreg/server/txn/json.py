@@ -1,7 +1,5 @@
 """JSON objects of transactions (/v1/txn)."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal, Required, TypedDict
 
 from msgspec import Meta as Limit

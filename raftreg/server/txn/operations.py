@@ -1,7 +1,5 @@
 """Reader of the operations of a transaction. Pure."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from binascii import Error as Base64Error
 from typing import TypeVar
@@ -85,7 +83,7 @@ def key_operations(data: bytes, count_max: int) -> tuple[KVOp, ...] | None:
     try:
         items = _usual_decoder.decode(data)
         return tuple(map(_usual_operation, items)) if len(items) <= count_max else None
-    except (msgspec.DecodeError, RaftregError, _Unfit):
+    except msgspec.DecodeError, RaftregError, _Unfit:
         return None
 
 
@@ -203,7 +201,7 @@ def _value(fields: Fields, key: str, number: int) -> bytes:
     """Decode the value of a key, which is base64; b"" without it."""
     try:
         value = b64decode(fields.text("Value"), validate=True)
-    except (Base64Error, ValueError):
+    except Base64Error, ValueError:
         raise InvalidRequest(f"operation {number}: Value must be base64") from None
     return _checked_value(value, key)
 

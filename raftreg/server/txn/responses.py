@@ -1,7 +1,5 @@
 """The response to a transaction, for the handler and the fast path. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from raftreg.core.results import Outcome, TxnItem, TxnResult

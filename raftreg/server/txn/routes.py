@@ -1,7 +1,5 @@
 """/v1/txn: https://developer.hashicorp.com/consul/api-docs/txn."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from raftreg.core import txn

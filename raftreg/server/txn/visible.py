@@ -1,7 +1,5 @@
 """Permissions of a transaction, which runs without the rows that its caller may not see."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftreg.core import txn

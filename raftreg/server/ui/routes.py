@@ -4,8 +4,6 @@ Consul does not document these endpoints. The JSON is that of its `agent/ui_endp
 no peers, so no services are exported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NotRequired, TypedDict
 

@@ -1,7 +1,5 @@
 """The changes up to an index, followed by a beat: the same bytes for many streams."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

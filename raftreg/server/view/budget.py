@@ -1,7 +1,5 @@
 """Limit of the work for streams, so that many changes cost delay, and never a lease."""
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

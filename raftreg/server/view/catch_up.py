@@ -4,8 +4,6 @@ These streams take turns within one budget. Copies begin in the order of their r
 the others leave a part of the budget. So four fast clients are served at a time, or more slow ones.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from itertools import chain, islice
 from typing import Final

@@ -1,7 +1,5 @@
 """The whole content of views, encoded in slices and shared by all copies."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass, field

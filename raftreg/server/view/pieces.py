@@ -4,8 +4,6 @@ A compressed stream is one gzip member without an end (RFC 1952). Each piece con
 deflate blocks that refer to nothing before them, so a stream may have any sequence of pieces.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The stream of one view: its position, its rights and its transport."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable, Iterator
 from typing import Final, NamedTuple

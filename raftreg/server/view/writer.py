@@ -5,8 +5,6 @@ A few streams get each change at once. With thousands, the budget makes a round 
 and a stream gets all changes since its last visit in one write.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """The web page asks an agent, too, what its user may do."""
 
-from __future__ import annotations
-
 import aiohttp
 
 from raftreg.config import AccessSettings

@@ -1,7 +1,5 @@
 """Agents decide by their copy of the tables of access control."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

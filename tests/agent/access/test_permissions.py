@@ -1,7 +1,5 @@
 """Every route of an agent answers with exactly the permission that it needs, and not without."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The token of a service changes no other service of its host, and learns no ids of others."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, NamedTuple
 

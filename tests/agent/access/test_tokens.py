@@ -1,7 +1,5 @@
 """Tokens of an agent: from files and by the API, over restarts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`/v1/agent/self` and `/v1/agent/members`, as programs written for Consul read them."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.config import AgentSettings

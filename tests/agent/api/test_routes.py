@@ -1,7 +1,5 @@
 """/v1/agent/* as clients of Consul's API know it."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

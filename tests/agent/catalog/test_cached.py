@@ -1,7 +1,5 @@
 """`?cached` at an agent: how old an answer may be, and who gives it then."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

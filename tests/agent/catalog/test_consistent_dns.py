@@ -1,7 +1,5 @@
 """Names at an agent that are never older than the registry."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import dns.asyncquery

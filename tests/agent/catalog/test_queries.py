@@ -1,7 +1,5 @@
 """Prepared queries at an agent: by HTTP, and for its name service."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

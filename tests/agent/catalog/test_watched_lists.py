@@ -1,7 +1,5 @@
 """Gateways such as APISIX and Fabio watch a list, and read the instances when its index moves."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Each change of a check's status is logged with its reason, at a limited rate."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

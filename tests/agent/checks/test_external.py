@@ -1,7 +1,5 @@
 """Checks of hosts without an agent: whose turn they are, and what is written of them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

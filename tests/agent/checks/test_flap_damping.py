@@ -1,7 +1,5 @@
 """A check that flaps is damped, so that its service does not come and go."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

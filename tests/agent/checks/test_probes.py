@@ -1,7 +1,5 @@
 """Probes of services that are not as a textbook has them, and of newer kinds."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import gzip

@@ -1,7 +1,5 @@
 """Targets of checks: an empty host, and credentials in a URL."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 import aiohttp

@@ -1,7 +1,5 @@
 """Script checks in an agent that is process 1, as in a container without an init."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

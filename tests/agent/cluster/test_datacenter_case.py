@@ -1,7 +1,5 @@
 """The name of a datacenter compares in any letter case."""
 
-from __future__ import annotations
-
 from raftreg.client import RegistryClient
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running

@@ -1,7 +1,5 @@
 """Agents that are told their servers while they run."""
 
-from __future__ import annotations
-
 from itertools import cycle, islice
 from typing import Any
 

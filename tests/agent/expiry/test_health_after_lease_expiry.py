@@ -1,7 +1,5 @@
 """A host whose lease has ended comes back with the health that its services have now."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The log of an agent tells the begin and the end of a lasting fault, once each."""
 
-from __future__ import annotations
-
 import structlog
 from structlog.testing import capture_logs
 

@@ -1,7 +1,5 @@
 """The agent's part of a planned restart."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The agents of a large fleet wait for slow servers, instead of adding to their work."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 from types import SimpleNamespace

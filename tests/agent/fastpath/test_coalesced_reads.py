@@ -1,7 +1,5 @@
 """Reads that an agent sends to servers once for many clients."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Random configuration entries, generated from their type definitions."""
 
-from __future__ import annotations
-
 from typing import (
     Annotated,
     Any,

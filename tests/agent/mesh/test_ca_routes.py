@@ -1,7 +1,5 @@
 """/v1/agent/connect: an agent with a real server."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import io

@@ -1,7 +1,5 @@
 """Intentions that name datacenters, from the entry to the decisions of proxies of two versions."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 from typing import Any

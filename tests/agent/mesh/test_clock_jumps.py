@@ -1,7 +1,5 @@
 """Certificates that were signed while a clock was ahead are replaced once it is right again."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

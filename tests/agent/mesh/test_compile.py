@@ -1,7 +1,5 @@
 """Configurations of proxies, as the registry's rows and entries make them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Configurations that proxies receive from their agent as the registry changes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

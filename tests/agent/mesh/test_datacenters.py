@@ -1,7 +1,5 @@
 """Configurations with targets in other datacenters, and the decisions of proxies by them."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from operator import itemgetter
 from random import Random

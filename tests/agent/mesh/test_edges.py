@@ -1,7 +1,5 @@
 """Configuration of an edge, and of the sidecars that it calls."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.core.commands import Register

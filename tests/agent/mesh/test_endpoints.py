@@ -1,7 +1,5 @@
 """Instances as proxies call them: through their sidecars, and in the clear where there are none."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

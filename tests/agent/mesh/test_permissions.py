@@ -1,7 +1,5 @@
 """Permissions of proxies at their agent: a token may act for its own service only."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The agents of a large fleet report calls at the pace that the leader sets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Reports of proxies on their way: agent, server, leader, and back with what was learned."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import ExitStack
 from random import Random

@@ -1,7 +1,5 @@
 """The list of proxies that use an agent has each process once."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftreg.mesh.proxy_config import ConfigRequest, Wanted

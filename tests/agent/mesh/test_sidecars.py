@@ -1,7 +1,5 @@
 """Sidecars and proxies at an agent, through its HTTP face."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Whatever may be written as configuration, proxies can work by."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

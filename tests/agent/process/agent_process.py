@@ -1,7 +1,5 @@
 """Run an agent as a process: `python -m tests.agent.process.agent_process SERVER DATA CONFIG`."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -1,7 +1,5 @@
 """Tasks that an agent starts for others, such as the sessions of Envoys."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

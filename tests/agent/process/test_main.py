@@ -1,7 +1,5 @@
 """The agent as a process: signals and systemd."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """A reload applies changed settings, and names those that need a restart."""
 
-from __future__ import annotations
-
 import json
 from contextlib import asynccontextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Checks probe the address that callers get, and an address that they can't use is reported."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """The causes that syncs carry: each belongs to one change."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from random import Random

@@ -1,7 +1,5 @@
 """An agent whose disk hangs goes on answering, and says what is wrong."""
 
-from __future__ import annotations
-
 import threading
 
 from raftreg.model import Status

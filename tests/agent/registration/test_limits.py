@@ -1,7 +1,5 @@
 """Limits at an agent and at `internal/node-sync`, and registrations from before a limit."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Agents that can't register: those with the node name of another, and of another datacenter."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import AsyncExitStack
 from pathlib import Path

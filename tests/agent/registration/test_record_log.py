@@ -1,7 +1,5 @@
 """Content of the agent's file after a power loss, on a disk whose syncs can fail."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

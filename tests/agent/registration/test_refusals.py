@@ -1,7 +1,5 @@
 """The registry takes an instance with its checks or not at all, and always learns of a failure."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """An agent that restarts with the registrations that the registry has only renews its lease."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

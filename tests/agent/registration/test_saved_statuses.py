@@ -1,7 +1,5 @@
 """A saved status counts only as long as it would have without the restart."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

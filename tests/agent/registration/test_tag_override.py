@@ -1,7 +1,5 @@
 """`EnableTagOverride`: tags that others write to the catalog stay."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

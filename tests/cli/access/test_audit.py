@@ -1,7 +1,5 @@
 """Audit mode lists what agents need at their next start, until they have it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path

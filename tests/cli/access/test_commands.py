@@ -1,7 +1,5 @@
 """`raftreg acl` against a server with access control."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`raftreg acl denials` and `enforce`: the way from audit mode to enforcement."""
 
-from __future__ import annotations
-
 from tests.cli.access.test_commands import Shell, shell  # noqa: F401 (a fixture)
 
 

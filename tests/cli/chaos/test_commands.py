@@ -1,7 +1,5 @@
 """`raftreg chaos` against a running registry."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

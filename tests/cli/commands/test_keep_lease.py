@@ -1,7 +1,5 @@
 """`raftreg operator keep-lease`; tests/e2e/test_planned_restarts.py upgrades a cluster with it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.cli.conftest import Ran

@@ -1,7 +1,5 @@
 """`raftreg lock`: a program runs only while the lock is held."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -1,7 +1,5 @@
 """`raftreg run`: a program is registered exactly while it runs."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

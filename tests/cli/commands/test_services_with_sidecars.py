@@ -1,7 +1,5 @@
 """`raftreg services` counts the checks of a sidecar for its instance."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

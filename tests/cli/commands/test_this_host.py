@@ -1,7 +1,5 @@
 """`raftreg maint` and `raftreg reload` against an agent with access control."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """`raftreg config` and `raftreg intention` against a running registry."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """Start lines, variables and folders for Consul's image."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """Containers as Docker describes them, and a stand-in for its API on a Unix socket."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

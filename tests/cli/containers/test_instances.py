@@ -1,7 +1,5 @@
 """From the labels and ports of a container to its instances."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Who gets an id, and which instances the registrar leaves alone."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The registrar between a stand-in for the engine and a real agent."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import json

@@ -1,7 +1,5 @@
 """`raftreg datacenter`, `--datacenter`, `status` and `doctor` with two `raftreg dev`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """Input from other datacenters, and the targets that `doctor` tries."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 from click.testing import CliRunner

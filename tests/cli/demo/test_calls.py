@@ -1,7 +1,5 @@
 """The demo tells why calls have failed."""
 
-from __future__ import annotations
-
 from raftreg_cli.demo.calls import errors_text
 
 

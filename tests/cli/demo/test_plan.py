@@ -1,7 +1,5 @@
 """The demo's layout: free addresses, and definitions that the agent accepts."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import subprocess

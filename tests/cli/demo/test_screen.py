@@ -1,7 +1,5 @@
 """The live view of the demo fits a terminal of 100 by 30, and never scrolls."""
 
-from __future__ import annotations
-
 import io
 import re
 import sysconfig

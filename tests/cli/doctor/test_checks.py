@@ -1,7 +1,5 @@
 """The checks of `raftreg doctor`, with facts about hosts in all conditions."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

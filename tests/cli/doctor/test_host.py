@@ -1,7 +1,5 @@
 """The facts that `raftreg doctor` collects from the files of a host."""
 
-from __future__ import annotations
-
 import datetime
 from pathlib import Path
 

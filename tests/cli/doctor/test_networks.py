@@ -1,7 +1,5 @@
 """`raftreg doctor` on hosts with HTTPS only, or with IPv6 only."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

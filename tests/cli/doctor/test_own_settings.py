@@ -1,7 +1,5 @@
 """`raftreg doctor` finds the settings of a host that `raftreg init` has set up."""
 
-from __future__ import annotations
-
 import json
 
 from click.testing import CliRunner

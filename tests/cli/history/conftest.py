@@ -1,7 +1,5 @@
 """A server with history, and commands that run in Berlin's time zone."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

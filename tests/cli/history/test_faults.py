@@ -1,7 +1,5 @@
 """Gaps, old servers and a missing leader, from scripted servers."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from aiohttp import web

@@ -1,7 +1,5 @@
 """`why`, `history` and `--at` against a server."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """`raftreg kv undo`, and the hint of `kv delete --recurse`."""
 
-from __future__ import annotations
-
 import shlex
 
 from raftreg.client import kv_op

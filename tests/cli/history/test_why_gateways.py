@@ -1,7 +1,5 @@
 """`why` for an edge, a service behind it, and an outside service."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.problems import Problem

@@ -1,7 +1,5 @@
 """`why` with the list of problems, at a server without a history."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Objects of Kubernetes for tests, decoded from their JSON."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftreg_cli.kubernetes.objects import Cluster, Node, Service, Slice

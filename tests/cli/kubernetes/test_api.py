@@ -1,7 +1,5 @@
 """Lists and watches against a scripted API server, for faults that a real one rarely has."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """Which instances a Service has in the registry, and in which order they are written."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.core.limits.rules import NODE_INSTANCES_MAX

@@ -1,7 +1,5 @@
 """Which EndpointSlices an importing Service gets."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

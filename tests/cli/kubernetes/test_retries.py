@@ -1,7 +1,5 @@
 """The registrar goes on after failures."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager, suppress
 from random import Random

@@ -1,7 +1,5 @@
 """How the registrar connects to the API server."""
 
-from __future__ import annotations
-
 import ssl
 
 from raftreg_cli.kubernetes.run import _api_server

@@ -1,7 +1,5 @@
 """What the registrar makes of the registry's refusals."""
 
-from __future__ import annotations
-
 from raftreg.client import RegistryClient
 from raftreg.client.cluster import kv_op
 from raftreg.runtime.clock import SystemClock

@@ -1,7 +1,5 @@
 """Import and export of keys: the file's form, and how it is cut into transactions."""
 
-from __future__ import annotations
-
 import base64
 import json
 from pathlib import Path

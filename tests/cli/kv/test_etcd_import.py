@@ -1,7 +1,5 @@
 """`raftreg kv import` from etcd: the real one, and the output of its client."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

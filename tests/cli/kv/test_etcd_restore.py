@@ -1,7 +1,5 @@
 """`raftreg kv import --follow` while the real etcd is restored or replaced."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """`raftreg mesh`: what it draws, and that it finds its figures in a running registry."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """`raftreg mesh split` and `rollback`: a new version gets its share, and loses it again."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

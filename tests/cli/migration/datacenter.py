@@ -1,7 +1,5 @@
 """A datacenter that moves from Consul to raftreg: its hosts, and look-ups on each of them."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """A catalog in memory with the rules of /v1/txn that both registries share."""
 
-from __future__ import annotations
-
 import copy
 import json
 from typing import Any

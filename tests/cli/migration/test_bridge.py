@@ -1,7 +1,5 @@
 """`raftreg bridge` between the real Consul and `raftreg dev`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

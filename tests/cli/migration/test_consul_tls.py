@@ -1,7 +1,5 @@
 """The bridge reads a Consul that verifies the certificates of its clients."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import closing

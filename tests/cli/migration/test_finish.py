@@ -1,7 +1,5 @@
 """Decisions at the end of a move."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftreg_cli.migration.finish import registrations, stop_order, waiting

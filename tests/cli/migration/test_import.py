@@ -1,7 +1,5 @@
 """`raftreg bridge import` from the real Consul, with access control on both sides."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator

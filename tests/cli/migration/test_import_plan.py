@@ -1,7 +1,5 @@
 """Comparison of access control, configuration entries and prepared queries of two registries."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The comparison of keys: random changes on both sides, then the registries are equal."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Keys and locks move between the real Consul and `raftreg dev` while programs use them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, closing

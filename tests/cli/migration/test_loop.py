@@ -1,7 +1,5 @@
 """Decisions of the running bridge."""
 
-from __future__ import annotations
-
 from raftreg_cli.migration.loop import Refusals, WithoutEffect
 from raftreg_cli.migration.plan import Plan, Side
 from raftreg_cli.migration.transactions import Transaction

@@ -1,7 +1,5 @@
 """A whole datacenter moves from Consul to raftreg while its programs look services up."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing

@@ -1,7 +1,5 @@
 """A host moves from the real Consul to raftreg while programs look its service up."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

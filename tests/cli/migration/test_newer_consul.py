@@ -1,7 +1,5 @@
 """The bridge between a server of raftreg and a mock that answers as Consul 1.22 does."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

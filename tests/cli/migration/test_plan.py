@@ -1,7 +1,5 @@
 """Comparison of two registries, with random changes on both sides."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Connections to instances that a registry has lost."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import closing

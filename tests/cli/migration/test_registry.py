@@ -1,7 +1,5 @@
 """Lists of hosts that the bridge must not believe."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

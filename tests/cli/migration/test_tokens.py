@@ -1,7 +1,5 @@
 """The bridge with the tokens of the documents, between the real Consul and `raftreg dev`."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

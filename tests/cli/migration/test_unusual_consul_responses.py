@@ -1,7 +1,5 @@
 """Lists that are filtered, that went back, or that have large rows or those of a newer Consul."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg_cli.migration.held import HOLD_S, Gaps, missing

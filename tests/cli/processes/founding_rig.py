@@ -1,7 +1,5 @@
 """Replicas of the registry in one process, with the settings of `raftreg server`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

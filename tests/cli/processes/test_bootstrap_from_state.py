@@ -1,7 +1,5 @@
 """A cluster that is founded from a state, before its server starts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

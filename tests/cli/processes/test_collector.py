@@ -1,7 +1,5 @@
 """A server's garbage collector skips old objects, and still frees their cycles in the end."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from unittest import mock

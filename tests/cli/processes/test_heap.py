@@ -1,7 +1,5 @@
 """A process gives the memory of a burst back."""
 
-from __future__ import annotations
-
 import platform
 import subprocess
 import sys

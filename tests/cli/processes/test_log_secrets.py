@@ -1,7 +1,5 @@
 """The log of a process gets no text that a program wrote, and no secret."""
 
-from __future__ import annotations
-
 import ast
 import subprocess
 import sys

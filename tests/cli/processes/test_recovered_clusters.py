@@ -1,7 +1,5 @@
 """Recovery in place and from a backup, and the servers that return afterwards. In one process."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

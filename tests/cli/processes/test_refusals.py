@@ -1,7 +1,5 @@
 """A process that can't go on says why in one sentence."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from pathlib import Path

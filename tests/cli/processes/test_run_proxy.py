@@ -1,7 +1,5 @@
 """`raftreg proxy` with a program."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """The processes that stay: their flags, their word to the supervisor, their signals."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

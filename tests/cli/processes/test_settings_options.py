@@ -1,7 +1,5 @@
 """Options of the long-running processes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A reader of standard error that stalls stops no process."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A long-running process ends after SIGTERM, whatever is stuck in it."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`raftreg rollout` against a running registry, and its texts."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Snapshot archives on disk: whole ones are measured, all others refused with a reason."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json
@@ -100,7 +98,7 @@ def test_a_cut_or_altered_file_is_an_error_of_ours(
     file.write_bytes(whole[:length] + noise)
     try:
         found = snapshot_file.inspect(file)
-    except (RaftregError, click.ClickException):
+    except RaftregError, click.ClickException:
         return
     # Only padding behind the content was hit: what is read is what was written.
     assert found.state_bytes == len(_members()["state.bin"])

@@ -1,7 +1,5 @@
 """Backups in `raftreg status` and `raftreg doctor`, for a caller who may only read."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

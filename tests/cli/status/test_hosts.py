@@ -1,7 +1,5 @@
 """`raftreg status` and `raftreg doctor` at hosts that are out of discovery, each for a reason."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The page of `raftreg status` for clusters in all conditions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

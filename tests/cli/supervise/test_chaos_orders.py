@@ -1,7 +1,5 @@
 """`raftreg run` and `proxy` kill and pause programs as ordered, and nothing stays paused."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Child programs: exit codes and signals pass through, and none outlives its parent."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """An instance belongs to one `raftreg run`: its owner against a real agent, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """When a program counts as started."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

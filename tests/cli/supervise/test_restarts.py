@@ -1,7 +1,5 @@
 """Whether a process is started again after the end of its program."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

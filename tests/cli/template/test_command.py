@@ -1,7 +1,5 @@
 """`raftreg template` as a process: files that follow the registry."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 import os

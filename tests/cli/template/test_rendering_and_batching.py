@@ -1,7 +1,5 @@
 """The pure parts of `raftreg template`: rendering, gathering of changes, what is asked for."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`raftreg tls`: its files serve HTTPS, and so do those of `consul tls`."""
 
-from __future__ import annotations
-
 import ssl
 import stat
 import subprocess

@@ -1,7 +1,5 @@
 """`raftreg watch`: a handler told of changes, one at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Tokens of the Python clients, and their calls for access control."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 from pathlib import Path

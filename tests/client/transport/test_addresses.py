@@ -1,7 +1,5 @@
 """Addresses of a client: TCP, TLS and Unix sockets."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A closed client leaves no connection open."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

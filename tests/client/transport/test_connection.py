@@ -1,7 +1,5 @@
 """The client's transport against servers that send given bytes: own connections and `session=`."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import io

@@ -1,7 +1,5 @@
 """Table of requests that are sent to both sides, in independent chapters."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from tests.compat.requests import Request

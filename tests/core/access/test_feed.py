@@ -1,7 +1,5 @@
 """Rows of access control on their way to agents."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Changes of access control, against a plain model and around a restore."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 import msgspec

@@ -1,7 +1,5 @@
 """The digest of a host: equal on agent and server exactly when their content is."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Registration: what a host has, who wins, who is told."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Entries written together: all or none, judged as a whole; and what a refusal says."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

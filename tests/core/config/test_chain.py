@@ -1,7 +1,5 @@
 """Chains and the entries that make them up: whatever is written, what can be compiled stays so."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Rules of configuration entries that count only once all servers of a cluster know them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A write of entries compiles only the chains that it can break, and within a budget."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Vivaldi: coordinates come to tell round trips, and no measurement can spoil them."""
 
-from __future__ import annotations
-
 import math
 from random import Random
 

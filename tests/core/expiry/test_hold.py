@@ -1,7 +1,5 @@
 """The hold on expiries: each row of its table, whole events in a fleet, and its bounds."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import pytest

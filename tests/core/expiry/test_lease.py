@@ -1,7 +1,5 @@
 """Leases: nothing expires early, nothing is forgotten, pending expiry beats renewal."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule

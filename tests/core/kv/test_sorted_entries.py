@@ -1,7 +1,5 @@
 """Entries in blocks, and ranges of keys, against a plain dict."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

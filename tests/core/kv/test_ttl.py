@@ -1,7 +1,5 @@
 """The TTL of keys: when they end, what renews them, and that nothing else follows from it."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from hashlib import sha256
 

@@ -1,7 +1,5 @@
 """The KV verbs one by one (the traps that clients fall into)."""
 
-from __future__ import annotations
-
 import copy
 
 import pytest

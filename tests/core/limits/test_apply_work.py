@@ -1,7 +1,5 @@
 """The work of `apply` grows with the rows that a command names, not with products of sizes."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Any

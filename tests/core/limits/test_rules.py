@@ -1,7 +1,5 @@
 """Limits of the catalog and of sessions: the same for all commands, and only for growth."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Owners of keys that are shared with Consul: the rules that hold in the order of the log."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 import pytest

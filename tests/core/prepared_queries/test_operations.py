@@ -1,7 +1,5 @@
 """Prepared queries and coordinates in the state: names, limits, what goes with what."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """The permit of a lost holder stays taken for its lock delay."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.client.semaphore import Permits

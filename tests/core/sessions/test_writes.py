@@ -1,7 +1,5 @@
 """Sessions: what they need, what ends them, and what becomes of their locks."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.core.commands import (

@@ -1,7 +1,5 @@
 """Snapshots: damage is found, chunks may be cut anywhere, the copy is of one moment."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 

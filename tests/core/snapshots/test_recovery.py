@@ -1,7 +1,5 @@
 """The first state of a recovered cluster."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

@@ -1,7 +1,5 @@
 """A restore through the log: in parts, one at a time, all or nothing."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from itertools import count
 

@@ -1,7 +1,5 @@
 """A packed catalog answers as `Catalog` does, and keeps few rows unpacked."""
 
-from __future__ import annotations
-
 from random import Random
 
 import msgspec

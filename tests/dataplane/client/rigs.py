@@ -1,7 +1,5 @@
 """Services on loopback, and a `MeshClient` that calls them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any

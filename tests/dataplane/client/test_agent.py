@@ -1,7 +1,5 @@
 """A program with its local agent: where services are, who is called, and what goes on without."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncIterator

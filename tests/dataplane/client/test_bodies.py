@@ -1,7 +1,5 @@
 """Bodies that come piece by piece: what can be sent again, and what passes without being held."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import AsyncIterator
 from typing import Any

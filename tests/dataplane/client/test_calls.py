@@ -1,7 +1,5 @@
 """Calls that go well, and requests that can't be sent."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A caller may leave at any moment, and takes nothing with it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Deadline and trace headers that calls inherit from a received request."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

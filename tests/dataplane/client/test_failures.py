@@ -1,7 +1,5 @@
 """Instances that die, hang, lie or are overrun; and what their callers see of it."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime, timedelta
 from typing import Any

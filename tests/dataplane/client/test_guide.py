@@ -1,7 +1,5 @@
 """The page for users says what is true."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """One user of a `MeshClient` keeps nobody else from the service."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

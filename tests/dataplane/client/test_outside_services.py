@@ -1,7 +1,5 @@
 """`MeshClient` and the services of the entry `external`; see also tests/envoy/test_outside.py."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

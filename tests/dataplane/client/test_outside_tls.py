@@ -1,7 +1,5 @@
 """Certificates that `MeshClient` accepts from hosts outside the mesh."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.dataplane.client import MeshClient, MeshRefused

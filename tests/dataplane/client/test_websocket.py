@@ -1,7 +1,5 @@
 """WebSockets through the mesh."""
 
-from __future__ import annotations
-
 import pytest
 from aiohttp import web
 

@@ -1,7 +1,5 @@
 """A program beside a real agent: what changes in the registry changes the next calls."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs each test on both event loops, as the transports of uvloop and asyncio differ."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 

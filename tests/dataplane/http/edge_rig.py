@@ -1,7 +1,5 @@
 """An edge in front of the service "api", with or without the service's sidecar."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from ipaddress import ip_network

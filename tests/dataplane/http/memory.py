@@ -4,8 +4,6 @@ Other parsers read what the proxy writes. Whatever it received, they must find o
 that was forwarded, one response for each that a client got, and nothing in between.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Sequence
 from random import Random

@@ -1,7 +1,5 @@
 """Sidecars of a caller and of the service "api", connected by mutual TLS."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """HTTP proxy on real sockets, between clients and instances whose behaviour a test defines."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -141,7 +139,7 @@ class Instance:
         self.connections += 1
         try:
             await self.talk(Peer(reader, writer))
-        except (asyncio.IncompleteReadError, ConnectionError, RuntimeError):
+        except asyncio.IncompleteReadError, ConnectionError, RuntimeError:
             pass  # RuntimeError: uvloop's word for writing to a connection that is gone
         finally:
             writer.close()

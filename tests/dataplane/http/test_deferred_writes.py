@@ -1,7 +1,5 @@
 """While other calls are open, writes wait for the end of the loop's turn. Much can happen first."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

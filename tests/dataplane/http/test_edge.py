@@ -1,7 +1,5 @@
 """Hosts, trust and errors at an edge."""
 
-from __future__ import annotations
-
 from ipaddress import ip_network
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Time limits, bulkhead and fallbacks of customers' calls, through an edge and a sidecar."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

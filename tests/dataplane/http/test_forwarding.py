@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from raftreg.dataplane.http.limits import Limits
 from tests.dataplane.http.rig import echo, field, rig, status_of
 

@@ -1,7 +1,5 @@
 """Requests that are none, or that two readers could read in two ways: refused, never sent on."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """From sidecar to sidecar: who calls is proved by TLS, and nothing that is said can change it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """A proxy's life: draining, upstreams that come later, who looks at its calls."""
 
-from __future__ import annotations
-
 import asyncio
 
 from raftreg.dataplane.http.limits import Limits

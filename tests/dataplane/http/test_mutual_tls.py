@@ -1,7 +1,5 @@
 """What a host between two sidecars sees."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

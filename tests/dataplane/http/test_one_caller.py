@@ -1,7 +1,5 @@
 """One caller's requests through two sidecars keep nobody else from the service."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Other parsers agree on what the proxy forwards, whatever it received and however it was split."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Callers and instances that do whatever they please, all at once: nothing is mixed up or kept."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections import Counter
@@ -211,7 +209,7 @@ async def wander(proxy: Rig, rng: Random, name: int) -> int:
                 for each in asked:
                     await check(caller, each)
                     answered += 1
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             caller.close()
         if caller.writer.is_closing():
             caller = await proxy.caller()

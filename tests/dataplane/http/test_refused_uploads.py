@@ -1,7 +1,5 @@
 """An instance refuses a large upload after its head: each kind of caller gets that response."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import socket

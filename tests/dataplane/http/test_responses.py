@@ -1,7 +1,5 @@
 """Answers of all kinds of instances, good and bad, as callers of all kinds get them."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

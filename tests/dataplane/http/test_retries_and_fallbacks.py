@@ -1,7 +1,5 @@
 """Clients see the decisions of the mesh: waits, retries, refusals, faults and fallbacks."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any

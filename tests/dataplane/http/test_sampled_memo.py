@@ -1,7 +1,5 @@
 """The cache of heads stores frequent keys, and few of those that come once."""
 
-from __future__ import annotations
-
 from raftreg.caches import MIB, Cache
 from raftreg.dataplane.http.sampled_memo import SAMPLE_PERIOD, SampledMemo
 

@@ -1,7 +1,5 @@
 """Bodies on their way: piece by piece, repeated, answered early, slower than they come."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from typing import Any

@@ -1,7 +1,5 @@
 """Time limits between two sidecars: the route of the caller decides, on both sides."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """A transport with TLS behaves as one without; nobody gets through who can't prove who it is."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Tunnels, after a protocol switch or CONNECT, forward bytes until both directions have ended."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

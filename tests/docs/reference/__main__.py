@@ -1,7 +1,5 @@
 """Write all generated references; `make docs` runs this."""
 
-from __future__ import annotations
-
 from tests.docs.reference import commands, http_api, man_page, mesh_settings, settings
 
 GENERATORS = (commands, http_api, man_page, mesh_settings, settings)

@@ -1,7 +1,5 @@
 """The reference of the command line, made from the commands and their help texts."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import textwrap

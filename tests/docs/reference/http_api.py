@@ -1,7 +1,5 @@
 """The reference of the HTTP API, made from the OpenAPI document and the permissions of routes."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """The lists of commands and exit codes in the man page. Its other parts are written by hand."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """Conversion of help texts and docstrings to Markdown for pages in docs/reference."""
 
-from __future__ import annotations
-
 import inspect
 import posixpath
 import re

@@ -4,8 +4,6 @@ The meaning of a setting is the help of its flag, followed by its entry under `A
 docstring of its class. An entry that begins with "Internal:" keeps a field off the page.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Annotated, Any, Final, Literal, get_args, get_origin, get_type_hints

@@ -1,7 +1,5 @@
 """Redaction of secrets in URLs, for all spellings of their names."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.http.access.redaction import HIDDEN, without_credentials, without_secrets

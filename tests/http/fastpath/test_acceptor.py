@@ -1,7 +1,5 @@
 """Connections are accepted in bulk, on both event loops."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """Whoever asked before, the fast path shows a caller exactly what aiohttp shows."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 from uuid import UUID, uuid5

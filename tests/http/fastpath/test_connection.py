@@ -1,7 +1,5 @@
 """Connections: order of responses, limits, slow, silent and disconnected clients, and the stop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

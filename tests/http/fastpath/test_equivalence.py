@@ -1,7 +1,5 @@
 """The fast path and aiohttp give the same responses to the same bytes."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Iterator

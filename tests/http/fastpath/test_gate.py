@@ -1,7 +1,5 @@
 """Batches of reads, and bounds of the router's tables."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

@@ -1,7 +1,5 @@
 """TLS handshakes take a limited time in each turn of the loop."""
 
-from __future__ import annotations
-
 import asyncio
 
 from raftreg.http.fastpath import handshakes

@@ -1,7 +1,5 @@
 """The strict parser of the fast path: accepted and refused heads."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

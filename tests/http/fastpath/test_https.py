@@ -1,7 +1,5 @@
 """The HTTPS port on real sockets: fast path, handshakes, new certificates."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import ssl

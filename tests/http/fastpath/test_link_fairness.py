@@ -1,7 +1,5 @@
 """The frames of all links take a limited time in each turn of the loop."""
 
-from __future__ import annotations
-
 import asyncio
 
 from raftreg.http.fastpath.links import LinkTurns

@@ -1,7 +1,5 @@
 """The listener on real sockets: guard, redirects, limits, Unix socket, log of requests."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -1,7 +1,5 @@
 """Metrics under the names of Consul: sources, units and periods."""
 
-from __future__ import annotations
-
 from math import isnan
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric

@@ -1,7 +1,5 @@
 """A server under more load than it can carry: requests wait, and are then refused."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A client that applies the events of a feed has the current result, whenever it reconnects."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Hashable, Iterable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """/v1/catalog/nodes with a filter by id, which every agent asks before it registers."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.core import reads

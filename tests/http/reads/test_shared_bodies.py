@@ -1,7 +1,5 @@
 """Bodies that clients share."""
 
-from __future__ import annotations
-
 import gzip
 
 import pytest

@@ -1,7 +1,5 @@
 """When a source counts as lost."""
 
-from __future__ import annotations
-
 import math
 
 from raftreg.http.reads.source_age import CURRENT_S, LossDetector

@@ -1,7 +1,5 @@
 """Blocking queries: the waiters that a change wakes, and shared responses."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

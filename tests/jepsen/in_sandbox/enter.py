@@ -1,7 +1,5 @@
 """Runs a command in a sandbox, as `jepsen_like` runs itself: `… enter COMMAND…`."""
 
-from __future__ import annotations
-
 import sys
 
 from jepsen_like.environment import sandbox

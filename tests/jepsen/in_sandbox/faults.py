@@ -4,8 +4,6 @@
 for each fault whether it is proved to have taken effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -4,8 +4,6 @@ It prints "ready NAMESPACES SCRATCH". At SIGTERM or SIGINT it writes FILE, as th
 rest of its folder, and exits with the code of that signal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Instances and helpers for the tests of load balancers."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

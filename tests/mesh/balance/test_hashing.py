@@ -1,7 +1,5 @@
 """Hash ring, Maglev table, and hashes of calls."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Least request and peak EWMA."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

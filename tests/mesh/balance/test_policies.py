@@ -1,7 +1,5 @@
 """Properties of every policy, for any order of events."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Levels and panic, alone and together with a policy."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Hours of the week."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import pytest

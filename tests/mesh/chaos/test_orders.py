@@ -1,7 +1,5 @@
 """Orders end by themselves, whatever is lost on their way."""
 
-from __future__ import annotations
-
 import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st

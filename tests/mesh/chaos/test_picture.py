@@ -1,7 +1,5 @@
 """The picture of a report."""
 
-from __future__ import annotations
-
 from raftreg.mesh.chaos.picture import COLUMNS, columns, lines, svg
 
 

@@ -1,7 +1,5 @@
 """Random kills by a schedule."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from statistics import fmean
 

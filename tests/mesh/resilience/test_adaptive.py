@@ -1,7 +1,5 @@
 """Adaptive limit: the formula of Gradient2, and its behaviour in front of a queue."""
 
-from __future__ import annotations
-
 import heapq
 
 import pytest

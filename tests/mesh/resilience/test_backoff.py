@@ -1,7 +1,5 @@
 """Waits before retries: range, spread, and `Retry-After`."""
 
-from __future__ import annotations
-
 import math
 from random import Random
 

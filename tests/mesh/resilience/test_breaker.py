@@ -1,7 +1,5 @@
 """Circuit breaker: its thresholds, and a comparison with a simple model in any order of events."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

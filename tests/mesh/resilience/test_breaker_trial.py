@@ -1,7 +1,5 @@
 """Trials of breaker settings with planned failures."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Retry budget: retries stay below their share of the calls in every window."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

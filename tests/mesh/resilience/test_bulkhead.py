@@ -1,7 +1,5 @@
 """Bulkhead: its limits in any order of events, and the order in which calls are served."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

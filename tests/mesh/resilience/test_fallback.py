@@ -1,7 +1,5 @@
 """Fallbacks: what callers get in place of a failure, and what they must not get."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Injected faults: the calls that they affect, their effect, and their end."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

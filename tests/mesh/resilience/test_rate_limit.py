@@ -1,7 +1,5 @@
 """Rate limit by source, compared with a simple token bucket."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Time until recovery: the estimate finds the real distribution from intervals."""
 
-from __future__ import annotations
-
 import math
 from random import Random
 

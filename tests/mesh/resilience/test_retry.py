@@ -1,7 +1,5 @@
 """Retries: conditions, safety, deadline, number and budget."""
 
-from __future__ import annotations
-
 import math
 from random import Random
 

@@ -1,7 +1,5 @@
 """Plans for retries: the best value, found from few observations, and better than the default."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Callable

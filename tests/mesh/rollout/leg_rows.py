@@ -1,7 +1,5 @@
 """Rows of reports for tests of rollouts."""
 
-from __future__ import annotations
-
 import math
 from statistics import NormalDist
 

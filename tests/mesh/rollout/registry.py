@@ -1,7 +1,5 @@
 """A registry with a service whose rollout is tested."""
 
-from __future__ import annotations
-
 from raftreg.core.commands import ConfigSet
 from raftreg.core.config.entries.rollout import Rollout, RolloutState
 from raftreg.core.config.entry_history import UNSIGNED

@@ -1,7 +1,5 @@
 """The course of a rollout stays small, and keeps the sums of its calls."""
 
-from __future__ import annotations
-
 from raftreg.mesh.rollout.course import WINDOWS_MAX, Side, WindowCounter, extended
 from tests.mesh.rollout.leg_rows import new, old
 

@@ -1,7 +1,5 @@
 """Rollouts as entries: they and the routing change together, and nobody's change is lost."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Forecasts of the calls that a step needs, compared with the simulation of the judge."""
 
-from __future__ import annotations
-
 import statistics
 
 import pytest

@@ -1,7 +1,5 @@
 """The judge: verdicts on reports of both versions."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.core.config.entries.rollout import RolloutLimits

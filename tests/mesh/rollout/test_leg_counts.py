@@ -1,7 +1,5 @@
 """Calls to a service in a rollout are counted by the version that the split chose."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The table of states, row by row."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """Comparison of shares: its theory by exact sums, and what simple comparisons get wrong."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """The steps of a rollout, as reports, instances and time decide them."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given

@@ -1,7 +1,5 @@
 """An undo restores earlier routing, and never hands calls to the instances of a new version."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The judge's rates of error, by a small simulation; `bench.rollouts` runs a larger one."""
 
-from __future__ import annotations
-
 import statistics
 from random import Random
 

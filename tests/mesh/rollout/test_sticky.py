@@ -1,7 +1,5 @@
 """Services with `Sticky`: each value counts once, whoever reports it and however often it calls."""
 
-from __future__ import annotations
-
 from random import Random
 
 import msgspec

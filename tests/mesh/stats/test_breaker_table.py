@@ -1,7 +1,5 @@
 """States of breakers on their way: the latest of each sender counts, and the worst are kept."""
 
-from __future__ import annotations
-
 from raftreg.mesh.resilience.breaker import State
 from raftreg.mesh.stats.breaker_rows import rank
 from raftreg.mesh.stats.breaker_table import SILENT_S, BreakerTable, worst

@@ -2,8 +2,6 @@
 bounded.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftreg.core.config.entries.mesh_settings import LearnSettings

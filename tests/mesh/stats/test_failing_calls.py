@@ -1,7 +1,5 @@
 """Calls that keep failing are listed with their cause; short or rare failures are not."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

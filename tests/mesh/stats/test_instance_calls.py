@@ -1,7 +1,5 @@
 """Calls by instance: each attempt counts, and memory is bounded."""
 
-from __future__ import annotations
-
 from raftreg.mesh.events import AttemptEnded
 from raftreg.mesh.stats.instance_calls import ROWS_MAX, InstanceCalls, InstanceRow
 from raftreg.mesh.stats.instance_view import InstanceCallsView

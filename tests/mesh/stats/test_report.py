@@ -1,7 +1,5 @@
 """Reports arrive as they were sent, and invalid ones are refused with a reason."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given

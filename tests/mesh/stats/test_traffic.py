@@ -1,7 +1,5 @@
 """Traffic: complete totals, bounded tables, and reports that count once."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 

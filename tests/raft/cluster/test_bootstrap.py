@@ -1,7 +1,5 @@
 """The beginning of a cluster: two different sets of servers never both begin."""
 
-from __future__ import annotations
-
 import msgspec
 from hypothesis import given
 from hypothesis import strategies as st

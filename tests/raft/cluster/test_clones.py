@@ -1,7 +1,5 @@
 """A second process with the id of a server is refused and named; so is an empty replacement."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

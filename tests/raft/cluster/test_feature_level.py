@@ -1,7 +1,5 @@
 """The feature level of a cluster: when it rises, and who is kept out by it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

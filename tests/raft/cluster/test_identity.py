@@ -1,7 +1,5 @@
 """Relation of a server to its cluster: removed, new, or joining the wrong one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A setting of one server holds the feature level of the whole cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from structlog.testing import capture_logs

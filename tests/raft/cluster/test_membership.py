@@ -1,7 +1,5 @@
 """Configurations: canonical, bounded, and never without a voter."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Questions between servers: answered, refused, lost, and bounded."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from typing import Any

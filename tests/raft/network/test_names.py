@@ -1,7 +1,5 @@
 """Servers find each other by host names that have several addresses, or change them."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import Counter

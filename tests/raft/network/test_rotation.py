@@ -1,7 +1,5 @@
 """A change of the shared key or of the CA, on open connections."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import ssl

@@ -1,7 +1,5 @@
 """The handshake and the sealed frames, as bytes: no socket."""
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Servers find each other, stay connected and exchange messages."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Unauthenticated clients, broken peers and network faults can't harm a server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import tracemalloc

@@ -1,7 +1,5 @@
 """Each connection ends, whenever its dial is cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

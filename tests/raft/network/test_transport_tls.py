@@ -1,7 +1,5 @@
 """Mutual TLS between servers, with certificates made for each test."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -1,7 +1,5 @@
 """Frames and messages: whatever arrives, plain values or WireError and no growth."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import struct

@@ -1,7 +1,5 @@
 """Transports on real sockets of 127.0.0.0/8 that record all their callbacks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """A server is ready when it votes, hears a leader, and keeps up with the leader's commits."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """A leader's rounds over a network that loses messages: who is asked, and when again."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Any, cast

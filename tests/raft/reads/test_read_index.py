@@ -1,7 +1,5 @@
 """ReadIndex: rounds of the leader, questions of a follower."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

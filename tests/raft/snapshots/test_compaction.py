@@ -1,7 +1,5 @@
 """Snapshots and the log together: what a start finds after any crash, and what travels."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Log and snapshots stay within the disk, and shrink with the state."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterable, Iterator

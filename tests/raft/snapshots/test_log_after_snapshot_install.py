@@ -1,7 +1,5 @@
 """A server that has installed a snapshot has two stubs in its log instead of the real entries."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.raft.lab import EnvelopeLab

@@ -3,8 +3,6 @@
 Usage: kill9_child.py DIRECTORY append|compact
 """
 
-from __future__ import annotations
-
 import queue
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Shared parts of the storage tests: a simulated disk, its events, and a journal on it."""
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Callable, Sequence

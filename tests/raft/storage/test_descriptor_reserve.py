@@ -1,7 +1,5 @@
 """The log goes on when connections have taken all descriptors."""
 
-from __future__ import annotations
-
 import os
 import resource
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The real disk and the simulated one keep the same promises; then what only the real one does."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """The rules by which the journal keeps the engine from un-appending what it acknowledged."""
 
-from __future__ import annotations
-
 import pytest
 from pysyncobj.journal import Journal
 

@@ -4,8 +4,6 @@ The counterpart of a kill in the middle of the engine's own compaction, which lo
 seven of twelve runs.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Real files, real processes, SIGKILL."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Any history of changes, syncs, crashes and kills, against a model that never forgets."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import NamedTuple
 

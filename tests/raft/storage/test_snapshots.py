@@ -1,7 +1,5 @@
 """Snapshots are whole and intact, or they are not there, or they are refused by file and offset."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

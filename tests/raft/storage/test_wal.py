@@ -1,7 +1,5 @@
 """Group commit, segments, and what happens when the disk fails."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

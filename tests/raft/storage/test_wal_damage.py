@@ -3,8 +3,6 @@
 The counterpart of what the engine's own journal does: of 400 bit flips it loads 362 silently wrong.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 from collections.abc import Callable

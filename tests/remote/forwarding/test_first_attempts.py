@@ -50,7 +50,7 @@ class Server:
                         writer.write(step)
                     else:
                         await asyncio.sleep(step)
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             pass
         finally:
             writer.close()

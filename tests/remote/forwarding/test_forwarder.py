@@ -1,7 +1,5 @@
 """Requests that an agent forwards to servers."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import socket

@@ -1,7 +1,5 @@
 """Sessions that are created through an agent belong to the agent's host."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

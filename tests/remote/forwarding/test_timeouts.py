@@ -1,7 +1,5 @@
 """Requests that take longer than others, handed on by an agent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

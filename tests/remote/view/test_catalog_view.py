@@ -1,7 +1,5 @@
 """The view of the catalog, and what is answered from it while servers are away."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

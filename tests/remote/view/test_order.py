@@ -1,7 +1,5 @@
 """Choice of the server that a view follows, frame by frame, with a manual clock."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 from unittest.mock import AsyncMock, Mock

@@ -1,7 +1,5 @@
 """An agent and a whole server that loses its recent changes."""
 
-from __future__ import annotations
-
 from raftreg.core.access.commands import AclTokenSet
 from raftreg.core.access.records import AclToken, hash_secret
 from raftreg.core.commands import KVOp, KVVerb, Register

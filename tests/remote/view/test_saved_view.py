@@ -1,7 +1,5 @@
 """The view on disk: what is restored, and what is not."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

@@ -1,7 +1,5 @@
 """A view takes much content in slices, between which other tasks run."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

@@ -1,7 +1,5 @@
 """Warnings about accepted registrations."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Registrations as programs send them: zero values, newer fields, and fields of responses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Registrations of well-known programs, with all fields that they send."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`Locality.Zone` of registrations becomes the metadata `zone`."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.config.files import decoded_file

@@ -1,7 +1,5 @@
 """Bodies of configuration entries: any input is read or refused."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A configuration entry can be written again as a response shows it, without a change."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import assume, given

@@ -1,7 +1,5 @@
 """Fields without effect: those that protect something are refused, the others cause a warning."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, get_args, get_origin, get_type_hints, is_typeddict
 

@@ -1,7 +1,5 @@
 """Policies as Consul takes them. `tests/compat/test_rules.py` compares with Consul itself."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.core.access.builtin import TEMPLATES

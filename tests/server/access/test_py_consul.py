@@ -1,7 +1,5 @@
 """The stock Python client of Consul manages access control."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A restriction in a policy, role, token or login is applied, or the write is refused."""
 
-from __future__ import annotations
-
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat

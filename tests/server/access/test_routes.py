@@ -1,7 +1,5 @@
 """/v1/acl of a server that enforces access control."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

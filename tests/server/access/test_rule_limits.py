@@ -1,7 +1,5 @@
 """The rules of a token can't grow beyond their limit, whichever row is written."""
 
-from __future__ import annotations
-
 from raftreg.core.access import rule_limits
 from tests.server.access_rig import MANAGEMENT, by, turn_on
 

@@ -1,7 +1,5 @@
 """Rows of a host that lack a permission are left out, and the registry keeps what it has."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftreg.core.catalog.table import Catalog

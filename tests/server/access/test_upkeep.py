@@ -1,7 +1,5 @@
 """What the leader does for access control by itself."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

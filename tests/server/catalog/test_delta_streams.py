@@ -1,7 +1,5 @@
 """Streams of deltas from a server: what they begin with, what they tell, and how they go on."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """Catalog and health endpoints, and what a watch wakes for."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A large tag and many checks, as logs of version 0.2 may hold: the tag is never multiplied."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Iterable, Iterator
 from itertools import chain

@@ -1,7 +1,5 @@
 """Names of services and nodes are found in any letter case, and shown as they were registered."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

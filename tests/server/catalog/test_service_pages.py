@@ -1,7 +1,5 @@
 """All services in one query: health, tags and metadata, chosen, filtered, page by page."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

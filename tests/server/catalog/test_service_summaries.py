@@ -1,7 +1,5 @@
 """All services as a stream of events, and the summaries behind it."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`?sidecars`: the checks of a sidecar count for its instance."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

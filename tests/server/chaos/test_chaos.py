@@ -1,7 +1,5 @@
 """Chaos experiments by the HTTP API, with agents that renew leases and callers that report."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 

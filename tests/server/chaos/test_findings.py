@@ -1,7 +1,5 @@
 """Findings about services by the HTTP API."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

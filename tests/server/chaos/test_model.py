@@ -4,8 +4,6 @@ The leaders' code is the real one. The cluster is a model: one state, a leader w
 confirmed by others, and hosts that renew their leases and hand orders on, as agents and sidecars.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from random import Random
 

@@ -1,7 +1,5 @@
 """An experiment aims at an instance with calls, and does not pass if it hits none."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.mesh.stats.instance_calls import InstanceRow

@@ -1,7 +1,5 @@
 """Disks of the servers: measured by each server, shown by all."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

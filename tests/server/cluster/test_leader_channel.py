@@ -1,7 +1,5 @@
 """Requests to the leader: errors, and the bytes that servers of earlier versions exchange."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

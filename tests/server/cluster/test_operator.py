@@ -1,7 +1,5 @@
 """Autopilot, usage, the keyring that is empty, access control that is disabled."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

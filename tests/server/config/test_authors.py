@@ -1,7 +1,5 @@
 """Authors of configuration changes: claimed by the writer, or the name of the token."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 from raftreg.core.access.records import MANAGEMENT_ID

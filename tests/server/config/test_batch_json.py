@@ -1,7 +1,5 @@
 """Batches of configuration changes: any input is read or refused."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import given

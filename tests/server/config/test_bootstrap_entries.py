@@ -1,7 +1,5 @@
 """Configuration that a cluster begins with, from files at its servers."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """/v1/discovery-chain on a real server."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """/v1/mesh/config on a real server: versions, restores, several entries at once."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Rules that would allow more than they name."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.core.commands import ConfigSet

@@ -1,7 +1,5 @@
 """Intentions whose source names a datacenter, on a real server."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """/v1/connect/intentions on a real server."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime, timedelta
 from typing import Any

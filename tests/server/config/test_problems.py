@@ -1,7 +1,5 @@
 """Restrictions without effect: new entries are refused, and stored ones are problems."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Network coordinates over HTTP, and `?near`."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Roots of other datacenters as untrusted input. See also tests/envoy/test_datacenters.py."""
 
-from __future__ import annotations
-
 import datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """/v1/event: firing, who it concerns, and waiting for the next one."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from uuid import UUID

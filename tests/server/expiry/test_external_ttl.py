@@ -1,7 +1,5 @@
 """TTL checks of hosts without an agent: heartbeats, their end, and what may go wrong."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

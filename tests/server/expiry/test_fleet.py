@@ -1,7 +1,5 @@
 """Leases of many hosts on one server: holds, mass expiry, and renewals that have to wait."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Iterator
 from typing import Any

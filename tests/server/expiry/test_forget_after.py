@@ -1,7 +1,5 @@
 """A host may ask for its removal sooner or later than `reap_after_s` after its lease has ended."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.config import AgentSettings

@@ -1,7 +1,5 @@
 """Keys with a TTL over a real socket: how they are written, shown, renewed, and how they end."""
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64encode
 from typing import Any

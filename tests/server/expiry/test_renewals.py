@@ -1,7 +1,5 @@
 """The queue of renewals: batches, their pace, and the callbacks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

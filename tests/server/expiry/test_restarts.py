@@ -1,7 +1,5 @@
 """Longer leases at the leader: for a planned restart, and after the servers have moved."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.core.expiry.lease import RESTART_DIGEST, restart_lease_s

@@ -1,7 +1,5 @@
 """Expiries while commits are slow, and at a leader that was deposed meanwhile."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.errors import UnknownOutcome

@@ -1,7 +1,5 @@
 """Writes of keys and transactions have the same effects with and without the fast path."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import json

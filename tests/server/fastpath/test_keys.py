@@ -1,7 +1,5 @@
 """Requests for keys get the same responses with and without the fast path."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

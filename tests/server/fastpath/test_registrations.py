@@ -1,7 +1,5 @@
 """Registrations in the catalog have the same effects with and without the fast path."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.core.access.commands import AclTokenDelete

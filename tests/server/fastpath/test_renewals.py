@@ -1,7 +1,5 @@
 """Renewals and pings get the same responses with and without the fast path."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Random commands with few names, and reads of the whole history."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Lists of keys: their encoding in groups, and the bodies that readers share."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from unittest.mock import Mock, patch

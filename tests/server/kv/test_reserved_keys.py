@@ -1,7 +1,5 @@
 """Lists of keys without those of the servers."""
 
-from __future__ import annotations
-
 from raftreg.core.kv.reserved_keys import ROLLOUTS, users_ranges
 from raftreg.core.kv.table import KVStore
 from raftreg.model import KVEntry

@@ -1,7 +1,5 @@
 """The KV endpoints over a real socket, with the special cases of Consul's API."""
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64decode
 from collections.abc import AsyncIterator

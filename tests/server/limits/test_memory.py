@@ -1,7 +1,5 @@
 """The memory that a server may use, and the quota that follows from it."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.config.processes import QUOTA_BYTES_DEFAULT

@@ -1,7 +1,5 @@
 """A full store refuses what would grow it, at every route, and lets everything else go on."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from itertools import count

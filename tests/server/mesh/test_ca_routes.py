@@ -1,7 +1,5 @@
 """/v1/connect/ca on a real server, with certificates checked by another implementation of X.509."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from urllib.parse import quote

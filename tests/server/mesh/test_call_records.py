@@ -1,7 +1,5 @@
 """Records of calls: reports go to the leader, who tells of traffic and learned waits."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Proxies, native services and gateways in the catalog of a real server."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The stock Python client of Consul: configuration, intentions, certificates, chains."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, TypeVar

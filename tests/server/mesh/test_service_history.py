@@ -1,7 +1,5 @@
 """The last 15 minutes of a service: calls and healthy instances, with gaps for the unknown."""
 
-from __future__ import annotations
-
 import tracemalloc
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Requests for keys that belong to Consul. Here another raftreg stands for Consul: same API."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """Templates of prepared queries."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A rollout ends with its service; the entries of people stay."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg.core.kv.reserved_keys import ROLLOUTS

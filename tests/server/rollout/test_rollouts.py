@@ -1,7 +1,5 @@
 """Rollouts by the HTTP API, with a leader that judges the reports of an agent."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Sessions, their leases, and the leases of hosts."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Snapshot files, byte by byte where Consul's own programs count them."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import tarfile

@@ -1,7 +1,5 @@
 """The CAs of a server in its archives."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import gzip

@@ -1,7 +1,5 @@
 """Scheduled backups: when they are written, which are removed, and what is reported."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import threading

@@ -1,7 +1,5 @@
 """The typed decoder of transactions agrees with the general one."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 

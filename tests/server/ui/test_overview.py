@@ -1,7 +1,5 @@
 """/v1/internal/ui: the summaries that Consul's page reads."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Data that the web page needs beyond Consul's routes."""
 
-from __future__ import annotations
-
 from raftreg.core.access.records import Mode
 from raftreg.durations import timestamp
 from raftreg.model import SERF_HEALTH

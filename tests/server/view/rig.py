@@ -1,7 +1,5 @@
 """A writer with clients that are real views, on transports in memory and with manual time."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import math

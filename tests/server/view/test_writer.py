@@ -1,7 +1,5 @@
 """The writer of all streams, in manual time."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Random changes of sessions, keys and all tables of views. The witness judges their effects."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from itertools import count

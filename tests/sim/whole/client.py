@@ -5,8 +5,6 @@ error is then known: before the connection is open, no request can have been sen
 may have.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import AsyncIterator, Callable, Mapping

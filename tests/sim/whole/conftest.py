@@ -1,7 +1,5 @@
 """A simulated cluster for tests that choose their own faults."""
 
-from __future__ import annotations
-
 import json
 from contextlib import ExitStack, closing
 

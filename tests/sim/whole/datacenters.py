@@ -3,8 +3,6 @@
 Both enforce access control, and the clients have only the rights that they have in the harness.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import product

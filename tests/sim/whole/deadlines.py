@@ -1,7 +1,5 @@
 """Leases and TTLs end at most 2 s late, and the leases of working hosts never."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from raftreg.core.expiry.lease import restart_lease_s

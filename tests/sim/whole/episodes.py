@@ -1,7 +1,5 @@
 """Faults that last, and operations of a cluster. Each one leaves a majority that can commit."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Random faults from a seed, and the recovery after them."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Collection, Iterable
 from random import Random
@@ -442,5 +440,5 @@ class Faults:
 async def _quietly(work: object) -> None:
     try:
         await work  # type: ignore[misc]
-    except (RaftregError, TimeoutError):
+    except RaftregError, TimeoutError:
         return

@@ -1,7 +1,5 @@
 """Programs that take a lock or permit by `raftreg.client`, judged by what they believe."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

@@ -4,8 +4,6 @@ A storm of random faults comes first. Then one fault stays in force, and all hos
 excuse must serve. TigerBeetle's simulator tests liveness in this way.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from functools import partial

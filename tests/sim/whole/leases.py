@@ -4,8 +4,6 @@ The term starts when the renewal was sent, and again when a leader is elected. T
 run up to 3 % too fast and may end it earlier by that much. `deadlines.py` checks that leases end.
 """
 
-from __future__ import annotations
-
 import math
 
 from jepsen_like.client import Response

@@ -1,7 +1,5 @@
 """Load of the harness in a simulated process: the same workers, with an in-memory history."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from typing import Any

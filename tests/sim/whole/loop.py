@@ -4,8 +4,6 @@ It implements everything that a process may request. Other methods raise NotImpl
 (`asyncio.AbstractEventLoop`), so no code can reach the real network.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Coroutine

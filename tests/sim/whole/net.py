@@ -1,7 +1,5 @@
 """Simulated hosts and the paths between them: delay, loss, interruptions, power failures."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

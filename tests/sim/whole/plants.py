@@ -1,7 +1,5 @@
 """Bugs for testing the simulator with whole servers: each one breaks a guarantee."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """Checks the list of problems in both directions."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ They run the same code as `raftreg server` and `raftreg agent` (`processes.serve
 `AgentApp`). The disk survives the process, its memory does not.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Run of a seed: workload, cluster, faults, recovery, final operations, verdict."""
 
-from __future__ import annotations
-
 import gc
 import re
 from collections import Counter

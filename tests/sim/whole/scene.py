@@ -1,7 +1,5 @@
 """What the clients and checks of a run with lasting faults share."""
 
-from __future__ import annotations
-
 import json
 import math
 from random import Random
@@ -68,7 +66,7 @@ class Scene:
             return await self._client.request(
                 name, method, f"/v1/{path}", body=data, timeout_s=timeout_s
             )
-        except (NotSent, NoResponse):
+        except NotSent, NoResponse:
             return NO_RESPONSE
 
     def request(

@@ -4,8 +4,6 @@
 else is passed as an argument, as in production.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Rules of sessions, locks and TTLs, checked after each command in cluster time."""
 
-from __future__ import annotations
-
 from raftreg.core.commands import Command, KVExpire, KVOp, KVVerb, RestoreChunk, SessionDestroy
 from raftreg.core.state import State
 from raftreg.model import Session, SessionBehavior, Status

@@ -4,8 +4,6 @@ A connection neither loses nor reorders data. While a path is interrupted, data 
 later, as with TCP's retransmissions, unless one end has given up before.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import errno

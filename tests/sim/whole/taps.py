@@ -1,7 +1,5 @@
 """Wraps methods of servers and agents, to show renewals and views to the rules."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """TTLs and lock delays end never early, and at most 2 s late."""
 
-from __future__ import annotations
-
 import pytest
 
 #: 15 s on the fastest and the slowest clock of the simulator.

@@ -1,7 +1,5 @@
 """Reads, watches and views whose source is cut off, slow or empty (ADR 37)."""
 
-from __future__ import annotations
-
 import itertools
 from base64 import b64encode
 from random import Random

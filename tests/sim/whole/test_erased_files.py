@@ -1,7 +1,5 @@
 """After an erasure, no file of Raft has the erased value, whatever a server did meanwhile."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from json import dumps
 

@@ -1,7 +1,5 @@
 """A holder has stopped before the next one starts, whatever its options and its fault."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Exactly one process logs the change of a status, whoever has written it."""
 
-from __future__ import annotations
-
 from structlog.testing import capture_logs
 
 

@@ -1,7 +1,5 @@
 """A slow or broken path costs no live host its lease."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing, suppress
 from itertools import combinations, product

@@ -1,7 +1,5 @@
 """The simulator of whole servers proves itself: it must find every bug that is planted."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.hunt import Bug

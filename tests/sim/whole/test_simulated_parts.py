@@ -1,7 +1,5 @@
 """The simulated disks, lines and hosts behave as the faults need it."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftreg_agent.process.ending import RESTART_SIGNAL

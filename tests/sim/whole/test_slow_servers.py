@@ -1,7 +1,5 @@
 """Slow is not dead: a cluster with slow disks or lines commits, reads and elects."""
 
-from __future__ import annotations
-
 import json
 from itertools import combinations
 

@@ -1,7 +1,5 @@
 """Locks and keys with a TTL survive the death of servers, and end no sooner than their TTL."""
 
-from __future__ import annotations
-
 TTL = "10s"
 #: The TTL on the fastest clock of the simulator.
 EARLIEST_S = 10 / 1.03

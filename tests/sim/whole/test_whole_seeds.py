@@ -1,7 +1,5 @@
 """Whole servers, agents and clients under random faults, judged by the harness's own checkers."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

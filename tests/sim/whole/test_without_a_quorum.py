@@ -1,7 +1,5 @@
 """Responses of a server that reaches no quorum, and its return."""
 
-from __future__ import annotations
-
 
 def assert_refused(response):
     assert response.status == 500, response

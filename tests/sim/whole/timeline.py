@@ -1,7 +1,5 @@
 """Simulated time of all processes: a heap of timers and a queue of callbacks."""
 
-from __future__ import annotations
-
 import heapq
 from asyncio import Handle
 from asyncio.events import _set_running_loop

@@ -1,7 +1,5 @@
 """UDP listener of the DNS server on the simulated network, which has no sockets to watch."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Any

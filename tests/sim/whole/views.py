@@ -1,7 +1,5 @@
 """Rule of views: each one holds exactly the tables that the servers had at its index."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftreg.core.access.feed import all_rows

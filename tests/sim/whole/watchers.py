@@ -1,7 +1,5 @@
 """Clients that watch at every host, and judge each response by the time of the true changes."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

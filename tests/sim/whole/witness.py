@@ -1,7 +1,5 @@
 """Checks the rules of Raft, leases, sessions and views while whole servers run."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import Any

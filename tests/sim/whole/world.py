@@ -1,7 +1,5 @@
 """Simulated cluster of whole servers, agents and clients in one process, decided by a seed."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Callable, Coroutine, Iterator, Mapping

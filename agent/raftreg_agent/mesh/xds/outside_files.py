@@ -1,7 +1,5 @@
 """Looks at the files that Envoy reads for the TLS of outside services."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Collection

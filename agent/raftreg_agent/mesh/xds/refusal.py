@@ -4,8 +4,6 @@ Over HTTP, Envoy does not report the reason. For listeners, whose ports may be i
 port shows it. https://www.envoyproxy.io/docs/envoy/latest/operations/admin
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import aiohttp
@@ -69,7 +67,7 @@ async def _details(admin: str) -> list[str]:
             http.get(f"http://{admin}{_PATH}", allow_redirects=False) as response,
         ):
             found = _read.decode(await response.content.read(_BYTES_MAX))
-    except (aiohttp.ClientError, TimeoutError, msgspec.DecodeError):
+    except aiohttp.ClientError, TimeoutError, msgspec.DecodeError:
         return []
     return [
         f"{each.name}: {each.error_state.details}"

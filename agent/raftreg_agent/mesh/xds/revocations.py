@@ -4,8 +4,6 @@ Envoy checks a certificate once per connection, and an intention once per reques
 connections and streams only by draining a filter chain, which it does when the chain changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from raftreg.mesh.proxy_config import PeerBody, ProxyConfig

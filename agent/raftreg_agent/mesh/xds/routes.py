@@ -4,8 +4,6 @@ Envoy sends the version that it has and receives newer resources. If there are n
 waits for a change. https://www.envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol#rest-endpoints
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

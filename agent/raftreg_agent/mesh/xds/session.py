@@ -1,7 +1,5 @@
 """Sessions of Envoys: each follows its configuration and certificates, and answers its requests."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterable

@@ -10,8 +10,6 @@ resource) with the version that it has. So the agent knows which clusters are re
 version was refused: one that was sent twice and that Envoy still does not have.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Checks of listeners and access control: which programs can use this host's API. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

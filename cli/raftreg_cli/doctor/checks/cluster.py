@@ -1,7 +1,5 @@
 """Checks of the cluster: its servers, where they run, their clocks and versions. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from functools import partial

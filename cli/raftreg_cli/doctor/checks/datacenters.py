@@ -1,7 +1,5 @@
 """Checks of other datacenters. All findings are warnings: this datacenter works alone. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

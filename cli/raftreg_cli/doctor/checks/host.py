@@ -1,7 +1,5 @@
 """Checks of the host: settings, files, disk, certificates, limits and name resolution. Pure."""
 
-from __future__ import annotations
-
 import shlex
 import stat
 from collections.abc import Callable, Iterable, Iterator

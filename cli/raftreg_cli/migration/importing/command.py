@@ -1,7 +1,5 @@
 """The command `raftreg bridge import`."""
 
-from __future__ import annotations
-
 import click
 import msgspec
 

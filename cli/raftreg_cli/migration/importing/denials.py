@@ -1,7 +1,5 @@
 """Intentions by which raftreg denies the calls that Consul denies. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

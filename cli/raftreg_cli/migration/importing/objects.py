@@ -4,8 +4,6 @@ JSON of both registries is read by the functions that servers use for requests, 
 raftreg would refuse is found before anything is written, and equal objects are equal records.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Mapping
 from typing import Any, Final

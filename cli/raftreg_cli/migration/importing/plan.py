@@ -8,8 +8,6 @@ changed in raftreg since, and stays. One that is gone was deleted in raftreg, an
 again: it may be a revoked token.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any, Final
 

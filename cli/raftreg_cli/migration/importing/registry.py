@@ -1,7 +1,5 @@
 """Reads access control, configuration entries and prepared queries of a registry."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 

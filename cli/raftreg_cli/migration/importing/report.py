@@ -1,7 +1,5 @@
 """Text and JSON of `raftreg bridge import`. They never have a secret."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Writes the objects of a plan to raftreg, one after the other, and remembers them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -6,8 +6,6 @@ parses request bodies by these types, `raftreg.core` validates entries from the 
 document describes them.
 """
 
-from __future__ import annotations
-
 from types import MappingProxyType
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Types of entries for intentions, JWT providers and settings of the whole mesh."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, Required, TypedDict
 
 from msgspec import Meta as Limits

@@ -4,8 +4,6 @@ Only the servers write entries of the kind `EXPERIMENT`. It is not in `KINDS`, s
 write it, and servers of all versions store it alike.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from typing import Annotated, Final

@@ -1,7 +1,5 @@
 """Which parts of the entries of gateways have an effect. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Types of entries for gateways and their routes."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, Required, TypedDict
 
 from msgspec import Meta as Limits

@@ -4,8 +4,6 @@ The block `Raftreg` of service-defaults and proxy-defaults has them as JSON (`re
 `raftreg.mesh` carries them out.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Mapping
 from typing import Annotated

@@ -7,8 +7,6 @@ differs from the values that proxies use are written out.
 # mypy: disable-error-code="valid-type"
 # mypy does not know the types that are made at import.
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypedDict
 
 from msgspec import Meta as Limits

@@ -4,8 +4,6 @@ Only rollouts write it (`raftreg.mesh.rollout.entries`). It is not in `KINDS`, s
 write it, and servers of all versions store it alike.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from typing import Annotated, Any, Final

@@ -1,7 +1,5 @@
 """Types of entries that route, split and resolve calls to a service, and of defaults."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, Required, TypedDict
 
 from msgspec import Meta as Limits

@@ -10,8 +10,6 @@ entries and the OpenAPI document use: names are in CamelCase there, and duration
 writes them (`Span: "10s"`).
 """
 
-from __future__ import annotations
-
 import enum
 import inspect
 import re

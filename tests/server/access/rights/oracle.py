@@ -1,7 +1,5 @@
 """Decides whether a token may make the changes between two copies of all tables."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftreg.core.config.entries.chaos import EXPERIMENT

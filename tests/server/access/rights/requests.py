@@ -2,8 +2,6 @@
 
 # ruff: noqa: D102 - each method of `Draw` is named after what it draws
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from random import Random

@@ -1,7 +1,5 @@
 """Two properties of all routes of a server and an agent, for random narrow tokens."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from random import Random

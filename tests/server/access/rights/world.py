@@ -3,8 +3,6 @@
 Each row has a mark in one of its fields, so that a response shows which rows it has read.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

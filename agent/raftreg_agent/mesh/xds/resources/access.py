@@ -8,8 +8,6 @@ as a lenient backend reads it. A call has to pass both.
 https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/rbac_filter
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """The circuit breaker, which Envoy lacks: a Lua filter, with settings from the route."""
 
-from __future__ import annotations
-
 from pkgutil import get_data
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Builds all resources of one proxy."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 

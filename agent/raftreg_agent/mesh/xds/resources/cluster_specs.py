@@ -1,7 +1,5 @@
 """Clusters of an upstream, with their targets and settings, before their conversion for Envoy."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftreg.core.config.entries.mesh_settings import BudgetSettings

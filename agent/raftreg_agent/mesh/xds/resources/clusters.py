@@ -8,8 +8,6 @@ settings. Instances with weight 0 are left out, as Envoy calls every listed one 
 https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/upstream/load_balancing/priority
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from typing import Final, assert_never

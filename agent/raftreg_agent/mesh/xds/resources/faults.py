@@ -5,8 +5,6 @@ without a change of listeners, which would close their connections.
 https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/fault_filter
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, assert_never
 

@@ -4,8 +4,6 @@ Envoy closes the connections of a listener that changes. So everything that conf
 change is in routes, clusters and secrets, and listeners have only what is left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Conditions on requests for Envoy, with the meaning that they have in `raftreg.mesh.match`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 

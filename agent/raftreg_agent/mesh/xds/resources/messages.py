@@ -3,8 +3,6 @@
 https://www.envoyproxy.io/docs/envoy/latest/api-v3/api
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any, Final
 from urllib.parse import quote

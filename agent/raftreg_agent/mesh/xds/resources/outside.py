@@ -5,8 +5,6 @@ would refuse the update and keep the former cluster. An unusable secret only fai
 that need it.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import ssl
 from collections.abc import Mapping

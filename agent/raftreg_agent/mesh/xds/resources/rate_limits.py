@@ -3,8 +3,6 @@
 https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/local_rate_limit_filter
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -5,8 +5,6 @@ whose repetition may take effect twice is only retried if the service has certai
 So there are two policies, and two routes for a route with both kinds of methods.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

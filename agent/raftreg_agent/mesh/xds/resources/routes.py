@@ -1,7 +1,5 @@
 """Routes of an upstream, and of the proxy's own service."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final

@@ -4,8 +4,6 @@ Both ends prove their service by a SPIFFE id. Certificates are separate resource
 changes no listener or cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

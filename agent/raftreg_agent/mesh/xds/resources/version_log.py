@@ -10,8 +10,6 @@ The same file gets the calls that may have been blocked, as the statistics have 
 and the calls from other datacenters, as they have no callers.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftreg.mesh.proxy_config import ProxyConfig

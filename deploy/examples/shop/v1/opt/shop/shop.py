@@ -4,8 +4,6 @@
 All calls go to local ports of the sidecar, without TLS, discovery or retries.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os
