@@ -5,7 +5,6 @@ import contextlib
 import os
 import sys
 from collections.abc import AsyncIterator
-from typing import TypeVar
 
 import msgspec
 
@@ -13,14 +12,13 @@ from bench.failure import BenchFailure
 from bench.generator.jobs import AnyJob
 from raftreg_cli.supervise import die_with_parent
 
-_T = TypeVar("_T")
 _ERROR_CHARS = 2000
 START_S_MAX = 20.0
 
 
-async def generate(
-    job: AnyJob, tally: type[_T], cores: list[int] | None = None, turn: asyncio.Lock | None = None
-) -> _T:
+async def generate[T](
+    job: AnyJob, tally: type[T], cores: list[int] | None = None, turn: asyncio.Lock | None = None
+) -> T:
     """Run a job in the load generator; return its result.
 
     Args:
@@ -35,13 +33,13 @@ async def generate(
     return await run_module("bench.generator", job, tally, cores, turn)
 
 
-async def run_module(
+async def run_module[T](
     module: str,
     job: msgspec.Struct,
-    result: type[_T],
+    result: type[T],
     cores: list[int] | None = None,
     turn: asyncio.Lock | None = None,
-) -> _T:
+) -> T:
     """Run a module that reads a job from stdin and writes its result to stdout; see `generate`."""
     process = await asyncio.create_subprocess_exec(
         *die_with_parent.command([sys.executable, "-m", module]),

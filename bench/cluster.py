@@ -8,7 +8,6 @@ import signal
 import time
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 import aiohttp
 import msgspec
@@ -30,9 +29,6 @@ STOP_S_MAX = 8.0
 _PAUSE_S = 0.005
 #: Ports as in the demo, on other addresses.
 _HTTP_PORT, _DNS_PORT, _RAFT_PORT = 8500, 8600, 8300
-
-
-_T = TypeVar("_T")
 
 
 class Cluster:
@@ -303,7 +299,7 @@ class Cluster:
         """
         return await self._generate(job, WatchTally)
 
-    async def _generate(self, job: Job | DnsJob | WatchJob, tally: type[_T]) -> _T:
+    async def _generate[T](self, job: Job | DnsJob | WatchJob, tally: type[T]) -> T:
         job = msgspec.structs.replace(job, takes_turns=self.turn is not None)
         try:
             return await generate(job, tally, self._load_cores, self.turn)

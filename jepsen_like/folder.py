@@ -27,7 +27,7 @@ Events of the nemesis (process -1) in the history:
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -35,8 +35,6 @@ from jepsen_like.checkers.verdict import Valid, Verdict
 
 FORM: Final = 1  #: version of run.json, nemesis.jsonl and results.json
 _JSON_BYTES_MAX: Final = 64 << 20
-
-T = TypeVar("T")
 
 
 class Run(msgspec.Struct, frozen=True, kw_only=True):
@@ -247,7 +245,7 @@ def replace_file(path: Path, data: bytes) -> None:
     new.replace(path)
 
 
-def _read(path: Path, kind: type[T]) -> T:
+def _read[T](path: Path, kind: type[T]) -> T:
     """Read a JSON file of limited size. Any fault is a NoRun that names the file."""
     try:
         with path.open("rb") as file:

@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from enum import Enum
 from functools import wraps
 from types import FunctionType, MethodType, ModuleType
-from typing import Any, Final, Generic, TypeVar, cast, overload
+from typing import Any, Final, cast, overload
 
 KIB: Final = 1 << 10
 MIB: Final = 1 << 20
@@ -27,9 +27,6 @@ ENTRY_BYTES: Final = 220
 _SHARED: Final = (type, ModuleType, FunctionType, MethodType, Enum, bool, type(None))
 _ABSENT: Final[Any] = object()
 
-_K = TypeVar("_K", bound=Hashable)
-_V = TypeVar("_V")
-_F = TypeVar("_F", bound=Callable[..., Any])
 
 _caches: Final[weakref.WeakValueDictionary[int, Cache[Any, Any]]] = weakref.WeakValueDictionary()
 
@@ -79,7 +76,7 @@ BY_CATALOG: Final = Scale()
 BY_CLIENTS: Final = Scale()
 
 
-class Cache(Generic[_K, _V]):
+class Cache[K: Hashable, V]:
     """A mapping that evicts entries which were not used recently.
 
     Args:
@@ -97,12 +94,12 @@ class Cache(Generic[_K, _V]):
     ) -> None:
         self.name = name
         self.size_bytes = 0
-        self.recent: dict[_K, _V] = {}
+        self.recent: dict[K, V] = {}
         self._limit = bytes_max
         self._expires = expires
         #: Values with their sizes. The last old entry is evicted first.
-        self._young: dict[_K, tuple[_V, int]] = {}
-        self._old: dict[_K, tuple[_V, int]] = {}
+        self._young: dict[K, tuple[V, int]] = {}
+        self._old: dict[K, tuple[V, int]] = {}
         _caches[id(self)] = self
 
     @property
@@ -113,19 +110,19 @@ class Cache(Generic[_K, _V]):
     def __len__(self) -> int:
         return len(self._young) + len(self._old)
 
-    def __contains__(self, key: _K) -> bool:
+    def __contains__(self, key: K) -> bool:
         return key in self._young or key in self._old
 
-    def items(self) -> list[tuple[_K, _V]]:
+    def items(self) -> list[tuple[K, V]]:
         """Return all entries, in the order of their eviction. That is no use of them."""
         entries = (*reversed(self._old.items()), *self._young.items())
         return [(key, entry[0]) for key, entry in entries]
 
     @overload
-    def get(self, key: _K) -> _V | None: ...
+    def get(self, key: K) -> V | None: ...
     @overload
-    def get(self, key: _K, default: _V) -> _V: ...
-    def get(self, key: _K, default: _V | None = None) -> _V | None:
+    def get(self, key: K, default: V) -> V: ...
+    def get(self, key: K, default: V | None = None) -> V | None:
         """Return the value of a key, which counts as a use."""
         entry = self._young.get(key)
         if entry is None:
@@ -135,7 +132,7 @@ class Cache(Generic[_K, _V]):
             self._young[key], self.recent[key] = entry, entry[0]
         return entry[0]
 
-    def put(self, key: _K, value: _V, size_bytes: int | None = None) -> None:
+    def put(self, key: K, value: V, size_bytes: int | None = None) -> None:
         """Store a value in place of the key's former one, unless it is larger than the cache.
 
         Args:
@@ -155,7 +152,7 @@ class Cache(Generic[_K, _V]):
         self._young[key], self.recent[key] = (value, size_bytes), value
         self.size_bytes += size_bytes
 
-    def pop(self, key: _K) -> _V | None:
+    def pop(self, key: K) -> V | None:
         """Remove an entry and return its value; None if there is none."""
         self.recent.pop(key, None)
         entry = self._young.pop(key, None) or self._old.pop(key, None)
@@ -195,7 +192,7 @@ class Cache(Generic[_K, _V]):
         self.size_bytes = sum([entry[1] for entry in young.values()])
 
 
-class Memo(dict[_K, _V]):
+class Memo[K: Hashable, V](dict[K, V]):
     """Cached results of a function: `results[key]` calls it unless the result is stored.
 
     A hit runs no Python code, since this dict is `cache.recent`. That is a reference cycle: do not
@@ -211,9 +208,9 @@ class Memo(dict[_K, _V]):
 
     def __init__(
         self,
-        cache: Cache[_K, _V],
-        compute: Callable[[_K], _V],
-        size: Callable[[_K, _V], int] = weigh,
+        cache: Cache[K, V],
+        compute: Callable[[K], V],
+        size: Callable[[K, V], int] = weigh,
     ) -> None:
         self.cache, self._compute, self._size = cache, compute, size
         cache.recent = self
@@ -223,7 +220,7 @@ class Memo(dict[_K, _V]):
         """See `Cache.bytes_max`."""
         return self.cache.bytes_max
 
-    def __missing__(self, key: _K) -> _V:
+    def __missing__(self, key: K) -> V:
         found = self.cache.get(key, _ABSENT)
         if found is _ABSENT:
             found = self._compute(key)
@@ -231,13 +228,15 @@ class Memo(dict[_K, _V]):
         return found
 
 
-def memo(name: str, bytes_max: int, size: Callable[[Any, Any], int] = weigh) -> Callable[[_F], _F]:
+def memo[F: Callable[..., Any]](
+    name: str, bytes_max: int, size: Callable[[Any, Any], int] = weigh
+) -> Callable[[F], F]:
     """Cache the results of a function with positional arguments, in its attribute `cache`.
 
     `size` gets the tuple of arguments and the result. For the rest see `Cache`.
     """
 
-    def decorate(function: _F) -> _F:
+    def decorate(function: F) -> F:
         cache = Cache[tuple[Any, ...], Any](name, bytes_max)
         results = Memo(cache, lambda arguments: function(*arguments), size)
 
@@ -246,7 +245,7 @@ def memo(name: str, bytes_max: int, size: Callable[[Any, Any], int] = weigh) -> 
             return results[arguments]
 
         vars(cached)["cache"] = cache
-        return cast(_F, cached)
+        return cast(F, cached)
 
     return decorate
 

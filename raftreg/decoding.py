@@ -6,11 +6,9 @@ and be stopped by a few bytes of input.
 """
 
 import json
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
-
-_T = TypeVar("_T")
 
 
 def file_text(data: bytes) -> str:
@@ -33,7 +31,7 @@ def file_text(data: bytes) -> str:
     return text.lstrip("\ufeff").replace("\n\ufeff", "\n")
 
 
-class _Strict(Generic[_T]):
+class _Strict[T]:
     """Base class of the decoders.
 
     Args:
@@ -45,14 +43,14 @@ class _Strict(Generic[_T]):
     def __init__(self, decode: Any) -> None:
         self._decode = decode
 
-    def decode(self, data: bytes | bytearray | memoryview) -> _T:
+    def decode(self, data: bytes | bytearray | memoryview) -> T:
         """Decode a value.
 
         Raises:
             msgspec.DecodeError: The bytes are not a valid value of the type.
         """
         try:
-            found: _T = self._decode(data)
+            found: T = self._decode(data)
         except UnicodeDecodeError as error:
             raise msgspec.DecodeError(f"invalid UTF-8: {error.reason}") from error
         except RecursionError as error:
@@ -60,7 +58,7 @@ class _Strict(Generic[_T]):
         return found
 
 
-class MsgpackDecoder(_Strict[_T]):
+class MsgpackDecoder[T](_Strict[T]):
     """Decodes msgpack.
 
     Args:
@@ -73,7 +71,7 @@ class MsgpackDecoder(_Strict[_T]):
         super().__init__(msgspec.msgpack.Decoder(kind).decode)
 
 
-class JsonDecoder(_Strict[_T]):
+class JsonDecoder[T](_Strict[T]):
     """Decodes JSON.
 
     Args:

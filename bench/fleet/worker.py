@@ -10,7 +10,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import structlog
@@ -28,8 +28,6 @@ from raftreg.remote.known_servers import Member
 _LOOK_S: Final = 0.05
 _SETTLING: Final = 12  #: agents that open their links at a time, between events
 _SLICE: Final = 20  #: agents that are handled in one turn of the loop
-
-_T = TypeVar("_T")
 
 
 def shared_of(setup: Setup) -> Shared:
@@ -179,7 +177,7 @@ async def _until(due_s: float) -> None:
         await asyncio.sleep(left_s)
 
 
-async def _in_slices(items: Iterable[_T]) -> AsyncIterator[_T]:
+async def _in_slices[T](items: Iterable[T]) -> AsyncIterator[T]:
     """Yield items, and let the agents run in between."""
     for position, item in enumerate(items):
         if position % _SLICE == 0:

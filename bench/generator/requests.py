@@ -3,13 +3,11 @@
 import base64
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count, cycle
-from typing import Any, TypeVar
+from typing import Any
 
 import orjson
 
 from bench.generator.jobs import Job
-
-_T = TypeVar("_T")
 
 #: Number of different requests of each connection; they repeat in the same order.
 REQUESTS_PER_CONNECTION = 200
@@ -384,7 +382,7 @@ def filling(job: Job) -> list[bytes]:
     return _known(_FILLS, job)(job)
 
 
-def _known(kinds: dict[str, _T], job: Job) -> _T:
+def _known[T](kinds: dict[str, T], job: Job) -> T:
     if job.kind not in kinds:
         raise ValueError(f"unknown kind of load: {job.kind}")
     return kinds[job.kind]

@@ -101,7 +101,7 @@ def _table(costs: dict[str, dict[str, _Cost]]) -> Details:
     rows: list[tuple[str, ...]] = []
     for name in costs[Raftreg.name]:
         figures = [map(number, system[name]) for system in costs.values() if name in system]
-        rows.append((name, *map(cell, *figures)))
+        rows.append((name, *map(cell, *figures, strict=True)))
     return Details(f"Idle processes of {cell(*costs)}", _COLUMNS, rows)
 
 

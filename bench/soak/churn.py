@@ -5,10 +5,10 @@ import itertools
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 #: Deletions of the things that a step makes. The last runs first, and each may be repeated.
-Undo: TypeAlias = list[Callable[[], Awaitable[object]]]
+type Undo = list[Callable[[], Awaitable[object]]]
 _STEP_S_MAX: Final = 120.0
 #: Late steps are made up for this long, so that a stall does not lower the rate.
 _BACKLOG_S_MAX: Final = 30.0

@@ -11,7 +11,7 @@ import statistics
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -51,7 +51,7 @@ JUDGED: Final = tuple(each for each in Measure if each not in (*BOUNDED, Measure
 #: These move between servers with the leadership and with agents' links, so their sum is judged.
 _SUMMED: Final = (Measure.DESCRIPTORS, Measure.SERIES)
 #: Values by measure, and by "PROCESS" or "PROCESS/PART".
-Values: TypeAlias = dict[Measure, dict[str, float]]
+type Values = dict[Measure, dict[str, float]]
 
 
 class Sample(msgspec.Struct, frozen=True):

@@ -4,7 +4,7 @@ import functools
 import getpass
 import socket
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 import click
@@ -16,10 +16,8 @@ from raftreg.schema.config.author import (
     MESSAGE_HEADER,
 )
 
-F = TypeVar("F", bound=Callable[..., Any])
 
-
-def with_author(command: F) -> F:
+def with_author[F: Callable[..., Any]](command: F) -> F:
     """Add the options; the command gets them as `author_headers`, the headers for the server."""
 
     @click.option(

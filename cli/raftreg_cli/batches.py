@@ -1,11 +1,9 @@
 """Splits rows into requests that keep the limits of a registry, in number and in bytes."""
 
 from collections.abc import Iterable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
-
-_T = TypeVar("_T")
 
 #: JSON of the rows in one request. Consul takes 512 KiB for a transaction, raftreg 1 MiB.
 BATCH_BYTES_MAX: Final = 256 * 1024
@@ -16,9 +14,9 @@ def json_bytes(row: object) -> int:
     return len(msgspec.json.encode(row))
 
 
-def batches(rows: Iterable[_T], rows_max: int) -> Iterator[tuple[_T, ...]]:
+def batches[T](rows: Iterable[T], rows_max: int) -> Iterator[tuple[T, ...]]:
     """Split rows in their order. A row over `BATCH_BYTES_MAX` gets a batch of its own."""
-    batch: list[_T] = []
+    batch: list[T] = []
     total = 0
     for row in rows:
         size = json_bytes(row)

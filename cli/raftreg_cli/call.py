@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from random import SystemRandom
-from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
+from typing import Any, Concatenate, Final, Protocol
 
 import click
 import msgspec
@@ -35,9 +35,7 @@ from raftreg_cli.listener import check_listener
 from raftreg_cli.output import Columns, Output, printable, show, show_line
 from raftreg_cli.processes import process
 
-P = ParamSpec("P")
-Command = Callable[Concatenate["Call", P], Awaitable[int | None]]
-F = TypeVar("F", bound=Callable[..., Any])
+type Command[**P] = Callable[Concatenate[Call, P], Awaitable[int | None]]
 HTTP_ADDR_DEFAULT = "127.0.0.1:8500"
 #: Commands that act on the agent that they call. They never call the servers of a person's file.
 _OF_THIS_HOST: Final = (
@@ -173,7 +171,7 @@ in_datacenter = click.option(
 )
 
 
-def with_output(command: F) -> F:
+def with_output[F: Callable[..., Any]](command: F) -> F:
     """Add `--output`, `--json` and `--debug` to a command."""
     command = click.option(
         "--debug",
@@ -203,7 +201,7 @@ def with_output(command: F) -> F:
     )(command)
 
 
-def with_client(command: Command[P]) -> Callable[..., None]:
+def with_client[**P](command: Command[P]) -> Callable[..., None]:
     """Add the options of a client to a command, and run it with a `Call`.
 
     The command fails at once if no server listens at any of the addresses. It may return its exit
@@ -212,12 +210,12 @@ def with_client(command: Command[P]) -> Callable[..., None]:
     return _with_client(command, patient=False)
 
 
-def with_patient_client(command: Command[P]) -> Callable[..., None]:
+def with_patient_client[**P](command: Command[P]) -> Callable[..., None]:
     """Decorate as `with_client`, for a command that also starts while no server is reachable."""
     return _with_client(command, patient=True)
 
 
-def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
+def _with_client[**P](command: Command[P], *, patient: bool) -> Callable[..., None]:
     """Return the function for `with_client` or, if `patient`, for `with_patient_client`."""
 
     @with_output
@@ -309,7 +307,7 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
     return run
 
 
-def reads(command: F) -> F:
+def reads[F: Callable[..., Any]](command: F) -> F:
     """Add `--stale` and `--consistent`; the command gets `read: Read`."""
 
     @click.option("--stale", is_flag=True, help="Answer from any server, even without a leader.")
@@ -326,7 +324,7 @@ def reads(command: F) -> F:
     return run  # type: ignore[return-value]  # the same function with two options more
 
 
-def _tls_options(command: F) -> F:
+def _tls_options[F: Callable[..., Any]](command: F) -> F:
     """Add the options that Consul's commands have for HTTPS. `raftreg --help` lists them."""
     for name in _TLS_OPTIONS:
         command = click.option(f"--{name.replace('_', '-')}", name, hidden=True)(command)

@@ -167,7 +167,7 @@ def plain_lines(table: Columns, *, styled: bool = False) -> Iterator[str]:
     for row in (table.headers, *table.rows):
         shown = [_styled(cell, is_header=row is table.headers) for cell in row] if styled else row
         padding = (" " * (width - len(cell)) for cell, width in zip(row, widths, strict=True))
-        yield "  ".join(map(str.__add__, shown, padding)).rstrip()
+        yield "  ".join(map(str.__add__, shown, padding, strict=True)).rstrip()
 
 
 def _styled(cell: str, *, is_header: bool) -> str:

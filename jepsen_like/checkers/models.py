@@ -19,11 +19,11 @@ condition for concurrent objects", theorem 1).
 import enum
 from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
-State: TypeAlias = Hashable
+type State = Hashable
 
 
 class Mark(enum.Enum):
@@ -181,7 +181,7 @@ class Add(msgspec.Struct, frozen=True):
         return state | {self.element} if isinstance(state, frozenset) else IMPOSSIBLE
 
 
-Action: TypeAlias = Read | Write | Cas | Mismatch | Append | Add
+type Action = Read | Write | Cas | Mismatch | Append | Add
 
 
 class Model(msgspec.Struct, frozen=True):

@@ -15,7 +15,7 @@ Operations, each with a key: f `read` (the invocation's value is the consistency
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -36,7 +36,7 @@ _CRASHES: Final = (
     *("membership", "snapshot-restart", "late-starter", "choked-leader"),
     *("replace-servers", "move-servers", "swap-servers"),
 )
-Scalar: TypeAlias = int | float | str | bool | None
+type Scalar = int | float | str | bool | None
 
 
 class StaleRead(msgspec.Struct, frozen=True):

@@ -8,7 +8,7 @@ it.
 import stat
 from collections.abc import Iterator
 from random import Random
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 import msgspec
 
@@ -104,7 +104,7 @@ class _Resize(msgspec.Struct, frozen=True):
     size_before: int
 
 
-_Change: TypeAlias = _Write | _Resize
+type _Change = _Write | _Resize
 
 
 class Node:
@@ -308,7 +308,7 @@ def _loss_of(changes: list[_Change], written: dict[int, bytes], content: Content
         change = changes[at]
         assert isinstance(change, _Write)
         left = content.read(change.offset, len(wanted))
-        missing = len(wanted) - sum(map(int.__eq__, left, wanted))
+        missing = len(wanted) - sum(map(int.__eq__, left, wanted, strict=False))
         writes += missing > 0
         lost += missing
     return Loss(writes=writes, bytes=lost)

@@ -10,7 +10,7 @@ effect at any later time, or never.
 
 import re
 from collections.abc import Iterable
-from typing import Final, TypeAlias
+from typing import Final
 
 from jepsen_like.checkers.models import CAS_REGISTER, Action, Cas, Mismatch, Read, Write
 from jepsen_like.judge.parts import Clients, Pending, Recorded, Unreadable
@@ -21,7 +21,7 @@ _PAIR: Final = re.compile(r"\[\s*(nil|-?\d+)\s+(nil|-?\d+)\s*\]")
 _NUMBER: Final = re.compile(r"nil|-?\d+")
 _TIMED_OUT: Final = ":timed-out"
 
-_Value: TypeAlias = int | None
+type _Value = int | None
 
 
 def read(lines: Iterable[str]) -> Recorded:

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -17,8 +16,6 @@ DRAWN_MAX = 20  #: anomalies with a drawing; the others are listed as text
 DRAWN_EVENTS_MAX = 40  #: events in one drawing
 LOGS_MAX = 100
 _LINE_BYTES_MAX = 1 << 20
-
-_T = TypeVar("_T")
 
 
 class RunData(msgspec.Struct):
@@ -91,7 +88,7 @@ def read(path: Path) -> RunData:
     return run_data
 
 
-def _file(reader: Callable[[], _T], warnings: list[str]) -> _T | None:
+def _file[T](reader: Callable[[], T], warnings: list[str]) -> T | None:
     try:
         return reader()
     except NoRun as error:

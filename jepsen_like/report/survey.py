@@ -1,7 +1,6 @@
 """Summary of a history for the report, made in one pass and limited memory."""
 
 from collections.abc import Iterable
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -16,10 +15,8 @@ ERRORS_MAX = 200
 TEXT_MAX = 160
 OPEN_MAX = 100_000
 
-_T = TypeVar("_T")
 
-
-class Thinned(Generic[_T]):
+class Thinned[T]:
     """A sample of its items: one in `stride`. The stride doubles whenever the limit is exceeded.
 
     The items are selected by a hash of their number (Knuth's multiplicative one), so that a
@@ -32,15 +29,15 @@ class Thinned(Generic[_T]):
     def __init__(self, limit: int) -> None:
         self._limit = limit
         self._seen = 0
-        self._kept: list[tuple[int, _T]] = []
+        self._kept: list[tuple[int, T]] = []
         self.stride = 1
 
     @property
-    def kept(self) -> list[_T]:
+    def kept(self) -> list[T]:
         """The sample, in the order of the input."""
         return [item for _, item in self._kept]
 
-    def add(self, item: _T) -> None:
+    def add(self, item: T) -> None:
         """Add an item, or skip it."""
         mixed = (self._seen * 2_654_435_761 & 0xFFFF_FFFF) >> 8
         self._seen += 1

@@ -4,7 +4,7 @@ import asyncio
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -16,7 +16,6 @@ ATTEMPTS_MAX = 8
 PAUSE_S = (
     0.01  #: longest pause before the second attempt; it grows by this much with each further one
 )
-Parsed = TypeVar("Parsed")
 
 #: Query parameters of a read, by consistency level.
 LEVELS: dict[str, dict[str, str]] = {
@@ -40,7 +39,7 @@ class Row(msgspec.Struct, frozen=True, rename="pascal"):
         """The decoded value."""
         return b64decode(self.value or "")
 
-    def parsed(self, type_: type[Parsed]) -> Parsed:
+    def parsed[Parsed](self, type_: type[Parsed]) -> Parsed:
         """Return the value as JSON of a type.
 
         Raises:
@@ -90,10 +89,7 @@ class RolledBack(Ended):
     """A write that had no effect, because one of its conditions did not hold."""
 
 
-Result = TypeVar("Result")
-
-
-async def insist(rng: Random, step: Callable[[], Awaitable[Result]]) -> Result:
+async def insist[Result](rng: Random, step: Callable[[], Awaitable[Result]]) -> Result:
     """Repeat a read and a conditional write while other writes come in between.
 
     Args:

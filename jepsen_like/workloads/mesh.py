@@ -11,7 +11,7 @@ then the instances return the list of calls that they executed.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -25,7 +25,6 @@ from jepsen_like.workloads.catalog_calls import tell_agent
 from jepsen_like.workloads.mesh_calls import Call
 from jepsen_like.workloads.steps import Ended, Stepwise, read, shown
 
-T = TypeVar("T")
 SETTLED_MARGIN_S: Final = 1.0
 _PAUSE_S: Final = 0.1
 _SPLITS: Final = ({"v1": 100, "v2": 0}, {"v1": 0, "v2": 100}, {"v1": 50, "v2": 50})
@@ -204,7 +203,7 @@ def _settle(seconds: float = SETTLE_S) -> Invocation:
     return Invocation("settle", value=seconds + SETTLED_MARGIN_S)
 
 
-async def _insist(attempt: Callable[[], Awaitable[T]]) -> T:
+async def _insist[T](attempt: Callable[[], Awaitable[T]]) -> T:
     """Repeat an attempt until it succeeds."""
     while True:
         try:

@@ -8,7 +8,7 @@ therefore yields differences only, without a gap.
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Hashable, Mapping
 from types import MappingProxyType
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -18,14 +18,12 @@ from raftreg.client.requester import Requester
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import ConnectionLost, InvalidRequest, RaftregError
 
-T = TypeVar("T")
-
 EVENT_BYTES_MAX = 256 * 1024 * 1024
 ROWS_MAX = 2_000_000
 SILENCE_S = 15.0  # servers send a comment every 5 seconds
 
 
-class Delta(msgspec.Struct, Generic[T], frozen=True):
+class Delta[T](msgspec.Struct, frozen=True):
     """Difference between two states of a read.
 
     Attributes:
@@ -132,7 +130,7 @@ class _EventData(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
 _decoder = JsonDecoder[_EventData](_EventData)
 
 
-class Table(Generic[T]):
+class Table[T]:
     """The rows of a read, built from events. Pure.
 
     `deltas` passes the events of a stream to it.
@@ -224,7 +222,7 @@ class Table(Generic[T]):
         return Delta(index, tuple(added), tuple(changed), tuple(removed), self.rows)
 
 
-async def deltas(
+async def deltas[T](
     client: Requester,
     path: str,
     table: Table[T],

@@ -2,7 +2,6 @@
 
 import enum
 from collections.abc import Mapping, Sequence
-from typing import TypeVar
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -13,7 +12,6 @@ ParamValue = str | int | Sequence[str] | None
 Params = Mapping[str, ParamValue]
 #: Value of a key; text is stored as UTF-8.
 Value = bytes | bytearray | memoryview | str
-_T = TypeVar("_T")
 
 
 class Consistency(enum.Enum):
@@ -60,7 +58,7 @@ class Read(msgspec.Struct, frozen=True, kw_only=True):
 DEFAULT_READ = Read()
 
 
-def typed(name: str, value: _T, kind: type[_T]) -> _T:
+def typed[T](name: str, value: T, kind: type[T]) -> T:
     """Return an argument. Raises `InvalidRequest` if it has another type.
 
     None would leave a condition out of the query, and so make a write unconditional.

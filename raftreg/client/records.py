@@ -7,7 +7,7 @@ versions, and lists and maps may be null.
 
 import base64
 import binascii
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -116,9 +116,6 @@ class ServicePage(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
 
     services: tuple[ServiceSummary, ...]
     after: str = ""
-
-
-_R = TypeVar("_R", bound="_Wire")
 
 
 class _Wire(msgspec.Struct, frozen=True, rename="pascal"):
@@ -420,7 +417,7 @@ def health_entry(row: Any) -> HealthEntry:
     return _converted(row, _HealthEntry).row()
 
 
-def _converted(row: Any, kind: type[_R]) -> _R:
+def _converted[R: _Wire](row: Any, kind: type[R]) -> R:
     """Convert a JSON row to its struct. Raises `BadAnswer` if it does not match."""
     try:
         return msgspec.convert(row, kind)

@@ -23,7 +23,7 @@ from collections.abc import (
 )
 from contextlib import AsyncExitStack, asynccontextmanager
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -58,8 +58,6 @@ from raftreg.errors import (
 from raftreg.runtime.clock import Clock, new_id
 from raftreg.runtime.tracebacks import without_frames
 
-T = TypeVar("T")
-_Answer = TypeVar("_Answer", Response, Stream)
 REQUEST_ID_HEADER = "X-Raftreg-Request-Id"
 _REFUSED = 429
 _SUCCESS = range(200, 300)
@@ -435,21 +433,21 @@ class Requester:
     def _classify(self, status: int, body: bytes, headers: Mapping[str, str]) -> RaftregError:
         return classify(status, body, headers)
 
-    def _try_servers(
-        self, send: Callable[[str], Awaitable[_Answer]], request: Request, attempts: _Attempts
-    ) -> Awaitable[_Answer]:
+    def _try_servers[Answer: (Response, Stream)](
+        self, send: Callable[[str], Awaitable[Answer]], request: Request, attempts: _Attempts
+    ) -> Awaitable[Answer]:
         """Call `send` with servers until it returns a result."""
         if self._hedges and request.idempotent:
             return self._try_hedged(send, request, attempts)
         return self._try_in_turn(send, request, attempts)
 
-    async def _try_hedged(
-        self, send: Callable[[str], Awaitable[_Answer]], request: Request, attempts: _Attempts
-    ) -> _Answer:
+    async def _try_hedged[Answer: (Response, Stream)](
+        self, send: Callable[[str], Awaitable[Answer]], request: Request, attempts: _Attempts
+    ) -> Answer:
         """Do as `_try_in_turn`, but let each late attempt go on beside the next ones."""
         hedge = Hedge(send, _is_final, self._hedges)
 
-        async def add(server: str) -> _Answer:
+        async def add(server: str) -> Answer:
             try:
                 return await hedge.add(server, attempts.attempt_s)
             except Late:
@@ -459,9 +457,9 @@ class Requester:
         async with hedge:
             return await self._try_in_turn(add, request, attempts)
 
-    async def _try_in_turn(
-        self, send: Callable[[str], Awaitable[_Answer]], request: Request, attempts: _Attempts
-    ) -> _Answer:
+    async def _try_in_turn[Answer: (Response, Stream)](
+        self, send: Callable[[str], Awaitable[Answer]], request: Request, attempts: _Attempts
+    ) -> Answer:
         """Call `send` with one server after the other, in rounds, until it returns a result."""
         try:
             async with attempts.deadline(request.progress):
@@ -517,7 +515,7 @@ class Requester:
         """Sleep for the backoff after a failed round; the first one has the number 0."""
         await asyncio.sleep(self.backoff.delay_s(round_number, self.rng))
 
-    async def watch(
+    async def watch[T](
         self,
         path: str,
         decode: Callable[[Response], T],
@@ -664,7 +662,7 @@ class Requester:
                 raise
 
 
-async def _within(attempts: _Attempts, request: Request, server: str, result: Awaitable[T]) -> T:
+async def _within[T](attempts: _Attempts, request: Request, server: str, result: Awaitable[T]) -> T:
     """Await the result of one attempt.
 
     Raises:

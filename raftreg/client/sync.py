@@ -23,7 +23,7 @@ from collections.abc import (
 from contextlib import contextmanager
 from ssl import SSLContext
 from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Self
 
 from raftreg.client.access.defaults import Target
 from raftreg.client.acl import AclAPI
@@ -45,38 +45,34 @@ from raftreg.client.threads.forks import forks as forks  # noqa: PLC0414 (offere
 from raftreg.client.tls import TlsOptions
 from raftreg.model import Status as Status  # noqa: PLC0414 (likewise)
 
-_API = TypeVar("_API")
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
-
-class _BlockingAPI(Generic[_API]):
+class _BlockingAPI[API]:
     """Blocking version of an API class, such as `KVAPI`."""
 
-    def __init__(self, loop: BackgroundLoop, api: _API) -> None:
+    def __init__(self, loop: BackgroundLoop, api: API) -> None:
         self._loop = loop
         self._api = api
 
 
-def _call(
-    method: Callable[Concatenate[_API, _P], Coroutine[Any, Any, _T]],
-) -> Callable[Concatenate[_BlockingAPI[_API], _P], _T]:
+def _call[API, **P, T](
+    method: Callable[Concatenate[API, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[_BlockingAPI[API], P], T]:
     """Convert an async method to a blocking one with the same arguments and docstring."""
 
     @functools.wraps(method)
-    def blocking(self: _BlockingAPI[_API], /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+    def blocking(self: _BlockingAPI[API], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self._loop.run(method(self._api, *args, **kwargs))
 
     return blocking
 
 
-def _iterate(
-    method: Callable[Concatenate[_API, _P], AsyncIterator[_T]],
-) -> Callable[Concatenate[_BlockingAPI[_API], _P], Generator[_T]]:
+def _iterate[API, **P, T](
+    method: Callable[Concatenate[API, P], AsyncIterator[T]],
+) -> Callable[Concatenate[_BlockingAPI[API], P], Generator[T]]:
     """Convert a method that returns an async iterator to one that returns a generator."""
 
     @functools.wraps(method)
-    def blocking(self: _BlockingAPI[_API], /, *args: _P.args, **kwargs: _P.kwargs) -> Generator[_T]:
+    def blocking(self: _BlockingAPI[API], /, *args: P.args, **kwargs: P.kwargs) -> Generator[T]:
         return self._loop.iterate(method(self._api, *args, **kwargs))
 
     return blocking

@@ -3,16 +3,12 @@
 The rules for the index are those of Consul's documentation ("Blocking Queries").
 """
 
-from typing import Generic, TypeVar
-
 import msgspec
 
 from raftreg.client.http import Response
 
-T = TypeVar("T")
 
-
-class Change(msgspec.Struct, Generic[T], frozen=True):
+class Change[T](msgspec.Struct, frozen=True):
     """Result of a watch: the whole value, and its index."""
 
     index: int

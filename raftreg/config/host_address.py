@@ -1,7 +1,6 @@
 """The address that a process announces if its settings name none."""
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -10,10 +9,10 @@ from raftreg.config.addresses import is_address, is_loopback, is_wildcard, split
 from raftreg.config.processes import DevSettings, ProcessSettings, ServerSettings
 from raftreg.errors import ConfigurationError
 
-_T = TypeVar("_T", bound=ProcessSettings)
 
-
-def with_host_address(settings: _T, *, has_bind: bool, warn: Callable[[str], None]) -> _T:
+def with_host_address[T: ProcessSettings](
+    settings: T, *, has_bind: bool, warn: Callable[[str], None]
+) -> T:
     """Return the settings with an address at which other hosts reach this one.
 
     A process stays on loopback if its settings say so, or if nothing in them concerns another host.
@@ -81,7 +80,7 @@ def _found(settings: ProcessSettings, warn: Callable[[str], None]) -> str:
     return found
 
 
-def _with_raft_address(settings: _T, warn: Callable[[str], None]) -> _T:
+def _with_raft_address[T: ProcessSettings](settings: T, warn: Callable[[str], None]) -> T:
     """Open the Raft port of a server without `bind` to the network, if that port is protected."""
     assert isinstance(settings, ServerSettings)
     address = settings.address

@@ -13,7 +13,7 @@ Files are TOML, HCL or JSON. Servers and agents also understand the settings of 
 from collections.abc import Callable, Mapping
 from ipaddress import ip_network
 from pathlib import Path
-from typing import Any, TypeVar, get_type_hints
+from typing import Any, get_type_hints
 
 import msgspec
 
@@ -27,11 +27,9 @@ from raftreg.config.sources import Sources, Values
 from raftreg.config.tls import check_listeners
 from raftreg.errors import ConfigurationError
 
-_S = TypeVar("_S", bound=msgspec.Struct)
 
-
-def load(
-    kind: type[_S],
+def load[S: msgspec.Struct](
+    kind: type[S],
     *,
     flags: Mapping[str, object],
     env: Mapping[str, str],
@@ -39,7 +37,7 @@ def load(
     base_file: Path | None = None,
     warn: Callable[[str], None] = lambda text: None,
     starts: bool = True,
-) -> _S:
+) -> S:
     """Build the settings of a process.
 
     Args:
@@ -107,7 +105,7 @@ def is_setting(name: str) -> bool:
     )
 
 
-def built(kind: type[_S], values: Values, above: str = "") -> _S:
+def built[S: msgspec.Struct](kind: type[S], values: Values, above: str = "") -> S:
     """Build a struct, and the structs in it, from values by name."""
     own: dict[str, Any] = {}
     for name, hint in get_type_hints(kind, include_extras=True).items():

@@ -2,7 +2,7 @@
 
 import functools
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -26,7 +26,6 @@ from raftreg.core.levels import (
 from raftreg.core.mesh.connect_ca import AuthoritySet, Root
 from raftreg.model import Session
 
-_T = TypeVar("_T")
 _NESTED = (tuple, msgspec.Struct)
 
 #: New fields of commands and of replicated rows, by type and name, each with its level.
@@ -62,7 +61,7 @@ FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
 ALL_FIELDS: Final = max(level for fields in FIELDS.values() for level in fields.values())
 
 
-def at_level(value: _T, level: int) -> _T:
+def at_level[T](value: T, level: int) -> T:
     """Return a command, or a part of one, without the fields that are newer than a feature level.
 
     Newer fields get their defaults, at any depth. If nothing changes, the result is the same

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable
 from dataclasses import KW_ONLY, dataclass
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raftreg.core.changes import Changes
 from raftreg.core.limits.growth import Growth, Purpose, RowGrowth
@@ -13,11 +13,9 @@ from raftreg.core.state import State
 #: JavaScript's numbers are exact up to here.
 COUNTER_MAX: Final = 1 << 53
 
-_C = TypeVar("_C")
-
 
 @dataclass(frozen=True, slots=True)
-class Declaration(Generic[_C]):
+class Declaration[C]:
     """All that servers need to propose and apply one type of command.
 
     Attributes:
@@ -35,27 +33,27 @@ class Declaration(Generic[_C]):
         purpose: Returns the lowest purpose among these rows.
     """
 
-    kind: type[_C]
-    handler: Callable[[State, _C, Changes], Result]
+    kind: type[C]
+    handler: Callable[[State, C, Changes], Result]
     _: KW_ONLY
     level: int
-    content_level: Callable[[_C], int] = lambda _command: 0
-    flaw: Callable[[State, _C], str] | None = None
-    refusal: Callable[[State, _C], Refused | None] = lambda _state, _command: None
-    effort: Callable[[State, _C], int] = lambda _state, _command: 1
-    stores: Callable[[State, _C], Iterable[RowGrowth]] = lambda _state, _command: ()
-    purpose: Callable[[_C], Purpose] = lambda _command: Purpose.DATA
+    content_level: Callable[[C], int] = lambda _command: 0
+    flaw: Callable[[State, C], str] | None = None
+    refusal: Callable[[State, C], Refused | None] = lambda _state, _command: None
+    effort: Callable[[State, C], int] = lambda _state, _command: 1
+    stores: Callable[[State, C], Iterable[RowGrowth]] = lambda _state, _command: ()
+    purpose: Callable[[C], Purpose] = lambda _command: Purpose.DATA
 
-    def level_of(self, command: _C) -> int:
+    def level_of(self, command: C) -> int:
         """Return the lowest feature level at which a command may be proposed."""
         return max(self.level, self.content_level(command))
 
-    def flaw_refusal(self, state: State, command: _C) -> Refused | None:
+    def flaw_refusal(self, state: State, command: C) -> Refused | None:
         """Refuse a command with a flaw; None if it has none."""
         text = "" if self.flaw is None else self.flaw(state, command)
         return Refused("invalid_request", text, 400) if text else None
 
-    def growth(self, state: State, command: _C) -> Growth:
+    def growth(self, state: State, command: C) -> Growth:
         """Return the growth by a command if it takes effect.
 
         Rows that it deletes without naming them, such as those of a prefix, are not subtracted.

@@ -16,7 +16,6 @@ For each query, a function `topics_…` returns the topics that a watcher of the
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -42,13 +41,12 @@ from raftreg.model import (
     worst_status,
 )
 
-_T = TypeVar("_T")
 #: (key, value) pairs that the metadata of a node must contain.
 MetaFilter = Sequence[tuple[str, str]]
 ANY_STATE = "any"
 
 
-class Found(msgspec.Struct, Generic[_T], frozen=True):
+class Found[T](msgspec.Struct, frozen=True):
     """Result of a query.
 
     Attributes:
@@ -57,7 +55,7 @@ class Found(msgspec.Struct, Generic[_T], frozen=True):
     """
 
     index: int
-    value: _T
+    value: T
 
 
 class ServiceEntry(msgspec.Struct, frozen=True):
@@ -173,13 +171,13 @@ def topics_instances() -> tuple[Topic, ...]:
     return (("services", ""), ("instances", ""), ("nodes", ""))
 
 
-def look_up(
+def look_up[T](
     catalog: Catalog,
     name: str,
-    read: Callable[[Catalog, Sequence[ServiceInstance]], Sequence[_T]],
+    read: Callable[[Catalog, Sequence[ServiceInstance]], Sequence[T]],
     *,
     connected: bool = False,
-) -> Iterable[_T | None]:
+) -> Iterable[T | None]:
     """Return what `read` finds for the present instances of a service, or its mesh endpoints.
 
     If the service has to be read in slices (`CatalogRows.pinned`), the result is an iterator. Then
@@ -189,7 +187,7 @@ def look_up(
     if pinned is None:
         return read(catalog, catalog.connected(name) if connected else catalog.instances(name))
 
-    def steps() -> Iterator[_T | None]:
+    def steps() -> Iterator[T | None]:
         for row in (yield from pinned.scan_instances(name, connected=connected)):
             yield from read(pinned, (row,)) or (None,)
 

@@ -13,7 +13,7 @@ Types are those that the code uses: the TypedDicts that handlers return (so that
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Annotated, Any, Final, TypedDict, TypeVar, Unpack
+from typing import Annotated, Any, Final, TypedDict, Unpack
 
 import msgspec
 from aiohttp import web
@@ -21,7 +21,6 @@ from msgspec import Meta
 
 from raftreg.http.access.permissions import UNDECLARED, Needs
 
-_Handler = TypeVar("_Handler", bound=Callable[..., Any])
 _ATTRIBUTE = "__raftreg_operation__"
 _PLACES = "__raftreg_places__"
 _NEEDS = "__raftreg_needs__"
@@ -132,9 +131,9 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
     also: Mapping[int, Any] = {}
 
 
-def route(
+def route[Handler: Callable[..., Any]](
     *places: str, needs: Needs, head: bool = True, **details: Unpack[Details]
-) -> Callable[[_Handler], _Handler]:
+) -> Callable[[Handler], Handler]:
     """Declare a route of the public API, which the handler's docstring describes.
 
     Args:
@@ -144,7 +143,7 @@ def route(
         **details: Parameters, body and responses; see `Operation`.
     """
 
-    def declare(handler: _Handler) -> _Handler:
+    def declare(handler: Handler) -> Handler:
         summary, *about = (" ".join(each.split()) for each in (handler.__doc__ or "").split("\n\n"))
         given: Details = {"about": "\n\n".join(about), **details}
         setattr(handler, _PLACES, (places, head))
@@ -153,12 +152,12 @@ def route(
     return declare
 
 
-def internal_route(
+def internal_route[Handler: Callable[..., Any]](
     *places: str, needs: Needs, head: bool = True, safe: bool = False
-) -> Callable[[_Handler], _Handler]:
+) -> Callable[[Handler], Handler]:
     """Declare a route that the OpenAPI document leaves out; see `route` and `undocumented`."""
 
-    def declare(handler: _Handler) -> _Handler:
+    def declare(handler: Handler) -> Handler:
         setattr(handler, _PLACES, (places, head))
         return undocumented(needs, safe=safe)(handler)
 
@@ -183,13 +182,15 @@ def routes_to(handler: Callable[..., Any]) -> list[web.RouteDef]:
     return [web.route(method, path, handler, **options) for method, path in map(str.split, places)]
 
 
-def describe(handler: _Handler, described: Operation) -> _Handler:
+def describe[Handler: Callable[..., Any]](handler: Handler, described: Operation) -> Handler:
     """Attach a description to a handler that is made in a loop, and return the handler."""
     setattr(handler, _ATTRIBUTE, described)
     return handler
 
 
-def undocumented(needs: Needs, *, safe: bool = False) -> Callable[[_Handler], _Handler]:
+def undocumented[Handler: Callable[..., Any]](
+    needs: Needs, *, safe: bool = False
+) -> Callable[[Handler], Handler]:
     """Declare the permission that an internal route needs. The OpenAPI document leaves it out.
 
     Args:
@@ -197,7 +198,7 @@ def undocumented(needs: Needs, *, safe: bool = False) -> Callable[[_Handler], _H
         safe: The route only reads, whatever its method is.
     """
 
-    def mark(handler: _Handler) -> _Handler:
+    def mark(handler: Handler) -> Handler:
         setattr(handler, _NEEDS, needs)
         setattr(handler, _SAFE, safe)
         return handler

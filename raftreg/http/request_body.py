@@ -1,6 +1,6 @@
 """Reads the bodies of requests, for the routes of servers and agents."""
 
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from aiohttp import web
 
@@ -10,7 +10,6 @@ from raftreg.http.operation import operation_of
 from raftreg.schema import json
 from raftreg.schema.bodies import converted
 
-_Body = TypeVar("_Body")
 _STRUCT_BYTES_MAX: Final = 128 * 1024
 #: The decoded body, for the warning about unknown fields.
 BODY: Final = web.RequestKey("BODY", object)
@@ -57,7 +56,7 @@ async def json_body(request: web.Request, bytes_max: int = 0, what: str = "Reque
     return body
 
 
-async def body_as(request: web.Request, kind: type[_Body]) -> _Body:
+async def body_as[Body](request: web.Request, kind: type[Body]) -> Body:
     """Read a body as a struct, or another type of msgspec. An empty body is {}; see `json_body`."""
     is_empty = not (await read_body(request, _STRUCT_BYTES_MAX)).strip()
     return converted(kind, {} if is_empty else await json_body(request))

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Mapping
-from typing import TypeVar, cast
+from typing import cast
 from urllib.parse import unquote
 
 from aiohttp import web
@@ -34,7 +34,6 @@ _ACTORS = {
     "Address": re.compile(r"(?s).+"),
     "Reason": re.compile(r"(?s)(?<=\Astopped by ).+"),
 }
-_Row = TypeVar("_Row", bound=Mapping[str, object])
 
 
 def agent_of(request: web.BaseRequest) -> str:
@@ -76,14 +75,14 @@ def sees_actors(access: Authorization) -> bool:
     return access.rights.allows(Resource.ACL, "", Level.READ)
 
 
-def with_shown_actor(access: Authorization, row: _Row) -> _Row:
+def with_shown_actor[Row: Mapping[str, object]](access: Authorization, row: Row) -> Row:
     """Return the JSON of a change, with `HIDDEN` for an actor that the caller may not see."""
     if sees_actors(access):
         return row
     hidden = {
         name: part.sub(HIDDEN, str(row[name])) for name, part in _ACTORS.items() if name in row
     }
-    return cast("_Row", {**row, **hidden})
+    return cast("Row", {**row, **hidden})
 
 
 def _token_name(request: web.Request) -> str:

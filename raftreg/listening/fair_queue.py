@@ -2,12 +2,10 @@
 
 from collections import OrderedDict
 from collections.abc import Container, Hashable
-from typing import Any, Generic, TypeVar
-
-_T = TypeVar("_T", bound=Hashable)
+from typing import Any
 
 
-class FairQueue(Generic[_T]):
+class FairQueue[T: Hashable]:
     """Hierarchical round robin: groups take turns, and so do the subgroups of each.
 
     Items must differ from each other, and from None.
@@ -16,17 +14,17 @@ class FairQueue(Generic[_T]):
     def __init__(self) -> None:
         #: Nested by group. The innermost tables map items to None.
         self._root: OrderedDict[Any, Any] = OrderedDict()
-        self._paths: OrderedDict[_T, tuple[Hashable, ...]] = OrderedDict()
+        self._paths: OrderedDict[T, tuple[Hashable, ...]] = OrderedDict()
 
     def __len__(self) -> int:
         return len(self._paths)
 
     @property
-    def oldest(self) -> _T:
+    def oldest(self) -> T:
         """The item that was added first. The queue must not be empty."""
         return next(iter(self._paths))
 
-    def add(self, item: _T, path: tuple[Hashable, ...]) -> None:
+    def add(self, item: T, path: tuple[Hashable, ...]) -> None:
         """Add an item. `path` names its group, its subgroup and so on."""
         self._paths[item] = path
         table = self._root
@@ -36,21 +34,21 @@ class FairQueue(Generic[_T]):
             table = inner
         table[item] = None
 
-    def pop(self, skipped: Container[Any] = ()) -> _T | None:
+    def pop(self, skipped: Container[Any] = ()) -> T | None:
         """Remove the item whose turn it is; None if all are in `skipped` groups or subgroups."""
         item = self._next(self._root, skipped)
         return None if item is None else self.remove(item)
 
-    def _next(self, table: OrderedDict[Any, Any], skipped: Container[Any]) -> _T | None:
+    def _next(self, table: OrderedDict[Any, Any], skipped: Container[Any]) -> T | None:
         for name, inner in table.items():
             if name not in skipped:
-                item: _T | None = name if inner is None else self._next(inner, skipped)
+                item: T | None = name if inner is None else self._next(inner, skipped)
                 if item is not None:
                     table.move_to_end(name)
                     return item
         return None
 
-    def remove(self, item: _T) -> _T:
+    def remove(self, item: T) -> T:
         """Remove an item out of turn, and return it."""
         steps, table = [], self._root
         for name in (*self._paths.pop(item), item):

@@ -5,9 +5,7 @@ import math
 import types
 from collections import Counter, OrderedDict, deque
 from collections.abc import Awaitable, Callable, Generator, Hashable
-from typing import Any, Final, TypeVar
-
-_T = TypeVar("_T")
+from typing import Any, Final
 
 #: Time for one kind of work. Elections begin after 400 ms, and a write needs several turns.
 WINDOW_S: Final = 0.01
@@ -96,7 +94,7 @@ class StepQueue(TurnBudget):
                 del self._counts[kind]
 
     @types.coroutine
-    def paced(self, work: Awaitable[_T], kind: Hashable = None) -> Generator[Any, None, _T]:
+    def paced[T](self, work: Awaitable[T], kind: Hashable = None) -> Generator[Any, None, T]:
         """Await work that waits for time at its start, and after each of its own waits.
 
         The work can't tell this from a late event loop. Errors and cancellation wait too: all
@@ -116,7 +114,7 @@ class StepQueue(TurnBudget):
             try:
                 awaited = steps.send(None) if error is None else steps.throw(error)
             except StopIteration as end:
-                result: _T = end.value
+                result: T = end.value
                 return result
             finally:
                 error = None

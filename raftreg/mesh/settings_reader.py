@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -49,7 +49,6 @@ from raftreg.mesh.resilience.fault import Fault, FaultRule
 from raftreg.mesh.resilience.last_good import Answer
 from raftreg.mesh.settings import DEFAULTS, ServiceSettings
 
-S = TypeVar("S", bound=msgspec.Struct)
 Block = Mapping[str, Any]
 
 _FAULTS: Final[Mapping[str, type[Fault]]] = {
@@ -184,7 +183,9 @@ def _settings(block: Block) -> ServiceSettings:
     )
 
 
-def _group(struct: type[S], block: Block, name: str, default: S | None = None) -> S | None:
+def _group[S: msgspec.Struct](
+    struct: type[S], block: Block, name: str, default: S | None = None
+) -> S | None:
     """Read a group of the block.
 
     Returns:
@@ -291,7 +292,7 @@ def _only(item: Block, kinds: Sequence[str], where: str) -> str:
 # -- any group -------------------------------------------------------------------------------------
 
 
-def read_settings(struct: type[S], block: Block, where: str, **made: Any) -> S:
+def read_settings[S: msgspec.Struct](struct: type[S], block: Block, where: str, **made: Any) -> S:
     """Convert a group of fields to its class.
 
     Args:

@@ -3,12 +3,9 @@
 import math
 from collections import deque
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class TimeSlots(Generic[T]):
+class TimeSlots[T]:
     """One object with sums for each of the last time slots.
 
     Args:

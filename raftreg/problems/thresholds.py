@@ -3,7 +3,7 @@
 import dataclasses
 import datetime
 from collections.abc import Callable, Hashable
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 #: Share of a limit or quota from which it is reported.
 WARNING_SHARE: Final = 0.8
@@ -16,8 +16,6 @@ LASTING_S: Final = 15.0
 CLIENTS_MIN: Final = 2
 KEYS_MAX: Final = 256
 _CAUSE_CHARS_MAX: Final = 400
-
-_K = TypeVar("_K", bound=Hashable)
 
 
 def is_near(count: int, limit: int) -> bool:
@@ -64,7 +62,7 @@ class _Series:
     clients: dict[str | None, float] = dataclasses.field(default_factory=dict)
 
 
-class Failures(Generic[_K]):
+class Failures[K: Hashable]:
     """Finds work that keeps failing. Each kind of work has a key; the newest `KEYS_MAX` are kept.
 
     Args:
@@ -75,9 +73,9 @@ class Failures(Generic[_K]):
     def __init__(self, now: Callable[[], float], quiet_s: float = 60.0) -> None:
         self._now = now
         self._quiet_s = quiet_s
-        self._series: dict[_K, _Series] = {}
+        self._series: dict[K, _Series] = {}
 
-    def note(self, key: _K, cause: str, client: str | None = None) -> None:
+    def note(self, key: K, cause: str, client: str | None = None) -> None:
         """Record the result of an attempt.
 
         Args:
@@ -98,7 +96,7 @@ class Failures(Generic[_K]):
         if len(self._series) > KEYS_MAX:
             del self._series[next(iter(self._series))]
 
-    def lasting(self) -> dict[_K, str]:
+    def lasting(self) -> dict[K, str]:
         """Return the last cause of each kind of work that keeps failing."""
         since_s = self._now() - self._quiet_s
         self._series = {key: each for key, each in self._series.items() if each.last_s >= since_s}

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Final, TypeVar
+from typing import Final
 
 import structlog
 
@@ -22,7 +22,6 @@ RESTART_AFTER_S: Final = 1.0
 #: Longer than the period of the slowest loop.
 _QUIET_S: Final = 90.0
 
-_T = TypeVar("_T")
 
 _log = structlog.get_logger("raftreg.background")
 _crashes: ContextVar[Failures[str] | None] = ContextVar("crashes", default=None)
@@ -95,7 +94,7 @@ def logged_errors(name: str, *passed_on: type[Exception]) -> Iterator[None]:
             crashes.note(name, type(error).__name__)  # its text could hold a secret
 
 
-async def finish_in_thread(work: Callable[..., _T], *args: object) -> _T:
+async def finish_in_thread[T](work: Callable[..., T], *args: object) -> T:
     """Call a function in a thread. A cancellation waits until it has returned.
 
     Use it to write files. With `asyncio.to_thread` the thread would go on beside the next write.

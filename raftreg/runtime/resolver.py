@@ -13,7 +13,7 @@ import socket
 import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import aiohappyeyeballs
 
@@ -28,7 +28,6 @@ _NEXT_ADDRESS_S: Final = 0.25  #: RFC 8305, section 5
 
 #: A result of `socket.getaddrinfo`: family, type, protocol, canonical name, address.
 Row = tuple[Any, ...]
-_Protocol = TypeVar("_Protocol", bound=asyncio.BaseProtocol)
 
 
 class _Lookups(concurrent.futures.Executor):
@@ -151,9 +150,9 @@ async def open_streams(
     return await asyncio.open_connection(**await _with_destination(host, port, options))
 
 
-async def connect_udp(
-    factory: Callable[[], _Protocol], host: str, port: int
-) -> tuple[asyncio.DatagramTransport, _Protocol]:
+async def connect_udp[Protocol: asyncio.BaseProtocol](
+    factory: Callable[[], Protocol], host: str, port: int
+) -> tuple[asyncio.DatagramTransport, Protocol]:
     """Connect a UDP socket to the preferred address of a host. Raises errors as `look_up`."""
     (family, *_, address), *_ = await look_up(host, port)
     sock = socket.socket(family, socket.SOCK_DGRAM)

@@ -16,14 +16,12 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from operator import attrgetter
 from time import perf_counter, thread_time
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final
 
 from raftreg import caches
 from raftreg.errors import RaftregError, TooLarge
 
-_T = TypeVar("_T")
-_U = TypeVar("_U")
-Steps = Generator[None, None, _T]
+type Steps[T] = Generator[None, None, T]
 
 SLICE_S: Final = 0.003
 JOBS_MAX: Final = 1_024
@@ -58,7 +56,7 @@ _jobs: dict[asyncio.AbstractEventLoop, deque[_Job]] = {}
 _sweeps = 0
 
 
-def start(steps: Steps[_T]) -> _T | asyncio.Future[_T]:
+def start[T](steps: Steps[T]) -> T | asyncio.Future[T]:
     """Run the first slice of a job. Return its result, or a future if it needs more slices.
 
     Cancelling the future ends the job. It fails with `TooLarge` after `JOB_S_MAX`.
@@ -69,7 +67,7 @@ def start(steps: Steps[_T]) -> _T | asyncio.Future[_T]:
     try:
         _slice(steps)
     except StopIteration as end:
-        result: _T = end.value
+        result: T = end.value
         return result
     if len(_jobs.get(asyncio.get_running_loop(), ())) >= JOBS_MAX:
         steps.close()
@@ -77,22 +75,22 @@ def start(steps: Steps[_T]) -> _T | asyncio.Future[_T]:
     return _add(steps)
 
 
-def at_once(steps: Steps[_T]) -> _T:
+def at_once[T](steps: Steps[T]) -> T:
     """Run all steps of a job that is known to be short."""
     try:
         while True:
             next(steps)
     except StopIteration as end:
-        result: _T = end.value
+        result: T = end.value
         return result
 
 
-async def finish(steps: Steps[_T]) -> _T:
+async def finish[T](steps: Steps[T]) -> T:
     """Run a job to its end; see `start` for the errors."""
     return await awaited(start(steps))
 
 
-async def awaited(result: _T | asyncio.Future[_T]) -> _T:
+async def awaited[T](result: T | asyncio.Future[T]) -> T:
     """Wait for a result of `start` or `then`."""
     return await result if isinstance(result, asyncio.Future) else result
 
@@ -115,16 +113,16 @@ async def sweep_caches() -> None:
                     await asyncio.sleep(0)
 
 
-def then(result: _T | asyncio.Future[_T], use: Callable[[_T], _U]) -> _U | asyncio.Future[_U]:
+def then[T, U](result: T | asyncio.Future[T], use: Callable[[T], U]) -> U | asyncio.Future[U]:
     """Apply a function to the result of `start`, now or when it is there.
 
     Cancelling the returned future does not end the job, so several callers can share one.
     """
     if not isinstance(result, asyncio.Future):
         return use(result)
-    used: asyncio.Future[_U] = result.get_loop().create_future()
+    used: asyncio.Future[U] = result.get_loop().create_future()
 
-    def done(job: asyncio.Future[_T]) -> None:
+    def done(job: asyncio.Future[T]) -> None:
         if not used.done():
             try:
                 used.set_result(use(job.result()))
@@ -135,7 +133,7 @@ def then(result: _T | asyncio.Future[_T], use: Callable[[_T], _U]) -> _U | async
     return used
 
 
-def listed(rows: Iterable[_T | None]) -> Steps[list[_T]]:
+def listed[T](rows: Iterable[T | None]) -> Steps[list[T]]:
     """Collect rows that are made on demand. None stands for a row that is left out."""
     found = []
     for row in rows:
@@ -157,7 +155,7 @@ def _slice(steps: Steps[Any]) -> None:
         next(steps)
 
 
-def _add(steps: Steps[_T]) -> asyncio.Future[_T]:
+def _add[T](steps: Steps[T]) -> asyncio.Future[T]:
     """Let a job take turns, and return the future of its result."""
     loop = asyncio.get_running_loop()
     if loop not in _jobs:

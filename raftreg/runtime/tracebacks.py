@@ -5,12 +5,9 @@ passed, and their variables lead back to that object. So the last handler drops 
 """
 
 import asyncio
-from typing import TypeVar
-
-_E = TypeVar("_E", bound=BaseException | None)
 
 
-def without_frames(error: _E) -> _E:
+def without_frames[E: BaseException | None](error: E) -> E:
     """Drop the tracebacks of an error and of its causes, and return it."""
     chain: list[BaseException | None] = [error]
     seen = set()

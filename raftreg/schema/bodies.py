@@ -5,7 +5,7 @@ Field names match in any letter case. A field with a zero value counts as not se
 
 from collections.abc import Callable, Iterator
 from functools import cache
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec import inspect as types
@@ -13,7 +13,6 @@ from msgspec import inspect as types
 from raftreg.errors import InvalidRequest
 from raftreg.schema.fields import fold
 
-_Body = TypeVar("_Body")
 _ALSO: Final = "__raftreg_also__"
 #: Programs write objects that they got in a response, and Consul's Go client adds its options.
 _ANYWHERE: Final = frozenset({"createindex", "modifyindex", "hash", "token", "writerequest"})
@@ -60,10 +59,10 @@ class _Many(NamedTuple):
 _Shape = _Object | _Many
 
 
-def also_accepts(names: str) -> Callable[[type[_Body]], type[_Body]]:
+def also_accepts[Body](names: str) -> Callable[[type[Body]], type[Body]]:
     """Declare fields that the reference leaves out: second names, and fields of responses."""
 
-    def declare(kind: type[_Body]) -> type[_Body]:
+    def declare(kind: type[Body]) -> type[Body]:
         setattr(kind, _ALSO, tuple(names.split()))
         return kind
 
@@ -86,7 +85,7 @@ def unknown_fields(kind: Any, body: object) -> Iterator[Unknown]:
     return iter(()) if shape is None else _unknown(shape, body, "")
 
 
-def converted(kind: type[_Body], body: object) -> _Body:
+def converted[Body](kind: type[Body], body: object) -> Body:
     """Convert a decoded body to its type.
 
     Raises:

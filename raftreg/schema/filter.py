@@ -13,7 +13,7 @@ comparisons with one row (`raftreg.core.patterns`). Long lists are filtered in s
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -28,8 +28,6 @@ from raftreg.core.patterns import (
 from raftreg.errors import InvalidRequest
 from raftreg.schema.filter_fields import Bool, Field, Integer, Struct, Text
 
-_S = TypeVar("_S")
-_R = TypeVar("_R", bound=Mapping[str, Any])
 Row = Mapping[str, Any]
 Predicate = Callable[[Row], bool]
 
@@ -327,9 +325,9 @@ def stored_filter(text: str, fields: Struct, *, strict: bool = False) -> Predica
     return selects
 
 
-def selected(
-    sources: Iterable[_S | None], render: Callable[[_S], _R], holds: Predicate
-) -> Iterator[_R | None]:
+def selected[S, R: Mapping[str, Any]](
+    sources: Iterable[S | None], render: Callable[[S], R], holds: Predicate
+) -> Iterator[R | None]:
     """Render rows on demand, with None for each one that is None or that a filter excludes."""
     for source in sources:
         yield row if source is not None and holds(row := render(source)) else None

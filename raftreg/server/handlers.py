@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from copy import copy
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from aiohttp import web
 
@@ -34,8 +34,6 @@ from raftreg.server.reads import Reads
 from raftreg.server.store import Store
 from raftreg.server.view import ViewFeed
 from raftreg.server.writes import Writes
-
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,9 +129,9 @@ class ReadRequest:
         """The present rights of the caller."""
         return authorization_of(self._request)
 
-    async def find(
-        self, topics: tuple[Topic, ...], query: Callable[[State], Found[_T]]
-    ) -> Found[_T]:
+    async def find[T](
+        self, topics: tuple[Topic, ...], query: Callable[[State], Found[T]]
+    ) -> Found[T]:
         """Run a query, as a blocking one if the options ask for it; see `Reads.find`.
 
         The query gets a state whose catalog has only the rows that the caller may see. It filters
@@ -145,7 +143,7 @@ class ReadRequest:
         if self.access is UNCHECKED and not self.options.index:
             return await self._reads.find(self.options, topics, query)
 
-        def allowed(state: State) -> Found[_T]:
+        def allowed(state: State) -> Found[T]:
             self.check()
             found = query(visible_state(state, self.access))
             index = self._caller.index(found.index, state.index)

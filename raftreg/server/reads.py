@@ -9,7 +9,6 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable
 from random import Random
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -27,8 +26,6 @@ from raftreg.http.reads.watch import NEEDS_CURRENT, Indexed, WatchHub, block
 from raftreg.raft.api import ReplicaAPI
 from raftreg.runtime.clock import Clock
 from raftreg.server.machine import RegistryMachine
-
-_Found = TypeVar("_Found", bound=Indexed)
 
 _CONFIRMED_HEADS = {
     Consistency.DEFAULT: ReadHead(effective="leader"),
@@ -193,12 +190,12 @@ class Reads:
             raise NoLeader(self._why_lost())
         return replace(self._stale_head(), effective=head.effective)
 
-    async def find(
+    async def find[Found: Indexed](
         self,
         options: ReadOptions,
         topics: tuple[Topic, ...],
-        query: Callable[[State], _Found],
-    ) -> _Found:
+        query: Callable[[State], Found],
+    ) -> Found:
         """Run a query over the state, as a blocking query if the options ask for it.
 
         Raises:

@@ -2,7 +2,7 @@
 
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from raftreg.client.liveness.own_health import Health
 from raftreg.client.sync import RegistryClient
@@ -10,10 +10,8 @@ from raftreg.errors import InvalidRequest
 from raftreg.service.endpoint import HealthEndpoint
 from raftreg.service.registrar import Registrar, Service
 
-App = TypeVar("App")
 
-
-def register(  # noqa: PLR0913 (settings with defaults, by name)
+def register[App](  # noqa: PLR0913 (settings with defaults, by name)
     app: App,
     name: str,
     *,

@@ -55,7 +55,7 @@ def contained(old: Any, new: Any) -> bool:
     if isinstance(old, dict) and isinstance(new, dict):
         return all(contained(value, new.get(name)) for name, value in old.items())
     if isinstance(old, list) and isinstance(new, list):
-        return len(old) == len(new) and all(map(contained, old, new))
+        return len(old) == len(new) and all(map(contained, old, new, strict=True))
     return old == new or (not old and not new)
 
 

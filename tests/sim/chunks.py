@@ -2,7 +2,6 @@
 
 import gc
 from collections.abc import Sequence
-from typing import TypeAlias
 
 from tests.sim.schedule import Outcome, run_seed
 from tests.sim.scheduler import Violation
@@ -10,7 +9,7 @@ from tests.sim.whole import datacenters
 from tests.sim.whole.lasting import LastingOutcome, run_lasting_seed
 from tests.sim.whole.run import WholeOutcome, run_whole_seed
 
-AnyOutcome: TypeAlias = Outcome | WholeOutcome | LastingOutcome
+type AnyOutcome = Outcome | WholeOutcome | LastingOutcome
 
 #: The last digit of the seeds that run one cluster of whole servers.
 WORKLOAD_DIGIT, LASTING_DIGIT = 3, 7

@@ -8,11 +8,10 @@ import errno
 import random
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
-from typing import TypeAlias
 
 from raftreg.raft.storage.disk import Disk, Done, Handle, check_name, temporary_name
 
-CallLater: TypeAlias = Callable[[float, Callable[[], None]], object]
+type CallLater = Callable[[float, Callable[[], None]], object]
 
 SECTOR_BYTES = 512
 #: Few, so that short runs often reach their end.

@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 from unittest import mock
 
 import h11
@@ -25,8 +25,6 @@ from tests.sim.whole.process import EPOCH_S, AgentProcess, Process, ServerProces
 from tests.sim.whole.seams import installed
 from tests.sim.whole.world import WholeWorld
 from tests.speed.counter import Counts, count
-
-_T = TypeVar("_T")
 
 #: The first rounds of an operation fill caches and open connections, and are not counted.
 WARM_UP = 5
@@ -155,13 +153,13 @@ class Rig:
         connect = self.world.clients.loop.create_connection
         return self.call(lambda: connect(Client, host.machine.address, port))[1]
 
-    def call(
+    def call[T](
         self,
-        work: Callable[[], Coroutine[Any, Any, _T]],
+        work: Callable[[], Coroutine[Any, Any, T]],
         host: Process | None = None,
         *,
         counted: bool = False,
-    ) -> _T:
+    ) -> T:
         """Return the result of a coroutine on a host; `counted` makes the call a round."""
         results = self.world.spawn(work, host)
         self._run_until(lambda: bool(results), counted)

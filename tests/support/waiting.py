@@ -3,9 +3,6 @@
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 #: Default time limit, in seconds: long enough for a busy machine. Benchmarks measure speed.
 LIMIT_S = 40.0
@@ -16,7 +13,7 @@ class NeverHeld(AssertionError):
     """A condition did not become true within its time limit."""
 
 
-async def until(
+async def until[T](
     what: str,
     condition: Callable[[], Awaitable[T | None]],
     *,

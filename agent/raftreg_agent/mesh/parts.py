@@ -3,14 +3,13 @@
 import hashlib
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 import msgspec
 
 from raftreg.mesh.reach.endpoints import Endpoints
 
-T = TypeVar("T")
 #: Memory of a value with its key, without the endpoints in it.
 _VALUE_BYTES: Final = 1500
 
@@ -18,7 +17,7 @@ _VALUE_BYTES: Final = 1500
 encode: Final = msgspec.json.Encoder(order="deterministic").encode
 
 
-class Part(msgspec.Struct, Generic[T], frozen=True):
+class Part[T](msgspec.Struct, frozen=True):
     """A part of a configuration.
 
     Attributes:
@@ -32,7 +31,7 @@ class Part(msgspec.Struct, Generic[T], frozen=True):
     digest: str
 
 
-def part_of(value: T) -> Part[T]:
+def part_of[T](value: T) -> Part[T]:
     """Create a part from its content."""
     data = encode(value)
     return Part(value, msgspec.Raw(data), digest_of(data))
@@ -67,7 +66,7 @@ class UsedParts:
         made = self._find(key)
         return made is not None and made.source == source
 
-    def get(self, key: Hashable, source: object, make: Callable[[], T]) -> T:
+    def get[T](self, key: Hashable, source: object, make: Callable[[], T]) -> T:
         """Return the cached value for `key`, or make it.
 
         Args:

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 import structlog
@@ -20,7 +19,6 @@ from raftreg.schema.definition_files import Defined, DefinitionFile, definitions
 from raftreg.schema.fields import Fields
 
 log = structlog.get_logger("raftreg_agent.definitions")
-_T = TypeVar("_T")
 
 
 class Definitions(msgspec.Struct, frozen=True):
@@ -103,14 +101,14 @@ def _remarks(file: DefinitionFile) -> Iterator[str]:
         yield from check_warnings(check.body)
 
 
-def _read(defined: Defined, convert: Callable[[object], _T]) -> _T:
+def _read[T](defined: Defined, convert: Callable[[object], T]) -> T:
     try:
         return convert(defined.body)
     except InvalidRequest as error:
         raise InvalidRequest(f"{defined.place}: {error.message}") from error
 
 
-def _add(table: dict[str, _T], key: str, value: _T, path: Path, what: str) -> None:
+def _add[T](table: dict[str, T], key: str, value: T, path: Path, what: str) -> None:
     """Add a definition. As in Consul, the last one of an id counts."""
     if key in table:
         log.warning(

@@ -27,7 +27,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
-from typing import TypeVar
 
 import msgspec
 import structlog
@@ -58,7 +57,6 @@ WRITE_S = 10.0
 #: Obsolete lines go after this time, or as late as this average rate of writes demands.
 TIDY_S, TIDY_BYTES_PER_S = 30.0, 2_000
 _NOT_WRITABLE = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS})
-_T = TypeVar("_T")
 
 log = structlog.get_logger(__name__)
 
@@ -359,7 +357,7 @@ class Store:
         self._pending[key] = value
         self._changes += 1
 
-    def _decoded(self, values: Mapping[Key, bytes], table: Table, kind: type[_T]) -> Iterable[_T]:
+    def _decoded[T](self, values: Mapping[Key, bytes], table: Table, kind: type[T]) -> Iterable[T]:
         """Yield the values of a table. Those that can't be decoded stay in the file."""
         for (name, key), value in values.items():
             if name != table.value:

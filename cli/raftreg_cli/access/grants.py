@@ -2,7 +2,7 @@
 
 import functools
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -16,10 +16,8 @@ from raftreg_cli.access.rows import (
 )
 from raftreg_cli.call import Call
 
-F = TypeVar("F", bound=Callable[..., Any])
 
-
-def with_grants(command: F) -> F:
+def with_grants[F: Callable[..., Any]](command: F) -> F:
     """Add the options; the command gets `grants`, a dict of the fields that were given."""
 
     @click.option(
@@ -100,7 +98,7 @@ def changed(row: Row, grants: Row, *, add: bool, only: bool) -> Row:
     return {name: value for name, value in new.items() if name not in GRANTS or value}
 
 
-def change_options(command: F) -> F:
+def change_options[F: Callable[..., Any]](command: F) -> F:
     """Add `--add` and `--only`, which decide about present links and identities."""
     command = click.option(
         "--only",

@@ -2,7 +2,7 @@
 
 import functools
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 import msgspec
@@ -16,7 +16,6 @@ from raftreg.schema.coerce import suggestion
 from raftreg.schema.definition_files import DefinitionFile, definitions_in
 from raftreg_cli.durations import DURATION, Duration
 
-F = TypeVar("F", bound=Callable[..., Any])
 _FILE_BYTES_MAX: Final = 1 << 20
 _FILE_FIELDS: Final = ("service", "services", "check", "checks")
 
@@ -51,7 +50,7 @@ class ServiceOptions(msgspec.Struct, frozen=True, kw_only=True):
         return self.service_id or self.name
 
 
-def service_options(command: F) -> F:
+def service_options[F: Callable[..., Any]](command: F) -> F:
     """Add the options that describe a service.
 
     The command gets them as `service`, None when --name is not given.

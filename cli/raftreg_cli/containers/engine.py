@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import quote
 
 import aiohttp
@@ -38,8 +38,6 @@ _ACTIONS: Final = frozenset(
         "health_status",
     }
 )
-
-T = TypeVar("T")
 
 
 class Info(msgspec.Struct, frozen=True):
@@ -155,11 +153,11 @@ async def _events(lines: aiohttp.StreamReader) -> AsyncIterator[Event]:
     raise ConnectionError("the engine has ended its stream of events")
 
 
-async def _decoded(response: aiohttp.ClientResponse, shape: type[T]) -> T:
+async def _decoded[T](response: aiohttp.ClientResponse, shape: type[T]) -> T:
     return _decode(await read_body(response, bytes_max=_BODY_BYTES_MAX), shape)
 
 
-def _decode(data: bytes, shape: type[T]) -> T:
+def _decode[T](data: bytes, shape: type[T]) -> T:
     try:
         return msgspec.json.decode(data, type=shape)
     except msgspec.DecodeError as error:

@@ -7,7 +7,7 @@ long the engine takes for a list, and an outage of one side leaves the other as 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 import structlog
@@ -32,8 +32,6 @@ _POLL_PAUSE_FACTOR: Final = 2
 _REQUESTS_MAX: Final = 8
 
 _log = structlog.get_logger(__name__)
-T = TypeVar("T")
-U = TypeVar("U")
 
 
 class _Stop(NamedTuple):
@@ -293,7 +291,7 @@ async def _take(event: asyncio.Event, limit_s: float | None = None) -> None:
     event.clear()
 
 
-async def _each(function: Callable[[T], Awaitable[U]], items: Iterable[T]) -> list[U]:
+async def _each[T, U](function: Callable[[T], Awaitable[U]], items: Iterable[T]) -> list[U]:
     """Call a function for all items in their order, with a few calls at a time."""
     slots = asyncio.Semaphore(_REQUESTS_MAX)
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import click
@@ -28,7 +28,7 @@ from raftreg.schema.datacenters import (
 from raftreg.server.datacenters.outages import outage, remedy
 from raftreg.wording import listed
 from raftreg_cli.access.rows import not_blank
-from raftreg_cli.call import Call, F, with_client
+from raftreg_cli.call import Call, with_client
 from raftreg_cli.datacenters import text
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import Output, confirm, printable, yes_option
@@ -49,7 +49,7 @@ def _service(text: str) -> str:
     return text
 
 
-def _grants(command: F) -> F:
+def _grants[F: Callable[..., Any]](command: F) -> F:
     """Add the options for the fields of `DatacenterGrantsBody`."""
     command = click.option(
         "--policy",
@@ -69,7 +69,7 @@ def _grants(command: F) -> F:
     )(command)
 
 
-def _terms(command: F) -> F:
+def _terms[F: Callable[..., Any]](command: F) -> F:
     """Add the options for the fields of `DatacenterInviteBody`."""
     options = (
         click.option(

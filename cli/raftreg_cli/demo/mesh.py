@@ -2,7 +2,6 @@
 
 import signal
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import aiohttp
 import msgspec
@@ -14,7 +13,6 @@ from raftreg_cli.demo.plan import API, SAMPLES, STOCK, WEB, Host, Sample, instan
 from raftreg_cli.demo.probe import Probe, raftreg
 from raftreg_cli.demo.report import Report
 
-T = TypeVar("T")
 SETTLE_S_MAX = 30.0
 #: Number of calls after which a step is judged.
 _ENOUGH = 40
@@ -159,7 +157,7 @@ class MeshScenario:
 
         await self._until(f"{calls} more calls", there)
 
-    async def _until(self, what: str, condition: Callable[[], Awaitable[T]]) -> T:
+    async def _until[T](self, what: str, condition: Callable[[], Awaitable[T]]) -> T:
         return await self._probe.until(what, condition, SETTLE_S_MAX, watch=self._cluster.check)
 
     def _no_errors_since(self, errors: int, when: str) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from random import Random
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import dns.asyncquery
 import dns.exception
@@ -25,7 +25,6 @@ from raftreg.schema.catalog.proxies import SIDECAR_SUFFIX
 from raftreg_cli.demo.cluster import DemoFailure
 from raftreg_cli.demo.plan import Host, Plan
 
-T = TypeVar("T")
 STALE = Read(consistency=Consistency.STALE)
 _POLL_S = 0.05
 _QUESTION_TIMEOUT_S = 1.0
@@ -155,7 +154,7 @@ class Probe:
             for record in rrset
         }
 
-    async def until(
+    async def until[T](
         self,
         what: str,
         condition: Callable[[], Awaitable[T | None]],

@@ -2,7 +2,6 @@
 
 import enum
 from collections.abc import Mapping
-from typing import TypeVar
 
 import msgspec
 
@@ -238,10 +237,7 @@ class Skip(Exception):
         self.reason = reason
 
 
-T = TypeVar("T")
-
-
-def known(fact: T | Unknown) -> T:
+def known[T](fact: T | Unknown) -> T:
     """Return a fact.
 
     Raises:

@@ -5,14 +5,14 @@ import re
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from raftreg.client.options import Consistency, Read
 from raftreg.errors import Gone, InvalidRequest, NoLeader, NotFound
 from raftreg.wording import counted, with_and
-from raftreg_cli.call import Call, Command, F, P
+from raftreg_cli.call import Call, Command
 from raftreg_cli.history.times import parse_moment, time_text
 from raftreg_cli.output import Output, printable
 
@@ -24,10 +24,9 @@ if TYPE_CHECKING:
 _INCOMPLETE: Final = "raftreg.incomplete"
 _RFC_3339: Final = r"(?<= )\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z"
 _PARTS: Final = {"catalog": "the catalog", "other": "other objects"}
-_T = TypeVar("_T")
 
 
-def moment_option(name: str, purpose: str) -> Callable[[F], F]:
+def moment_option[F: Callable[..., Any]](name: str, purpose: str) -> Callable[[F], F]:
     """Return an option that gives the command a `Moment`, or None."""
     forms = "12:03, 10m, '2026-12-29 12:03', or an index"
     return click.option(name, metavar="TIME", callback=_moment, help=f"{purpose}: {forms}.")
@@ -64,7 +63,7 @@ def note(text: str) -> None:
     click.echo(printable(text), err=True)
 
 
-def reads_history(command: Command[P]) -> Command[P]:
+def reads_history[**P](command: Command[P]) -> Command[P]:
     """Make a command exit with 1 after `report_gaps`, and show local times in its errors."""
 
     @functools.wraps(command)
@@ -123,7 +122,7 @@ def report_gaps(gaps: Iterable[Gap], *, has_since: bool = False) -> None:
             click.get_current_context().meta[_INCOMPLETE] = True
 
 
-async def from_any_server(ask: Callable[..., Awaitable[_T]], *args: Any, read: Read) -> _T:
+async def from_any_server[T](ask: Callable[..., Awaitable[T]], *args: Any, read: Read) -> T:
     """Call a read. Without a leader repeat it as a stale read, unless --consistent was given."""
     try:
         return await ask(*args, read=read)
@@ -133,7 +132,7 @@ async def from_any_server(ask: Callable[..., Awaitable[_T]], *args: Any, read: R
     return await ask(*args, read=Read(consistency=Consistency.STALE))
 
 
-async def read_past(ask: Callable[..., Awaitable[Past[_T]]], *args: Any, read: Read) -> _T:
+async def read_past[T](ask: Callable[..., Awaitable[Past[T]]], *args: Any, read: Read) -> T:
     """Return the value of a read at a moment; print the chosen index and the gaps."""
     past = await from_any_server(ask, *args, read=read)
     note(f"As of index {past.index}.")

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from http import HTTPStatus
 from pathlib import Path
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import aiohttp
 import msgspec
@@ -37,8 +37,6 @@ _REASONS: Final[dict[type[Exception], str]] = {
     aiohttp.ClientPayloadError: "the connection broke",
 }
 
-_T = TypeVar("_T", bound=Object)
-
 
 class KubernetesError(RaftregError):
     """A request to Kubernetes has failed. `status` is that of the response; 0 without one."""
@@ -50,9 +48,9 @@ class KubernetesError(RaftregError):
         self.status = status
 
 
-class _Page(msgspec.Struct, Generic[_T]):
+class _Page[T: Object](msgspec.Struct):
     metadata: Metadata
-    items: list[_T] | None = None
+    items: list[T] | None = None
 
 
 class _Event(msgspec.Struct):
@@ -92,8 +90,8 @@ class Kubernetes:
         async with self._request(method, path, body=msgspec.json.encode(body)) as response:
             await _body(response)
 
-    async def follow(
-        self, path: str, kind: type[_T], objects: dict[Key, _T], changed: Callable[[], None]
+    async def follow[T: Object](
+        self, path: str, kind: type[T], objects: dict[Key, T], changed: Callable[[], None]
     ) -> None:
         """Keep a copy of a collection up to date, until a request fails.
 
@@ -122,7 +120,7 @@ class Kubernetes:
                         objects[key] = found
                     changed()
 
-    async def _list(self, path: str, kind: type[_T]) -> tuple[str, dict[Key, _T]]:
+    async def _list[T: Object](self, path: str, kind: type[T]) -> tuple[str, dict[Key, T]]:
         """Return the version of a collection and all of its objects. Restarts an expired list."""
         with suppress(TimeoutError):
             async with asyncio.timeout(_LIST_S):
@@ -131,21 +129,21 @@ class Kubernetes:
                         return await self._pages(path, kind)
         raise KubernetesError(f"GET {path}: no complete list in {_LIST_S:g} s")
 
-    async def _pages(self, path: str, kind: type[_T]) -> tuple[str, dict[Key, _T]]:
+    async def _pages[T: Object](self, path: str, kind: type[T]) -> tuple[str, dict[Key, T]]:
         decoder = msgspec.json.Decoder(_Page[kind])  # type: ignore[valid-type]  # known at run time
-        found: dict[Key, _T] = {}
+        found: dict[Key, T] = {}
         params = {"limit": str(_PAGE_OBJECTS)}
         while True:
             async with self._request("GET", path, params) as response:
-                page: _Page[_T] = decoder.decode(await _body(response))
+                page: _Page[T] = decoder.decode(await _body(response))
             found.update((item.key, item) for item in page.items or ())
             if not page.metadata.next_page:
                 return page.metadata.resource_version, found
             params["continue"] = page.metadata.next_page
 
-    async def _watch(
-        self, path: str, kind: type[_T], version: str
-    ) -> AsyncIterator[tuple[Key, _T | None]]:
+    async def _watch[T: Object](
+        self, path: str, kind: type[T], version: str
+    ) -> AsyncIterator[tuple[Key, T | None]]:
         """Yield all changes after a version, without end; None for a deleted object."""
         params = {"watch": "true", "allowWatchBookmarks": "true", "timeoutSeconds": str(_WATCH_S)}
         loop = asyncio.get_running_loop()

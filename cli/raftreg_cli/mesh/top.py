@@ -3,7 +3,7 @@
 import asyncio
 import sys
 from functools import partial
-from typing import Literal, TypeVar
+from typing import Literal
 
 import click
 from rich.console import Group
@@ -27,7 +27,6 @@ NO_LEGS = (
     "No calls to a service in a rollout in the last 20 seconds. `raftreg rollout start` begins a "
     "rollout."
 )
-_Row = TypeVar("_Row", TrafficRowJson, LegJson)
 _HEADERS = ("CALLER", "SERVICE", "CALLS/S", "ERRORS", "P50", "P99", "RETRIES")
 #: Fields of blocked calls. Each has a column while there are such calls.
 _BLOCKED: tuple[Literal["Denied", "Limited"], ...] = ("Denied", "Limited")
@@ -109,7 +108,7 @@ async def top(
 def chosen(traffic: TrafficJson, service: str) -> TrafficJson:
     """Return the calls from and to a service; "" selects all calls."""
 
-    def wanted(rows: list[_Row]) -> list[_Row]:
+    def wanted[Row: (TrafficRowJson, LegJson)](rows: list[Row]) -> list[Row]:
         return [row for row in rows if service in ("", row["Source"], row["Destination"])]
 
     return TrafficJson(

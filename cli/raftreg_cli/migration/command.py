@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from random import SystemRandom
-from typing import Any, Concatenate, Final, ParamSpec
+from typing import Any, Concatenate, Final
 
 import click
 import msgspec
@@ -36,7 +36,6 @@ from raftreg_cli.migration.switch import Switch
 from raftreg_cli.migration.transactions import change, deletion
 from raftreg_cli.processes import logs, process
 
-P = ParamSpec("P")
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
 _READ_EVERY_S: Final = 0.5
 _TRANSACTIONS_MAX: Final = 100  # for one host
@@ -128,7 +127,7 @@ def _option(name: str, text: str) -> Callable[[Callable[..., Any]], Callable[...
     )
 
 
-def with_both(
+def with_both[**P](
     command: Callable[Concatenate[Sides, P], Any],
 ) -> Callable[..., None]:
     """Add the options of both registries to a command, and run it with `Sides`."""

@@ -6,7 +6,7 @@ import gc
 import os
 import signal
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from raftreg_cli import imports
 from raftreg_cli.processes.heap import Heap
@@ -21,10 +21,8 @@ STOP_S = 20.0
 #: Time limit for the stop of a sidecar and its program, in addition to its `drain_s`.
 AFTER_DRAIN_S = 13.0
 
-_T = TypeVar("_T")
 
-
-def run(main: Coroutine[Any, Any, _T], *, stays: bool = False, stop_s: float | None = None) -> _T:
+def run[T](main: Coroutine[Any, Any, T], *, stays: bool = False, stop_s: float | None = None) -> T:
     """Run a coroutine on uvloop if that is installed, else on asyncio's own loop.
 
     Args:
@@ -53,7 +51,7 @@ def run(main: Coroutine[Any, Any, _T], *, stays: bool = False, stop_s: float | N
 
     deadline = StopDeadline(stop_s, runner.get_loop())
 
-    async def watched() -> _T:
+    async def watched() -> T:
         deadline.watch()
         try:
             return await main

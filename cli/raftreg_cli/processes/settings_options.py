@@ -13,8 +13,6 @@ from typing import (
     Any,
     Concatenate,
     Literal,
-    ParamSpec,
-    TypeVar,
     get_args,
     get_origin,
     get_type_hints,
@@ -29,11 +27,8 @@ from raftreg.runtime import stderr
 from raftreg_cli.durations import Duration
 from raftreg_cli.output import printable
 
-P = ParamSpec("P")
-S = TypeVar("S", bound=msgspec.Struct)
 
-
-def settings_options(
+def settings_options[S: msgspec.Struct, **P](
     kind: type[S], *, reloads: bool = False
 ) -> Callable[[Callable[Concatenate[S, P], None]], Callable[..., None]]:
     """Add an option for each flag of a settings struct; the command gets the loaded settings.

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 import msgspec
@@ -14,8 +14,6 @@ from raftreg.schema.snapshots import ClusterJson
 from raftreg.server.snapshots.archive import Backup, read_backup
 from raftreg.server.snapshots.identity import saved_cluster
 from raftreg.wording import duration_text
-
-_T = TypeVar("_T")
 
 
 class Label(msgspec.Struct, frozen=True):
@@ -97,7 +95,7 @@ def describe(path: Path) -> tuple[Label, ClusterJson | None, bool]:
     return found.label, found.cluster, bool(found.state.source.access.bootstrap_index)
 
 
-def _read(path: Path, decode: Callable[[Iterator[bytes]], _T]) -> Backup[_T]:
+def _read[T](path: Path, decode: Callable[[Iterator[bytes]], T]) -> Backup[T]:
     """Verify an archive as servers do; see `verify` for the errors."""
     try:
         return read_backup(path, decode)

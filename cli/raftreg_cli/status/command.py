@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Collection, Coroutine, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 import msgspec
@@ -40,7 +40,6 @@ _PART_S_MAX: Final = 3.0
 _HEAD_START_S: Final = 0.05
 _WORST_FIRST: Final = {"critical": 0, "warning": 1}
 _MONTHS: Final = "JanFebMarAprMayJunJulAugSepOctNovDec"
-_T = TypeVar("_T")
 
 
 @click.command()
@@ -196,7 +195,7 @@ async def _registrars(call: Call, hosts: list[dict[str, Any]]) -> dict[str, floa
     return {node: ages.get(node) for node in nodes}
 
 
-async def _begun(group: asyncio.TaskGroup, part: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:
+async def _begun[T](group: asyncio.TaskGroup, part: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Start a part and give it a moment: quick parts share a connection, slow ones overlap."""
     task = group.create_task(part)
     await asyncio.wait([task], timeout=_HEAD_START_S)

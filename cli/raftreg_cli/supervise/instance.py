@@ -191,7 +191,8 @@ class Instance:
 
     async def _claim(self, id_: str, *, replace_checks: bool) -> bool:
         """Register under an id; return False if another program has it."""
-        body = self._body | {"ID": id_, "Checks": [program_check.program_check(self._check_id)]}
+        checks = [program_check.program_check(self._check_id)]
+        body: dict[str, Any] = self._body | {"ID": id_, "Checks": checks}
         if "Check" in body:  # the agent would number it, as one of several
             body["Check"] = body["Check"] | {"CheckID": f"service:{id_}"}
         try:

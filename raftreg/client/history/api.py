@@ -3,7 +3,7 @@
 import itertools
 from collections.abc import AsyncGenerator, Callable, Sequence
 from datetime import datetime, timedelta
-from typing import Any, Final, TypedDict, TypeVar, Unpack
+from typing import Any, Final, TypedDict, Unpack
 
 import msgspec
 
@@ -22,7 +22,6 @@ PAGE_SIZE_MAX: Final = 1000
 #: Time limit of a blocking query, and so the time until `follow` leaves a silent server.
 _WAIT_S: Final = 20.0
 _TOO_OLD: Final = "this server or agent has no history: upgrade it"
-_T = TypeVar("_T")
 
 
 class Filters(TypedDict, total=False):
@@ -191,9 +190,9 @@ class HistoryAPI:
                     raise
             await self._client.pause(next(rounds))
 
-    async def _past(
-        self, path: str, at: Moment, query: Params, decode: Callable[[Response], _T]
-    ) -> Past[_T]:
+    async def _past[T](
+        self, path: str, at: Moment, query: Params, decode: Callable[[Response], T]
+    ) -> Past[T]:
         response = await self._client.request(
             "GET", path, params={**query, "at": _moment(at)}, accept=(200, 404)
         )

@@ -1,11 +1,8 @@
 """Results of `client.history`, with the fields of the JSON of /v1/history."""
 
 from datetime import datetime
-from typing import Generic, TypeVar
 
 import msgspec
-
-_T = TypeVar("_T")
 
 
 class _Json(msgspec.Struct, frozen=True, rename="pascal"):
@@ -105,10 +102,10 @@ class Why(_Json, frozen=True):
     problem: str = ""
 
 
-class Past(msgspec.Struct, Generic[_T], frozen=True):
+class Past[T](msgspec.Struct, frozen=True):
     """A result at the index that the server chose. With `gaps`, rows may be missing."""
 
-    value: _T
+    value: T
     index: int
     gaps: tuple[Gap, ...]
 

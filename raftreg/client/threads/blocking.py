@@ -6,13 +6,12 @@ import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from raftreg.client.threads import greenlets
 from raftreg.client.threads.forks import forks, will_fork
 from raftreg.client.threads.signals import signals_blocked
 
-_T = TypeVar("_T")
 _END = object()
 _CLOSED = "this client is closed"
 _OTHER_SCHEDULER = (
@@ -42,7 +41,7 @@ class _Thread:
         self._scheduler = greenlets.scheduler()
         self.is_open = True
 
-    def submit(self, coroutine: Coroutine[Any, Any, _T]) -> Future[_T] | None:
+    def submit[T](self, coroutine: Coroutine[Any, Any, T]) -> Future[T] | None:
         """Start a coroutine on the loop, and the thread if needed; return None after `close`."""
         if self._scheduler != greenlets.scheduler():  # the call could wait for ever
             coroutine.close()
@@ -153,7 +152,7 @@ class BackgroundLoop:
         number = forks()
         return self._threads.get(number) or self._threads.setdefault(number, _Thread(self._end))
 
-    def submit(self, coroutine: Coroutine[Any, Any, _T]) -> Future[_T]:
+    def submit[T](self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Start a coroutine on the loop. Raises `RuntimeError` if it is closed or unusable."""
         future = self._thread().submit(coroutine) if self._finalizer.alive else None
         if future is None:
@@ -161,7 +160,7 @@ class BackgroundLoop:
             raise RuntimeError(_CLOSED)
         return future
 
-    def run(self, coroutine: Coroutine[Any, Any, _T]) -> _T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop and return its result. An interrupt (Ctrl-C) cancels it.
 
         Raises:
@@ -180,7 +179,7 @@ class BackgroundLoop:
         finally:
             self._thread().settle(future)
 
-    def iterate(self, values: AsyncIterator[_T]) -> Generator[_T]:
+    def iterate[T](self, values: AsyncIterator[T]) -> Generator[T]:
         """Yield the values of an async iterator; close it when the caller stops."""
         try:
             while (value := self.run(_next(values))) is not _END:
@@ -195,9 +194,9 @@ class BackgroundLoop:
                 self._thread().settle(self.submit(_close_generator(values)))
 
     @contextmanager
-    def enter(
-        self, manager: AbstractAsyncContextManager[_T]
-    ) -> Generator[tuple[_T, asyncio.Task[None]]]:
+    def enter[T](
+        self, manager: AbstractAsyncContextManager[T]
+    ) -> Generator[tuple[T, asyncio.Task[None]]]:
         """Enter an async context manager while the caller's block runs.
 
         Gives the manager's value and the task in which it is entered. The task ends early if the
@@ -206,14 +205,14 @@ class BackgroundLoop:
         """
         leave = asyncio.Event()
 
-        async def hold(entered: asyncio.Future[_T]) -> None:
+        async def hold(entered: asyncio.Future[T]) -> None:
             async with manager as value:
                 entered.set_result(value)
                 await leave.wait()
 
-        async def begin() -> tuple[asyncio.Task[None], _T]:
+        async def begin() -> tuple[asyncio.Task[None], T]:
             loop = asyncio.get_running_loop()
-            entered: asyncio.Future[_T] = loop.create_future()
+            entered: asyncio.Future[T] = loop.create_future()
             task = loop.create_task(hold(entered))
             try:
                 await asyncio.wait((task, entered), return_when=asyncio.FIRST_COMPLETED)
@@ -254,12 +253,12 @@ async def _close_generator(values: AsyncGenerator[Any]) -> None:
         await values.aclose()
 
 
-async def in_thread(function: Callable[[], _T]) -> _T:
+async def in_thread[T](function: Callable[[], T]) -> T:
     """Call a function of the program in a new thread, so that it can't block the loop.
 
     Unlike `asyncio.to_thread`, this works after the main thread has ended, and delays no exit.
     """
-    future: Future[_T] = Future()
+    future: Future[T] = Future()
     future.set_running_or_notify_cancel()
 
     def call() -> None:

@@ -6,18 +6,16 @@ A short time limit leaves a dead server quickly, but alone it would never let a 
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from raftreg.runtime.tracebacks import without_frames
-
-T = TypeVar("T")
 
 
 class Late(Exception):
     """No attempt has an outcome yet."""
 
 
-class Hedge(Generic[T]):
+class Hedge[T]:
     """The attempts of one operation. The end of `async with` cancels those that still run.
 
     Args:

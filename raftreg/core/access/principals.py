@@ -305,4 +305,4 @@ def _topics_of(table: AclTable, token: AclToken) -> tuple[Topic, ...]:
 
 
 def _are_same(old: _Rows, new: _Rows) -> bool:
-    return len(old) == len(new) and all(map(operator.is_, old, new))
+    return len(old) == len(new) and all(map(operator.is_, old, new, strict=True))

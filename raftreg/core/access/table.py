@@ -2,7 +2,7 @@
 
 import itertools
 from collections.abc import Iterable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -27,7 +27,6 @@ _ANONYMOUS: Final = AclToken(
 )
 #: Numbers for `AclTable.generation`.
 _generations = itertools.count(1)
-_Key = TypeVar("_Key", str, bytes)
 
 
 class AclTable:
@@ -205,7 +204,7 @@ class AclTable:
             self.put_token(token)
 
 
-def _unlink(ids: dict[_Key, str], key: _Key, row_id: str) -> None:
+def _unlink[Key: (str, bytes)](ids: dict[Key, str], key: Key, row_id: str) -> None:
     """Remove a name or hash of a row from an index, unless it belongs to another row by now.
 
     An agent may receive the new owner of a name before the change of the old one.

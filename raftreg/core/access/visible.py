@@ -8,7 +8,7 @@ as its node if it belongs to none. Only the list of service names does without `
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from copy import copy
 from itertools import filterfalse
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -20,7 +20,6 @@ from raftreg.model import Check, Node, ServiceInstance, Status
 
 #: Names of services, and of nodes, whose decisions a catalog remembers.
 NAMES_MAX: Final = 65_536
-_R = TypeVar("_R", Check, ServiceInstance)
 #: Topics with the name of a service, and of a node (or its id).
 _SERVICE_TOPICS: Final = frozenset({"service", "checks", "connect", "connect-checks"})
 _NODE_TOPICS: Final = frozenset({"node", "node-checks"})
@@ -145,7 +144,7 @@ class VisibleCatalog(Catalog):
         service = row.name if isinstance(row, ServiceInstance) else row.service_name
         return self.shows_node(row.node) and (not service or self.shows_service(service))
 
-    def _only(self, rows: Iterable[_R]) -> list[_R]:
+    def _only[R: (Check, ServiceInstance)](self, rows: Iterable[R]) -> list[R]:
         return [row for row in rows if self._shows(row)]
 
     # -- reads of CatalogRows ----------------------------------------------------------------

@@ -5,7 +5,7 @@ different resources.
 """
 
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -37,8 +37,6 @@ TOKENS_MAX: Final = 50_000
 POLICIES_MAX: Final = 5_000
 ROLES_MAX: Final = 5_000
 DELETED_TOGETHER_MAX: Final = 1_000
-
-_Row = TypeVar("_Row", AclToken, AclPolicy, AclRole, AuthMethod, BindingRule)
 
 
 def configure(state: State, command: AclConfigure, changes: Changes) -> bool:
@@ -226,7 +224,9 @@ def _publish(note: Note, changes: Changes) -> None:
     changes.topics[row_topic("settings" if note.kind == "acl" else note.kind, note.name)] = None
 
 
-def indexed(row: _Row, old: _Row | None, index: int) -> _Row:
+def indexed[Row: (AclToken, AclPolicy, AclRole, AuthMethod, BindingRule)](
+    row: Row, old: Row | None, index: int
+) -> Row:
     """Return a row with the indexes of its creation and of this change."""
     created = index if old is None else old.create_index
     return msgspec.structs.replace(row, create_index=created, modify_index=index)

@@ -5,15 +5,13 @@ them. A write replaces such a dict (`writable`), so that copies can share it.
 """
 
 from copy import copy
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
-_T = TypeVar("_T")
-_K = TypeVar("_K")
 #: An inner dict with more rows is changed in place, and copied for each reader.
 SHARED_ROWS_MAX: Final = 16
 
 
-def frozen(catalog: _T) -> _T:
+def frozen[T](catalog: T) -> T:
     """Return a copy of a catalog, for reading.
 
     An object with a method `freeze` is a view for one response, and is changed in place by it.
@@ -28,12 +26,12 @@ def frozen(catalog: _T) -> _T:
     return found
 
 
-def frozen_table(table: dict[_K, _T]) -> dict[_K, _T]:
+def frozen_table[K, T](table: dict[K, T]) -> dict[K, T]:
     """Return a copy of one table, for reading."""
     return table | _changeable(table)
 
 
-def writable(table: dict[_K, Any], key: _K) -> dict[Any, Any]:
+def writable[K](table: dict[K, Any], key: K) -> dict[Any, Any]:
     """Return the inner dict under a key for a change; a new one if there is none."""
     rows: dict[Any, Any] | None = table.get(key)
     if rows is None or len(rows) <= SHARED_ROWS_MAX:

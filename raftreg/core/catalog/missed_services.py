@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from shlex import quote
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.catalog.table import Catalog
@@ -16,8 +16,6 @@ REMEMBERED_MAX: Final = 1000
 SAMPLE_MAX: Final = 200
 LISTED_MAX: Final = 5
 
-_K = TypeVar("_K", bound=Hashable)
-
 
 class Asked(NamedTuple):
     """A lookup in this datacenter, in lower case. `is_passing`: it wants only healthy instances."""
@@ -27,7 +25,7 @@ class Asked(NamedTuple):
     is_passing: bool = True
 
 
-def remember(known: dict[_K, None], keys: Iterable[_K]) -> None:
+def remember[K: Hashable](known: dict[K, None], keys: Iterable[K]) -> None:
     """Add keys to an ordered set, and drop the oldest ones beyond `REMEMBERED_MAX`."""
     for key in keys:
         known[key] = known.pop(key, None)

@@ -10,7 +10,7 @@ spelling. All other methods expect a name as it is stored.
 
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from itertools import islice
-from typing import Self, TypeVar
+from typing import Self
 
 import msgspec
 
@@ -21,9 +21,6 @@ from raftreg.core.changes import fold
 from raftreg.core.limits.sizes import size_of
 from raftreg.model import Check, Node, ServiceInstance, Status
 
-_K = TypeVar("_K")
-_I = TypeVar("_I")
-_V = TypeVar("_V")
 _Spellings = dict[tuple[str, str], set[str]]
 _NO_KEYS: dict[tuple[str, str], ServiceInstance] = {}
 
@@ -488,7 +485,7 @@ def written_services(row: ServiceInstance) -> tuple[str, ...]:
     return tuple(dict.fromkeys((row.name, mesh_service(row) or row.name)))
 
 
-def _put(table: dict[_K, dict[_I, _V]], outer: _K, inner: _I, row: _V | None) -> None:
+def _put[K, I, V](table: dict[K, dict[I, V]], outer: K, inner: I, row: V | None) -> None:
     """Write a row into a nested table; None deletes it, and the inner table if it is then empty."""
     rows = writable(table, outer)
     if row is not None:

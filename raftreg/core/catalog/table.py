@@ -15,7 +15,6 @@ Snapshots store it for each spelling.
 from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import groupby
-from typing import TypeVar
 
 import msgspec
 
@@ -23,8 +22,6 @@ from raftreg.core.catalog.rows import CatalogRows, mesh_service
 from raftreg.core.changes import Changes, Topic, fold
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.model import Check, Node, ServiceInstance
-
-_R = TypeVar("_R", Node, ServiceInstance, Check)
 
 #: Kinds of topics whose last change is stored here.
 _KINDS = frozenset(
@@ -380,7 +377,7 @@ def _delta(kind: str, node: str, row_id: str, row: object, index: int) -> Catalo
     return CatalogDelta(kind=kind, node=node, id=row_id, row=row, index=index)  # type: ignore[arg-type]
 
 
-def _stamp(row: _R, old: _R | None, index: int) -> _R:
+def _stamp[R: (Node, ServiceInstance, Check)](row: R, old: R | None, index: int) -> R:
     """Return a row with its indexes; the old row itself if the content is equal."""
     if old is None:
         return msgspec.structs.replace(row, create_index=index, modify_index=index)

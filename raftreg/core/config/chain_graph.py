@@ -1,7 +1,7 @@
 """Types of a compiled discovery chain, and the graph operations of its compilation."""
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import NotRequired, TypedDict, TypeVar
+from typing import NotRequired, TypedDict
 
 from raftreg.core.config.entries.common import HeaderModifiers, MeshGateway, Pairs, TransparentProxy
 from raftreg.core.config.entries.routing import FailoverPolicy, LoadBalancer, Route, Split, Subset
@@ -209,10 +209,7 @@ def _headers(
     return merged
 
 
-_T = TypeVar("_T")
-
-
-def _union(*lists: Iterable[_T]) -> list[_T]:
+def _union[T](*lists: Iterable[T]) -> list[T]:
     """Return the items of all lists, without duplicates."""
     return list(dict.fromkeys(item for items in lists for item in items))
 

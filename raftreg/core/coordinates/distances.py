@@ -6,7 +6,6 @@ several segments (a server) is compared within the other host's segment.
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -18,8 +17,6 @@ from raftreg.model import Coordinate, NodeCoordinate
 SEGMENTS_MAX = 16
 #: Values of `?near` that stand for the client's agent and address.
 NEAR_AGENT, NEAR_IP = "_agent", "_ip"
-
-_T = TypeVar("_T")
 
 
 class CoordinateRow(msgspec.Struct, frozen=True, kw_only=True):
@@ -120,9 +117,9 @@ def _distance_s(source: Mapping[str, CoordinateRow], target: Mapping[str, Coordi
     return math.inf if a is None or b is None else round_trip_s(a.coordinate, b.coordinate)
 
 
-def nearest_first(
-    rows: Sequence[_T], nodes: Sequence[str], source: str, coordinates: Coordinates
-) -> list[_T]:
+def nearest_first[T](
+    rows: Sequence[T], nodes: Sequence[str], source: str, coordinates: Coordinates
+) -> list[T]:
     """Sort rows by the estimated round-trip time from a node; unknown ones come last.
 
     Rows with equal times keep their order. So do all rows if the source has no coordinate.

@@ -93,7 +93,7 @@ class Selection:
         """
         for block in self._blocks:
             entries = block.entries
-            sizes = map(add, map(len, block.keys), map(len, map(_VALUE, entries)))
+            sizes = map(add, map(len, block.keys), map(len, map(_VALUE, entries)), strict=True)
             before, start = list(accumulate(sizes, initial=0)), 0
             while start < len(entries):
                 stop = bisect_left(before, before[start] + text_bytes, start + 1)

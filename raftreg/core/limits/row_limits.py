@@ -6,7 +6,7 @@ again, for example with another status.
 
 import sys
 from collections.abc import Callable, Mapping
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from raftreg.core.limits.sizes import encoded_bytes
 from raftreg.core.results import Refused
@@ -32,8 +32,6 @@ SESSION_CHECKS_MAX: Final = 64
 #: Agents add up to three pairs to the metadata of their node.
 NODE_META_PAIRS_MAX: Final = META_PAIRS_MAX + 3
 
-_Row = TypeVar("_Row", Node, ServiceInstance, Check, Session)
-
 
 class _Limit(NamedTuple):
     """A limit, with the function that measures a row."""
@@ -43,7 +41,9 @@ class _Limit(NamedTuple):
     measure: Callable[[Any], int]
 
 
-def row_refusal(row: _Row, stored: _Row | None) -> Refused | None:
+def row_refusal[Row: (Node, ServiceInstance, Check, Session)](
+    row: Row, stored: Row | None
+) -> Refused | None:
     """Refuse a row with a field that is above its limit, and larger than in the stored row."""
     if is_small(row):
         return None

@@ -1,12 +1,9 @@
 """The table of sessions, with indexes by node and by check."""
 
 from collections.abc import Iterator
-from typing import TypeVar
 
 from raftreg.core.limits.sizes import size_of
 from raftreg.model import Session
-
-_K = TypeVar("_K")
 
 
 class SessionTable(dict[str, Session]):
@@ -56,7 +53,7 @@ def _checks(session: Session) -> Iterator[tuple[str, str]]:
     return ((session.node, each) for each in {*session.node_checks, *session.service_checks})
 
 
-def _unlink(index: dict[_K, set[str]], key: _K, session_id: str) -> None:
+def _unlink[K](index: dict[K, set[str]], key: K, session_id: str) -> None:
     ids = index[key]
     ids.remove(session_id)
     if not ids:

@@ -7,7 +7,7 @@ from collections.abc import Generator, Iterable, Iterator
 from copy import copy
 from itertools import islice
 from operator import attrgetter
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -22,7 +22,6 @@ from raftreg.core.view.delta import CatalogDelta
 from raftreg.core.view.packed_table import ID, PackedTable
 from raftreg.model import Check, Node, ServiceInstance, Status
 
-_K = TypeVar("_K")
 _id, _check_id = attrgetter("id"), attrgetter("check_id")
 
 _NAME, _MESH_SERVICE, _ADDRESS = 1, 2, 3
@@ -344,7 +343,7 @@ def _stored(row: Check) -> Check:
     return msgspec.structs.replace(row, service_tags=_TAGS_OF_INSTANCE)
 
 
-def _count(table: dict[_K, list[str]], key: _K, node: str, by: int) -> None:
+def _count[K](table: dict[K, list[str]], key: K, node: str, by: int) -> None:
     """Add (1) or remove (-1) a node in a list of an index. An empty list is removed."""
     if by > 0:
         table.setdefault(key, []).append(node)

@@ -10,15 +10,13 @@ import zlib
 from collections.abc import Callable, Generator, Hashable, Iterable, Iterator
 from copy import copy
 from itertools import chain
-from typing import Final, Generic, Self, TypeVar
+from typing import Final, Self
 
 import msgspec
 from msgspec.structs import force_setattr, replace
 
 from raftreg.caches import BY_CATALOG, KIB, MIB, Cache
 from raftreg.model import Check, ServiceInstance
-
-_R = TypeVar("_R", bound=ServiceInstance | Check)
 
 #: The column with the key that is unique on a node.
 ID: Final = 0
@@ -77,7 +75,7 @@ class NodeRows(msgspec.Struct, frozen=True, gc=False):
 _NO_ROWS: Final = NodeRows()
 
 
-class PackedTable(Generic[_R]):
+class PackedTable[R: ServiceInstance | Check]:
     """Instances or checks. A `copy` is for reading: it has its own cache, and sees no later write.
 
     Args:
@@ -88,14 +86,14 @@ class PackedTable(Generic[_R]):
 
     def __init__(
         self,
-        kind: type[_R],
-        columns: tuple[Callable[[_R], str], ...],
-        family: Callable[[_R], Hashable],
+        kind: type[R],
+        columns: tuple[Callable[[R], str], ...],
+        family: Callable[[R], Hashable],
     ) -> None:
         self.nodes: dict[str, NodeRows] = {}
-        self._decode: Callable[[bytes], _R] = msgspec.msgpack.Decoder(kind).decode
-        self._columns: tuple[Callable[[_R], str], ...] = columns
-        self._family: Callable[[_R], Hashable] = family
+        self._decode: Callable[[bytes], R] = msgspec.msgpack.Decoder(kind).decode
+        self._columns: tuple[Callable[[R], str], ...] = columns
+        self._family: Callable[[R], Hashable] = family
         self.dictionaries: list[bytes] = []
         #: Numbers of dictionaries, by the hash of the family.
         self._numbers: dict[int, int] = {}
@@ -103,7 +101,7 @@ class PackedTable(Generic[_R]):
         self._uses: dict[int, int] = {}
         self._free: list[int] = []
         #: A copy uses the cache of this table for the nodes that are still equal in both.
-        self.original: PackedTable[_R] | None = None
+        self.original: PackedTable[R] | None = None
         self.clear_cache()
 
     def __copy__(self) -> Self:
@@ -115,9 +113,9 @@ class PackedTable(Generic[_R]):
     def clear_cache(self) -> None:
         """Drop all unpacked rows."""
         #: Results of `find`.
-        self._cache: Cache[tuple[str, int, str], tuple[_R, ...]] = Cache("rows", CACHE_BYTES_MAX)
+        self._cache: Cache[tuple[str, int, str], tuple[R, ...]] = Cache("rows", CACHE_BYTES_MAX)
 
-    def find(self, node: str, column: int, key: str, *, cache: bool) -> tuple[_R, ...]:
+    def find(self, node: str, column: int, key: str, *, cache: bool) -> tuple[R, ...]:
         """Return the rows of a node that have a key, by id. `cache` keeps them unpacked."""
         if (known := self._cache.get((node, column, key))) is not None:
             return known
@@ -125,7 +123,7 @@ class PackedTable(Generic[_R]):
             return owner.find(node, column, key, cache=cache)
         return self._collect((node, column, key), self._search(node, column, key), cache=cache)
 
-    def scan(self, node: str, column: int, key: str) -> Generator[None, None, tuple[_R, ...]]:
+    def scan(self, node: str, column: int, key: str) -> Generator[None, None, tuple[R, ...]]:
         """Do as `find` in a copy, with a step for each row that has to be unpacked."""
         query = node, column, key
         if (known := self._cache_owner(node)._cache.get(query)) is not None:  # noqa: SLF001
@@ -136,13 +134,13 @@ class PackedTable(Generic[_R]):
             yield
         return self._cache_owner(node)._collect(query, matches, cache=True)  # noqa: SLF001
 
-    def _cache_owner(self, node: str) -> PackedTable[_R]:
+    def _cache_owner(self, node: str) -> PackedTable[R]:
         original = self.original
         return original if original and original.nodes.get(node) is self.nodes.get(node) else self
 
     def _collect(
-        self, query: tuple[str, int, str], matches: Iterable[tuple[int, _R, int]], *, cache: bool
-    ) -> tuple[_R, ...]:
+        self, query: tuple[str, int, str], matches: Iterable[tuple[int, R, int]], *, cache: bool
+    ) -> tuple[R, ...]:
         """Return the result of `find` from that of `_search`."""
         rows, size_bytes = [], _ENTRY_BYTES + len(query[2])
         for _, row, row_bytes in matches:
@@ -153,16 +151,16 @@ class PackedTable(Generic[_R]):
             self._cache.put(query, found, size_bytes)
         return found
 
-    def matching(self, node: str, column: int, key: str) -> Iterator[_R]:
+    def matching(self, node: str, column: int, key: str) -> Iterator[R]:
         """Unpack the rows of a node that have a key, on demand and in no order."""
         return (row for _, row, _ in self._search(node, column, key))
 
-    def rows(self, node: str) -> Iterator[_R]:
+    def rows(self, node: str) -> Iterator[R]:
         """Unpack all rows of a node, on demand and in no order."""
         pages = map(_split, self.nodes.get(node, _NO_ROWS).pages)
         return (self._unpack(node, data)[0] for page in pages for data in page)
 
-    def _search(self, node: str, column: int, key: str) -> Iterator[tuple[int, _R, int]]:
+    def _search(self, node: str, column: int, key: str) -> Iterator[tuple[int, R, int]]:
         """Yield position, row and encoded size of the rows with a key."""
         rows, wanted, offset = self.nodes.get(node, _NO_ROWS), _hash(column, key), -1
         while (offset := rows.hashes.find(wanted, offset + 1)) >= 0:
@@ -171,7 +169,7 @@ class PackedTable(Generic[_R]):
             if self._columns[column](row) == key:
                 yield at, row, size_bytes
 
-    def put(self, node: str, row_id: str, row: _R | None) -> _R | None:
+    def put(self, node: str, row_id: str, row: R | None) -> R | None:
         """Write a row, or delete an existing one (None). Return the former row, if any."""
         rows = self.nodes.get(node, _NO_ROWS)
         count = len(rows.hashes) // len(self._columns)
@@ -189,7 +187,7 @@ class PackedTable(Generic[_R]):
         self._drop_unused()
         return old
 
-    def pop(self, node: str) -> list[_R]:
+    def pop(self, node: str) -> list[R]:
         """Delete all rows of a node, and return them."""
         rows = []
         for page in map(_split, self.nodes.pop(node, _NO_ROWS).pages):
@@ -216,13 +214,13 @@ class PackedTable(Generic[_R]):
         self._free = [at for at in reversed(kept) if at not in uses]
         self._numbers = {family: at for family, at in self._numbers.items() if at in uses}
 
-    def _evict(self, node: str, row: _R | None) -> None:
+    def _evict(self, node: str, row: R | None) -> None:
         """Drop the cached results that a row belongs to."""
         if row is not None and self._cache:
             for column, key in enumerate(self._columns):
                 self._cache.pop((node, column, key(row)))
 
-    def restore(self, node: str, page: bytes) -> list[_R]:
+    def restore(self, node: str, page: bytes) -> list[R]:
         """Append a saved page to the full pages of a node, and return its rows.
 
         Raises:
@@ -264,10 +262,10 @@ class PackedTable(Generic[_R]):
             for page in rows.pages
         )
 
-    def _hashes(self, row: _R) -> str:
+    def _hashes(self, row: R) -> str:
         return "".join([_hash(column, key(row)) for column, key in enumerate(self._columns)])
 
-    def _pack(self, row: _R) -> bytes:
+    def _pack(self, row: R) -> bytes:
         """Compress and count a row. The first row of a family becomes its dictionary."""
         data, family = _encode(replace(row, node="")), hash(self._family(row))
         if family not in self._numbers:
@@ -280,7 +278,7 @@ class PackedTable(Generic[_R]):
         self._count(packed, 1)
         return packed
 
-    def _unpack(self, node: str, data: bytes) -> tuple[_R, int]:
+    def _unpack(self, node: str, data: bytes) -> tuple[R, int]:
         """Return a row, and its encoded size."""
         data = _inflated(data, self.dictionaries)
         row = self._decode(data)

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Callable
 from email.message import Message
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 import msgspec
 from multidict import CIMultiDictProxy
@@ -12,7 +12,6 @@ from raftreg.client.failures import BadAnswer
 from raftreg.dataplane.client.failures import BadStatus, too_large
 from raftreg.mesh.types import Reason
 
-T = TypeVar("T")
 _SHOWN_BYTES = 200
 
 
@@ -137,7 +136,7 @@ class Response:
     @overload
     async def json(self) -> Any: ...
     @overload
-    async def json(self, type_: type[T]) -> T: ...
+    async def json[T](self, type_: type[T]) -> T: ...
     async def json(self, type_: Any = Any) -> Any:
         """Decode the body as JSON.
 

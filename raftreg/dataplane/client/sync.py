@@ -13,7 +13,7 @@ from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from types import TracebackType
-from typing import Any, Self, TypeVar, Unpack, overload
+from typing import Any, Self, Unpack, overload
 
 from yarl import URL
 
@@ -27,7 +27,6 @@ from raftreg.mesh.proxy_config import ProxyConfig
 from raftreg.runtime.clock import SystemClock
 
 __all__ = ["MeshClient", "Response"]
-T = TypeVar("T")
 
 
 class Response:
@@ -63,7 +62,7 @@ class Response:
     @overload
     def json(self) -> Any: ...
     @overload
-    def json(self, type_: type[T]) -> T: ...
+    def json[T](self, type_: type[T]) -> T: ...
     def json(self, type_: Any = Any) -> Any:
         """Decode the body as JSON, and check it against a type if one is given."""
         return response.json_of(self.read(), type_, self.url)

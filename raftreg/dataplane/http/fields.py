@@ -7,7 +7,7 @@ lines are cached.
 
 import re
 from collections.abc import Callable, Container, Iterable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -19,7 +19,6 @@ from raftreg.dataplane.http.sampled_memo import SampledMemo
 #: Codec of names and values. It restores every byte, valid UTF-8 or not.
 CODEC: Final = ("utf-8", "surrogateescape")
 
-_T = TypeVar("_T")
 _NONE: Final[Mapping[str, str]] = {}
 
 #: Possessive quantifiers prevent backtracking: the time is linear in the length.
@@ -96,7 +95,7 @@ def _read_name(name: bytes) -> tuple[str, bool]:
     return lower, is_control(lower)
 
 
-def head_memo(parse: Callable[[bytes], _T], *, sampled: bool = False) -> Memo[bytes, _T]:
+def head_memo[T](parse: Callable[[bytes], T], *, sampled: bool = False) -> Memo[bytes, T]:
     """Cache the results of a parser of several header lines; for `sampled` see `SampledMemo`."""
     return (SampledMemo if sampled else Memo)(
         Cache("headers", 2 * MIB),

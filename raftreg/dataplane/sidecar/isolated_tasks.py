@@ -6,21 +6,20 @@ traceback, and ends one connection only, or restarts one part after a second.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftreg.dataplane.log import get_logger
 from raftreg.runtime.background import in_own_task
 
 RESTART_S: Final = 1.0
 
-_T = TypeVar("_T")
 _log = get_logger(__name__)
 
 
 class IsolatedTaskGroup(asyncio.TaskGroup):
     """Task group in which an exception ends its own task only; the task then returns None."""
 
-    def create_task(self, coro: Coroutine[Any, Any, _T], **options: Any) -> asyncio.Task[_T]:  # type: ignore[override]  # the options are asyncio's
+    def create_task[T](self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
         """See `asyncio.TaskGroup.create_task`."""
         return super().create_task(_guarded(coro), **options)
 
@@ -35,7 +34,7 @@ async def always(work: Callable[[], Awaitable[None]]) -> None:
         await asyncio.sleep(RESTART_S)
 
 
-async def _guarded(work: Coroutine[Any, Any, _T]) -> _T:
+async def _guarded[T](work: Coroutine[Any, Any, T]) -> T:
     try:
         return await work
     except Exception:  # noqa: BLE001 - see above

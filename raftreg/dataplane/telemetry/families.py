@@ -7,7 +7,7 @@ caller can let the event loop run in between.
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from prometheus_client.core import (
@@ -22,8 +22,6 @@ from raftreg.dataplane.telemetry.calls import CallMeter, Cell, Tally
 from raftreg.http.metrics.exposition import BUCKETS_S
 from raftreg.mesh.histogram import BUCKETS, Histogram, merged, upper_bound_s
 from raftreg.mesh.resilience.breaker import State
-
-_T = TypeVar("_T")
 
 #: Index in `BUCKETS_S` for each bucket of a `Histogram`, whose buckets are only 10 % wide.
 _INDEXES: Final = tuple(
@@ -105,7 +103,7 @@ def _durations(meters: Mapping[str, CallMeter]) -> Iterator[Metric]:
         yield family
 
 
-def _parts(rows: Sequence[_T], size: int) -> Iterator[Sequence[_T]]:
+def _parts[T](rows: Sequence[T], size: int) -> Iterator[Sequence[T]]:
     """Split rows into parts; without rows, yield one empty part."""
     for at in range(0, max(len(rows), 1), size):
         yield rows[at : at + size]

@@ -17,7 +17,7 @@ permissions before it validates a body (`raftreg.http.access.early_refusal`).
 
 from collections.abc import Callable, Iterable, Sequence
 from itertools import takewhile
-from typing import ClassVar, Final, NamedTuple, TypeVar
+from typing import ClassVar, Final, NamedTuple
 
 import msgspec
 from aiohttp import web
@@ -34,7 +34,6 @@ from raftreg.core.kv.table import KVStore
 from raftreg.errors import ACL_NOT_FOUND, Forbidden
 from raftreg.http.access.denials import AGENT_SOURCE, Denials, Missing
 
-_R = TypeVar("_R")
 OWN_NODE: Final = "@node"
 #: Header line of a response without the rows that its caller may not see.
 FILTERED: Final = b"X-Consul-Results-Filtered-By-ACLs: true\r\n"
@@ -261,7 +260,7 @@ class Authorization:
         self._note(Missing(resource, name, Level.READ))
         return not self._enforces
 
-    def only(self, resource: Resource, rows: list[_R], name_of: Callable[[_R], str]) -> list[_R]:
+    def only[R](self, resource: Resource, rows: list[R], name_of: Callable[[R], str]) -> list[R]:
         """Return the rows of a list that are shown to the caller; see `shows`."""
         if self.principal is None:
             return rows

@@ -9,7 +9,7 @@ import asyncio
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from itertools import chain, islice
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from raftreg.core.changes import Topic
 from raftreg.errors import RaftregError
@@ -256,10 +256,7 @@ class Indexed(Protocol):
         ...
 
 
-Found = TypeVar("Found", bound=Indexed)
-
-
-async def block(
+async def block[Found: Indexed](
     hub: WatchHub,
     find: Callable[[], Found],
     topics: Iterable[Topic],

@@ -10,7 +10,7 @@ another cost.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Annotated, Generic, TypeVar
+from typing import Annotated
 
 from msgspec import Meta as Limits
 
@@ -40,10 +40,7 @@ class Load:
         self.pending = 0
 
 
-L = TypeVar("L", bound=Load)
-
-
-class Loads(Generic[L]):
+class Loads[L: Load]:
     """Loads of a set of instances that is replaced as a whole.
 
     The load of an instance that left the set is kept until its last call has ended. An instance
@@ -98,7 +95,7 @@ class Loads(Generic[L]):
         return None
 
 
-class LeastCost(Generic[L]):
+class LeastCost[L: Load]:
     """Chooses the instance with the lowest cost out of a few random candidates, in O(1).
 
     Args:

@@ -77,7 +77,7 @@ class Pool:
                 out[self._level(each)] += 1
         fit = [[each for each in level if each.key not in unfit] for level in members]
         self.spread = spread(
-            list(map(Level, map(len, fit), map(len, members), out)),
+            list(map(Level, map(len, fit), map(len, members), out, strict=True)),
             overprovisioning=self._settings.locality.overprovisioning,
             panic_threshold=self._settings.panic_threshold,
         )

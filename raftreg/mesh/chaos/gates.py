@@ -6,7 +6,7 @@ A fault needs the agreement of three parties: the owner of the service, the host
 import shlex
 from collections.abc import Iterator
 from datetime import datetime
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -38,7 +38,6 @@ from raftreg.mesh.rollout.entries import stored_rollout
 from raftreg.mesh.settings_reader import read_settings
 from raftreg.model import SERF_HEALTH, ServiceInstance, Status
 
-_S = TypeVar("_S", bound=Settings)
 #: Experiments of the whole cluster at a time.
 OPEN_MAX: Final = 3
 CALLS_PER_SECOND_MIN: Final = 1.0
@@ -112,7 +111,7 @@ def objective(table: ConfigTable, service: str) -> ObjectiveSettings:
     return _group(table, service, "Objective", ObjectiveSettings())
 
 
-def _group(table: ConfigTable, service: str, name: str, default: _S) -> _S:
+def _group[S: Settings](table: ConfigTable, service: str, name: str, default: S) -> S:
     block: Any = table.defaults(service).get("Raftreg") or {}
     try:
         return read_settings(type(default), block.get(name) or {}, f"Raftreg.{name}")

@@ -8,7 +8,7 @@ minute, so it happens once at most.
 import hashlib
 from collections.abc import Callable, Sequence
 from datetime import datetime
-from typing import Final, TypeVar
+from typing import Final
 
 from raftreg.core.changes import fold
 from raftreg.core.config.entries.chaos import ClusterAgreement, ScheduleSettings
@@ -17,7 +17,6 @@ from raftreg.mesh.chaos.hours import parse_hours, time_zone
 MINUTE_S: Final = 60.0
 #: A kill that lies further in the future was dated by a wrong clock, and does not count.
 AHEAD_MIN_MAX: Final = 24 * 60
-_T = TypeVar("_T")
 
 #: Tells whether a minute since the Unix epoch is within the hours for experiments.
 InHours = Callable[[int], bool]
@@ -67,7 +66,7 @@ def is_due(
     return False
 
 
-def choose(seed: str, service: str, minute: int, places: Sequence[_T]) -> _T:
+def choose[T](seed: str, service: str, minute: int, places: Sequence[T]) -> T:
     """Return the instance that is killed in a minute.
 
     Args:

@@ -5,7 +5,7 @@ seconds; meanwhile proxies keep the plans that they have.
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -44,18 +44,15 @@ LegsListener = Callable[[str, Sequence[LegRow]], None]
 TrafficListener = Callable[[MeshReport], bool]
 
 
-_T = TypeVar("_T")
-
-
-class _Shared(Generic[_T]):
+class _Shared[T]:
     """Responses that equal requests within `SHARED_S` share."""
 
     __slots__ = ("_made",)
 
     def __init__(self) -> None:
-        self._made: dict[str, tuple[float, _T]] = {}
+        self._made: dict[str, tuple[float, T]] = {}
 
-    def get(self, request: str, now_s: float, make: Callable[[], _T]) -> _T:
+    def get(self, request: str, now_s: float, make: Callable[[], T]) -> T:
         """Return the last response to a request; make a new one if it is too old."""
         self._made = {key: made for key, made in self._made.items() if now_s - made[0] <= SHARED_S}
         if request not in self._made:

@@ -12,7 +12,7 @@ either returns plain values or raises `WireError`.
 import enum
 import struct
 from collections.abc import Iterator
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgpack
 
@@ -29,9 +29,9 @@ HANDSHAKE_FRAME_BYTES_MAX: Final = 4 * 1024
 ARRAY_ITEMS_MAX: Final = 1 << 20
 MAP_ITEMS_MAX: Final = 1 << 16
 
-Octets: TypeAlias = bytes | bytearray | memoryview
+type Octets = bytes | bytearray | memoryview
 
-Message: TypeAlias = dict[str, Any]
+type Message = dict[str, Any]
 """``{"type": str, ...}`` with values of None, bool, int, float, str, bytes, list and dict."""
 
 

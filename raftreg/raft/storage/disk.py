@@ -17,9 +17,9 @@ A `Disk` guarantees only this:
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol
 
-Done: TypeAlias = Callable[[OSError | None], None]
+type Done = Callable[[OSError | None], None]
 
 LOCK_NAME = "LOCK"
 NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,199}", re.ASCII)

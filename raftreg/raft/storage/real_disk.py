@@ -10,14 +10,13 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, Self, TypeAlias, TypeVar
+from typing import Final, Self
 
 from raftreg.raft.errors import DirectoryInUse, DiskFailure
 from raftreg.raft.storage.disk import LOCK_NAME, UNLIMITED, Done, Handle, check_name, temporary_name
 from raftreg.runtime.durable import FILE_MODE, make_directory_durably, sync_data, sync_file
 
-CallSoon: TypeAlias = Callable[[Callable[[], None]], object]
-_T = TypeVar("_T")
+type CallSoon = Callable[[Callable[[], None]], object]
 #: Enough for a new segment, a snapshot with its temporary file, a directory, and other threads.
 DESCRIPTORS_KEPT: Final = 8
 _NONE_LEFT: Final = frozenset({errno.EMFILE, errno.ENFILE})
@@ -41,7 +40,7 @@ class DescriptorReserve:
         self._guard = threading.Lock()
         self.refill()
 
-    def run(self, operation: Callable[[], _T]) -> _T:
+    def run[T](self, operation: Callable[[], T]) -> T:
         """Run an operation that opens files; if there is no free descriptor, release one and retry.
 
         Args:

@@ -6,11 +6,10 @@ with the index, because an entry that replaces another is written after all earl
 """
 
 from bisect import bisect_right
-from typing import TypeAlias
 
 #: (command, index, term), the shape that PySyncObj works with.
-Entry: TypeAlias = tuple[bytes, int, int]
-ConfigEntry: TypeAlias = tuple[int, bytes]
+type Entry = tuple[bytes, int, int]
+type ConfigEntry = tuple[int, bytes]
 
 #: First byte of a configuration entry.
 CONFIGURATION_BYTE = b"\x02"

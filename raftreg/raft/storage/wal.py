@@ -16,7 +16,7 @@ removes whole old segments. `segment.py` describes the format and the rule for c
 import enum
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import NamedTuple, Self, TypeAlias
+from typing import NamedTuple, Self
 
 import msgspec
 
@@ -33,8 +33,8 @@ UNSYNCED_BYTES_MAX = 256 << 20
 #: Zeros that are written ahead of the records at once; see `Disk.open_append`.
 ZEROS_BYTES = 128 << 10
 
-Replay: TypeAlias = Callable[[int, int, bytes], None]
-Preamble: TypeAlias = Callable[[], Iterable[tuple[int, bytes]]]
+type Replay = Callable[[int, int, bytes], None]
+type Preamble = Callable[[], Iterable[tuple[int, bytes]]]
 
 
 class Recovery(msgspec.Struct, frozen=True):

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from functools import wraps
-from typing import Final, Literal, TypeVar, Unpack
+from typing import Final, Literal, Unpack
 
 from aiohttp import web
 
@@ -28,25 +28,22 @@ MISSING: Final = {404: "it does not exist"}
 #: Lets objects keep their ids when they are copied from another registry.
 CREATES: Final = Param("cas", "create the object with the id in the path", Literal["0"])
 
-_Endpoints = TypeVar("_Endpoints", bound="AclEndpoints")
-_Response = TypeVar("_Response")
-_Row = TypeVar("_Row")
-_Handler = Callable[[_Endpoints, web.Request], Awaitable[_Response]]
+type _Handler[E, R] = Callable[[E, web.Request], Awaitable[R]]
 
 
-def acl_route(
+def acl_route[E: AclEndpoints, Response](
     *places: str, needs: Needs, **details: Unpack[Details]
-) -> Callable[[_Handler[_Endpoints, _Response]], _Handler[_Endpoints, _Response]]:
+) -> Callable[[_Handler[E, Response]], _Handler[E, Response]]:
     """Declare a `route` that refuses all requests while access control is off.
 
     The body is not read then, since it may contain a secret.
     """
     details["also"] = {**_OFF, **details.get("also", {})}
 
-    def declare(handler: _Handler[_Endpoints, _Response]) -> _Handler[_Endpoints, _Response]:
+    def declare(handler: _Handler[E, Response]) -> _Handler[E, Response]:
         @route(*places, needs=needs, **details)
         @wraps(handler)
-        async def checked(self: _Endpoints, request: web.Request) -> _Response:
+        async def checked(self: E, request: web.Request) -> Response:
             if not self.table.is_on:
                 raise AclDisabled
             return await handler(self, request)
@@ -80,7 +77,9 @@ class AclEndpoints(Endpoints):
         return int(self._context.clock.wall() * 1000)
 
 
-async def rendered(rows: Iterable[_Row], render: Callable[[_Row], _Response]) -> list[_Response]:
+async def rendered[Row, Response](
+    rows: Iterable[Row], render: Callable[[Row], Response]
+) -> list[Response]:
     """Render the rows of a list. Other tasks run in between: there may be 50,000 rows."""
     found = []
     for row in list(rows):
@@ -90,7 +89,7 @@ async def rendered(rows: Iterable[_Row], render: Callable[[_Row], _Response]) ->
     return found
 
 
-def existing(row: _Row | None, kind: str, id_or_name: str) -> _Row:
+def existing[Row](row: Row | None, kind: str, id_or_name: str) -> Row:
     """Return a row. Raises `NotFound` for None, also if it was deleted right after its write."""
     if row is None:
         raise not_found(kind, id_or_name)

@@ -4,7 +4,7 @@ import math
 from collections import defaultdict
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from aiohttp import web
@@ -34,8 +34,6 @@ from raftreg.tls.authority import issuer_sha256
 AGENT_TTL_S: Final = 24 * 3600.0
 SERVER_TTL_S: Final = 3600.0
 _BY_HAND: Final = 'see "A cluster that was set up by hand" in docs/operations/joining.md'
-
-_Body = TypeVar("_Body")
 
 
 class Invitations(AclEndpoints):

@@ -4,8 +4,6 @@ Node names match in any letter case, as in reads. But commands in the log name r
 write gets the stored spelling before it is proposed.
 """
 
-from typing import TypeVar
-
 from msgspec.structs import replace
 
 from raftreg.core.catalog.table import Catalog
@@ -24,14 +22,12 @@ from raftreg.model import Check, ServiceInstance
 from raftreg.server.reads import Reads
 
 Operation = KVOp | NodeOp | ServiceOp | CheckOp
-_Command = TypeVar("_Command", Register, Deregister, SessionCreate, Txn)
 _Part = Register | Deregister | SessionCreate | Operation
-_AnyPart = TypeVar("_AnyPart", bound=_Part)
 
 
-async def as_stored(
-    reads: Reads, command: _Command, options: ReadOptions = DEFAULT_READ
-) -> _Command:
+async def as_stored[Command: (Register, Deregister, SessionCreate, Txn)](
+    reads: Reads, command: Command, options: ReadOptions = DEFAULT_READ
+) -> Command:
     """Return a command with names and ids as they are stored; unknown ones are unchanged.
 
     An empty id of an instance or check is replaced by its name. When the node, or the row to
@@ -46,7 +42,9 @@ async def as_stored(
     return respelled(reads.catalog(), command)
 
 
-def respelled(catalog: Catalog, command: _Command) -> _Command:
+def respelled[Command: (Register, Deregister, SessionCreate, Txn)](
+    catalog: Catalog, command: Command
+) -> Command:
     """Do the same as `as_stored` by the present rows, without waiting."""
     match command:
         case Txn():
@@ -88,7 +86,7 @@ def _node_of(part: Register | SessionCreate | NodeOp | ServiceOp | CheckOp) -> s
             return part.check.node
 
 
-def _respelled(catalog: Catalog, part: _AnyPart) -> _AnyPart:
+def _respelled[AnyPart: _Part](catalog: Catalog, part: AnyPart) -> AnyPart:
     """Return a part of a command with stored names."""
     match part:
         case Register():

@@ -1,6 +1,6 @@
 """/v1/mesh/chaos: experiments with faults of instances. Not in Consul."""
 
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from aiohttp import web
@@ -55,7 +55,6 @@ OPEN_TO_ALL: Final = (
     "access control is off: anybody who reaches this port could start faults; set [chaos] open = "
     "true at the servers to accept this"
 )
-_Body = TypeVar("_Body", ExperimentJson, PlanJson)
 _MISSING: Final = {404: "there is no such experiment"}
 
 
@@ -300,7 +299,7 @@ def _readable(access: Authorization, number: str, found: Experiment | None) -> E
     return found
 
 
-def _visible(access: Authorization, body: _Body) -> _Body:
+def _visible[Body: (ExperimentJson, PlanJson)](access: Authorization, body: Body) -> Body:
     """Return a plan or a report with the callers and actors that the reader may see."""
     if access is UNCHECKED:
         return body

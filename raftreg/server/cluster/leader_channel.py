@@ -5,7 +5,7 @@ are part of the protocol between servers of different versions.
 """
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -13,14 +13,12 @@ from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import InvalidRequest, NotFound, NotProposed
 from raftreg.raft.api import ReplicaAPI, ReplicaStatus
 
-_Request = TypeVar("_Request")
-_Response = TypeVar("_Response")
 _Handler = Callable[[Any], Awaitable[Any]]
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
-class LeaderRequest(Generic[_Request, _Response]):
+class LeaderRequest[Request, Response]:
     """A kind of request.
 
     Args:
@@ -29,18 +27,18 @@ class LeaderRequest(Generic[_Request, _Response]):
         response: Type of the response.
     """
 
-    def __init__(self, prefix: bytes, request: type[_Request], response: type[_Response]) -> None:
+    def __init__(self, prefix: bytes, request: type[Request], response: type[Response]) -> None:
         self.prefix = prefix
-        self._requests: MsgpackDecoder[_Request] | None = None
+        self._requests: MsgpackDecoder[Request] | None = None
         if request is not type(None):
             self._requests = MsgpackDecoder(request)
-        self._responses = MsgpackDecoder[_Response](response)
+        self._responses = MsgpackDecoder[Response](response)
 
-    def encode(self, request: _Request) -> bytes:
+    def encode(self, request: Request) -> bytes:
         """Encode a request with its prefix."""
         return self.prefix if self._requests is None else self.prefix + _encode(request)
 
-    def decode(self, payload: bytes) -> _Request | None:
+    def decode(self, payload: bytes) -> Request | None:
         """Decode a request.
 
         Raises:
@@ -50,7 +48,7 @@ class LeaderRequest(Generic[_Request, _Response]):
             return None
         return self._requests.decode(payload[len(self.prefix) :])
 
-    def decode_response(self, data: bytes) -> _Response:
+    def decode_response(self, data: bytes) -> Response:
         """Decode a response.
 
         Raises:
@@ -115,10 +113,10 @@ class LeaderChannel:
 
         self.handle(STATUS, status)
 
-    def handle(
+    def handle[Request, Response](
         self,
-        kind: LeaderRequest[_Request, _Response],
-        handler: Callable[[_Request], Awaitable[_Response]],
+        kind: LeaderRequest[Request, Response],
+        handler: Callable[[Request], Awaitable[Response]],
     ) -> None:
         """Set the handler of a kind of request. It may raise NoLeader."""
         assert all(each is kind or each.prefix != kind.prefix for each, _ in self._handlers)
@@ -126,13 +124,13 @@ class LeaderChannel:
         # The empty prefix fits all requests, so it comes last.
         self._handlers.sort(key=lambda each: len(each[0].prefix), reverse=True)
 
-    async def send(
+    async def send[Request, Response](
         self,
-        kind: LeaderRequest[_Request, _Response],
-        request: _Request,
+        kind: LeaderRequest[Request, Response],
+        request: Request,
         *,
         timeout_s: float = 5.0,
-    ) -> _Response:
+    ) -> Response:
         """Send a request to the leader, which may be this server.
 
         The request is sent again if the response is late, so its handler must accept repetitions.

@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 import structlog
@@ -30,8 +30,6 @@ from raftreg.runtime.slices import Busy
 from raftreg.server.history.file import WITHHELD
 from raftreg.server.history.folder import BYTES_DEFAULT, Captured, Folder
 from raftreg.server.machine import RegistryMachine
-
-_T = TypeVar("_T")
 
 COMMIT_EVERY_S: Final = 0.2
 #: Replaced rows do not count: the state held them before, or a command in the queue wrote them.
@@ -139,7 +137,7 @@ class Recorder:
             return msgspec.structs.replace(self._coverage, problem=problem)
         return self._coverage
 
-    async def run(self, query: Callable[[Folder], _T]) -> _T:
+    async def run[T](self, query: Callable[[Folder], T]) -> T:
         """Run a query in the thread, after all commands that were applied before this call.
 
         Raises:
@@ -150,7 +148,7 @@ class Recorder:
             raise Gone(_OFF)
         if self._jobs.qsize() >= QUERIES_MAX:
             raise Busy(f"{QUERIES_MAX} queries wait for the history already; retry later")
-        result = Future[_T]()
+        result = Future[T]()
         self._jobs.put((query, result))
         self._has_work.set()
         try:
@@ -257,7 +255,7 @@ class Recorder:
         self._coverage = Coverage(index, begin_ms, end_ms, gaps, *sizes, problem, read_problem)
         self._alive_s = self._clock.monotonic()
 
-    def _answer(self, folder: Folder, query: Callable[[Folder], _T], result: Future[_T]) -> None:
+    def _answer[T](self, folder: Folder, query: Callable[[Folder], T], result: Future[T]) -> None:
         if self._refusal:
             result.set_exception(Gone(self._refusal))
             return

@@ -4,7 +4,7 @@ import asyncio
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import aiohttp
 import msgspec
@@ -31,8 +31,6 @@ _CAUSES: Final = (
     (aiohttp.ClientConnectorError, "no connection"),
     ((aiohttp.ClientConnectionError, OSError), "connection lost"),
 )
-
-_T = TypeVar("_T")
 
 
 class Unusable(ValueError):
@@ -127,15 +125,15 @@ class IssuerClient:
                 raise Unusable("the CA certificate is not in PEM format") from None
             return self._tls
 
-    async def request(
+    async def request[T](
         self,
         method: str,
         url: str,
-        kind: type[_T],
+        kind: type[T],
         *,
         json: object = None,
         headers: Mapping[str, str] | None = None,
-    ) -> _T:
+    ) -> T:
         """Return the JSON of a response, within `exchange`.
 
         A request without `headers`, and so without credentials, follows redirects within its host.
@@ -149,7 +147,7 @@ class IssuerClient:
             )
             async with asyncio.timeout(FETCH_S), sent as response:
                 if headers or response.status not in (301, 302, 303, 307, 308):
-                    return JsonDecoder[_T](kind).decode(await _body(response))
+                    return JsonDecoder[T](kind).decode(await _body(response))
                 target = _redirected(target, response.headers.get("Location", ""))
         raise Unusable(f"it redirects more than {REDIRECTS_MAX} times")
 

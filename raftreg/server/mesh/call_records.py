@@ -8,7 +8,7 @@ a new leader starts without any.
 import asyncio
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 
 import msgspec
 import structlog
@@ -36,7 +36,6 @@ IDLE_S: Final = 1.0
 #: The thread plans retries for at most 1 / (1 + REST_SHARE) of the time.
 REST_SHARE: Final = 9
 
-_T = TypeVar("_T")
 _log = structlog.get_logger("raftreg.server.call_records")
 
 
@@ -225,7 +224,7 @@ class CallRecords:
             raise NoLeader
         return self._statistics
 
-    async def in_thread(self, job: Callable[[], _T], size_bytes: int = 0) -> _T:
+    async def in_thread[T](self, job: Callable[[], T], size_bytes: int = 0) -> T:
         """Run a job in the thread. Nothing else may use the statistics.
 
         Args:

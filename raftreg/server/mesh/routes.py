@@ -1,7 +1,5 @@
 """/v1/mesh: traffic between services, breakers, and learned retry delays. Not in Consul."""
 
-from typing import TypeVar
-
 import msgspec
 from aiohttp import web
 
@@ -39,7 +37,6 @@ from raftreg.server.mesh.call_records import CallRecords
 from raftreg.server.mesh.service_history import ServiceHistory
 
 _PRETTY = Param("pretty", "indent the JSON", Flag)
-_Row = TypeVar("_Row", TrafficRowJson, LegJson, BreakerCountJson, BreakerJson)
 
 
 class CallRecordRoutes(Endpoints):
@@ -158,7 +155,9 @@ class CallRecordRoutes(Endpoints):
         return (await slices.finish(steps)).encode()
 
 
-def _readable(access: Authorization, rows: list[_Row]) -> list[_Row]:
+def _readable[Row: (TrafficRowJson, LegJson, BreakerCountJson, BreakerJson)](
+    access: Authorization, rows: list[Row]
+) -> list[Row]:
     """Return the rows of services that the caller may read both.
 
     Sums of small rows have the name `*`, so they need the permission for it.

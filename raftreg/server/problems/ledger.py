@@ -118,7 +118,8 @@ class Ledger:
 
 def _entries(host: str, report: Report) -> Iterator[Entry]:
     for each in report:
-        fields = msgspec.structs.asdict(each) | {"subject": each.subject or f"host {host}"}
+        fields = msgspec.structs.asdict(each)
+        fields["subject"] = each.subject or f"host {host}"
         # Such a fault may have ended before its report arrives, so the next report must confirm it.
         after_s = 3 * LOOK_EVERY_S if each.settles else 0.0
         yield Entry(Problem(**fields, after_s=after_s, reads=(("agent", host),)), host)

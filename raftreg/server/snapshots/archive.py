@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import IO, Any, Generic, TypeVar, cast
+from typing import IO, Any, cast
 
 import msgspec
 
@@ -44,8 +44,6 @@ _AUTHORITY = "RaftregAuthority"
 _FILE_STATE_BYTES_MAX = 64 << 30
 #: A thread sleeps this long after each chunk, so that the event loop gets the interpreter's lock.
 _PAUSE_S = 0.0005
-
-_T = TypeVar("_T")
 
 
 class Meta(msgspec.Struct, frozen=True, kw_only=True):
@@ -138,7 +136,7 @@ def paced(chunks: Iterable[bytes], pause: Callable[[], None]) -> Iterator[bytes]
         pause()
 
 
-async def in_thread(work: Callable[[Callable[[], None]], _T]) -> _T:
+async def in_thread[T](work: Callable[[Callable[[], None]], T]) -> T:
     """Call `work` in a thread. Its argument pauses, and ends the thread after a cancellation."""
     is_over = threading.Event()
 
@@ -270,7 +268,7 @@ def verify_archive(
 
 
 @dataclass(frozen=True, kw_only=True)
-class Backup(Generic[_T]):
+class Backup[T]:
     """Contents of a verified archive.
 
     Attributes:
@@ -281,14 +279,14 @@ class Backup(Generic[_T]):
         authority: Files of the server's `authority_dir` by name; empty if it had none.
     """
 
-    state: _T
+    state: T
     state_bytes: int
     meta: dict[str, Any]
     saved_s: float
     authority: dict[str, bytes] = field(repr=False)
 
 
-def read_backup(path: Path, decode: Callable[[Iterator[bytes]], _T]) -> Backup[_T]:
+def read_backup[T](path: Path, decode: Callable[[Iterator[bytes]], T]) -> Backup[T]:
     """Read and verify an archive in a file.
 
     Args:
@@ -301,7 +299,7 @@ def read_backup(path: Path, decode: Callable[[Iterator[bytes]], _T]) -> Backup[_
             The text names the file.
         OSError: The file can't be read.
     """
-    states: list[_T] = []
+    states: list[T] = []
     refusals: list[str] = []
 
     def read_state(chunks: Iterator[bytes]) -> None:

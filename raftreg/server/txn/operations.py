@@ -2,7 +2,6 @@
 
 from base64 import b64decode
 from binascii import Error as Base64Error
-from typing import TypeVar
 
 import msgspec
 
@@ -22,7 +21,6 @@ from raftreg.schema.fields import Fields, key_ttl_ms_of
 from raftreg.server.catalog.json import check_row, node_row, service_row
 from raftreg.server.txn.json import KVOperationBody
 
-_Verb = TypeVar("_Verb", KVVerb, CatalogVerb)
 _READ_VERBS = frozenset(
     {
         KVVerb.GET,
@@ -270,7 +268,7 @@ def _check_operation(fields: Fields, number: int) -> CheckOp:
     return CheckOp(verb=verb, check=check, index=row.integer("ModifyIndex", low=0))
 
 
-def _verb(kind: type[_Verb], fields: Fields, what: str) -> _Verb:
+def _verb[Verb: (KVVerb, CatalogVerb)](kind: type[Verb], fields: Fields, what: str) -> Verb:
     """Return the verb; an unknown one is `_Unfit`, not an InvalidRequest, as in Consul."""
     text = fields.text("Verb")
     try:

@@ -2,14 +2,12 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import consul
 import pytest
 
 from tests.server.conftest import Running
-
-_T = TypeVar("_T")
 
 
 @pytest.fixture
@@ -18,7 +16,7 @@ def client(api: Running) -> consul.Consul:
     return consul.Consul(host="127.0.0.1", port=api.server.port)
 
 
-async def _call(function: Callable[..., _T], *args: Any, **options: Any) -> _T:
+async def _call[T](function: Callable[..., T], *args: Any, **options: Any) -> T:
     return await asyncio.to_thread(function, *args, **options)
 
 

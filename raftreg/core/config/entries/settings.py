@@ -22,7 +22,6 @@ from typing import (
     Final,
     Literal,
     TypedDict,
-    TypeVar,
     Union,
     get_args,
     get_origin,
@@ -37,8 +36,6 @@ from raftreg.errors import RaftregError
 #: Keys in `Limits.extra` of a duration in JSON: its range in seconds.
 LEAST_S: Final = "least_s"
 MOST_S: Final = "most_s"
-
-S = TypeVar("S", bound="Settings")
 
 
 class MeshConfigError(RaftregError):
@@ -91,7 +88,7 @@ def _out_of_range(field: str, value: float, low: float, high: float) -> MeshConf
     return MeshConfigError(f"{field}: must be from {low:g} to {high:g}, not {value:g}")
 
 
-def adjusted(settings: S, **values: float) -> S:
+def adjusted[S: Settings](settings: S, **values: float) -> S:
     """Return settings with other values, each moved to the nearest one in the range of its field.
 
     For numbers from Consul's entries, which have no upper limits.
