@@ -48,7 +48,7 @@ class ChangingSite(sites.Site):
     async def wait_days(self, days):
         """Let days pass in one step, once there is a leader."""
         await self.leader()
-        self.clock.advance(days * sites.DAY_S)
+        await self.clock.skip(days * sites.DAY_S)
         await asyncio.sleep(2.5)
 
     async def leader(self):

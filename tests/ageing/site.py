@@ -99,7 +99,7 @@ class Site:
         """Move the clocks, with some seconds of normal time after each step."""
         for step_s in steps_s:
             await eventually(self._is_log_quiet)
-            self._clock.advance(step_s)
+            await self._clock.skip(step_s)
             await asyncio.sleep(2.5)
 
     def _is_log_quiet(self):

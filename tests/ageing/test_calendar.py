@@ -14,6 +14,7 @@ from raftreg.core.snapshots.encoding import snapshot
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.schema.catalog import external_checks
 from raftreg.server.access import problems, upkeep
+from raftreg.server.expiry import time_records
 from raftreg_agent import local
 from tests.ageing.changing_site import changing_site
 from tests.ageing.deadlines import DEADLINES, NOT_VISITED, VISITED, write_raft_certificate
@@ -56,14 +57,20 @@ class Calendar:
     async def restart(self, *servers):
         """Restart some servers, and an agent."""
         await self._agent_scope.aclose()
+        await eventually(self._is_time_recorded)
         await self._site.restart(*servers)
         agent = await self._agent_scope.enter_async_context(self._site.running_agent("a2"))
         self._site.restarted_agent = agent
 
+    def _is_time_recorded(self):
+        state, now_ms = self._site.state, self._site.servers[0].replica.cluster_time_ms()
+        is_recent = now_ms - state.time_ms < time_records.LONG_PERIOD_MS
+        return is_recent or not time_records._has_long_deadline(state, now_ms)
+
     async def visit(self, at_s):
         """Go to a time after the start, and check all deadlines and the site."""
         clock = self._site.clock
-        clock.advance(self._began_s + at_s - clock.monotonic())
+        await clock.skip(self._began_s + at_s - clock.monotonic())
         await asyncio.sleep(2.5)
         for start, has_ended in list(self._running.items()):
             is_due = DEADLINES[start] < at_s

@@ -19,11 +19,23 @@ _STEP_S_MAX = 0.01
 _SPEED = 50
 
 
+class VirtualClock(ManualClock):
+    """The clock of a test's event loop."""
+
+    idle: asyncio.Future[None] | None = None
+
+    async def skip(self, seconds: float) -> None:
+        """Skip time while no message is on its way, which would arrive that much too late."""
+        self.idle = asyncio.Future()
+        await self.idle
+        self.advance(seconds)
+
+
 @pytest.fixture
-async def virtual_time(monkeypatch: pytest.MonkeyPatch) -> ManualClock:
-    """Run the test in virtual time. `advance` of the result skips time."""
+async def virtual_time(monkeypatch: pytest.MonkeyPatch) -> VirtualClock:
+    """Run the test in virtual time."""
     loop = asyncio.get_running_loop()
-    clock = ManualClock(loop.time())
+    clock = VirtualClock(loop.time())
     real_select, real_run_in_executor = loop._selector.select, loop.run_in_executor
     jobs: set[asyncio.Future[object]] = set()
 
@@ -36,6 +48,9 @@ async def virtual_time(monkeypatch: pytest.MonkeyPatch) -> ManualClock:
     def select(timeout_s):
         clock.advance(_ITERATION_S)
         if (events := real_select(0)) or timeout_s == 0:
+            return events
+        if clock.idle is not None and not clock.idle.done() and not jobs:
+            clock.idle.set_result(None)
             return events
         step_s = min(timeout_s or _STEP_S_MAX, _STEP_S_MAX)
         if not jobs:
