@@ -17,8 +17,9 @@ class Issuer:
     """Signs with RS256. `pem` and `jwk` are its public key."""
 
     def __init__(self) -> None:
-        self.key = rsa.generate_private_key(65537, 2048)
-        public = self.key.public_key()
+        self.private = rsa.generate_private_key(65537, 2048)
+        self.key = jwt.Key.load(self.private, "RS256")
+        public = self.private.public_key()
         self.pem = public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
         self.jwk = RSAAlgorithm.to_jwk(public, as_dict=True) | {"kid": new_id()}
 

@@ -52,6 +52,13 @@ class Key(NamedTuple):
     public: object
 
 
+class Header(NamedTuple):
+    """How a JWT says that it is signed. `kid` is "" if it names no key."""
+
+    algorithm: str
+    kid: str
+
+
 @cache
 def _pyjwt() -> ModuleType:
     with late_import("PyJWT"):
@@ -96,40 +103,42 @@ def check_form(text: str) -> None:
         raise BadJwt("is malformed: it must be three parts in base64url, with dots between them")
 
 
-def key_id(text: str, config: JwtConfig) -> str:
-    """Return the `kid` of a JWT; "" for none. Raises `BadJwt` unless its algorithm is allowed."""
+def header_of(text: str, config: JwtConfig) -> Header:
+    """Return the header of a JWT. Raises `BadJwt` unless its algorithm is allowed."""
     jwt = _pyjwt()
     try:
         header = jwt.get_unverified_header(f"{text.partition('.')[0]}..")  # decodes no other part
     except jwt.PyJWTError, RecursionError:
         raise BadJwt("is malformed: its header is invalid") from None
-    if "crit" in header:  # RFC 7515, 4.1.11: no extension is supported. Older PyJWT ignores it.
+    if "crit" in header:  # RFC 7515, 4.1.11: no extension is supported.
         raise BadJwt("is malformed: its header is invalid")
     if (algorithm := header.get("alg")) not in config.algorithms:
         name = quoted((_text(algorithm) or "")[:16])
         cause = f"has the algorithm {name}, which is not in JWTSupportedAlgs"
         raise BadJwt(cause, f"expected {shown(config.algorithms)}")
-    return str(header.get("kid") or "")
+    return Header(algorithm, str(header.get("kid") or ""))
 
 
-def signed_claims(text: str, kid: str, keys: Sequence[Key], config: JwtConfig) -> Claims | None:
+def signed_claims(
+    text: str, header: Header, keys: Sequence[Key], config: JwtConfig
+) -> Claims | None:
     """Return the claims of a JWT; None if none of the keys has signed it.
 
     Raises:
         BadJwt: The signature is right, but the audience or the issuer is not.
     """
-    jwt = _pyjwt()
+    jwt, (algorithm, kid) = _pyjwt(), header
     for key in [key for key in keys if not kid or key.id in (kid, "")][:ITEMS_MAX]:
         try:
             claims: Claims = jwt.decode(
                 text,
-                key.public,
+                jwt.Key.load(key.public, algorithm),
                 config.algorithms,
                 dict(_UNCHECKED),
                 audience=config.audiences or None,
                 issuer=config.issuers or None,
             )
-        except jwt.InvalidSignatureError, jwt.InvalidKeyError, TypeError:
+        except jwt.InvalidSignatureError, jwt.InvalidKeyError:
             continue  # another key, or one of another type
         except (jwt.PyJWTError, RecursionError) as error:
             raise _refusal(error, text, config) from None

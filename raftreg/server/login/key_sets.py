@@ -97,11 +97,12 @@ class KeySet:
         config = self._config
         if self._clock.monotonic() - self._fetched_s > KEPT_S:
             self._keys, self._fetched_s = [], -math.inf
-        kid = jwts.key_id(jwt, config)
-        claims = jwts.signed_claims(jwt, kid, self._keys, config)
+        header = jwts.header_of(jwt, config)
+        kid = header.kid
+        claims = jwts.signed_claims(jwt, header, self._keys, config)
         if claims is None and (config.url or not self._keys):  # a new key may have an old kid
             await self._ask_for(kid)
-            claims = jwts.signed_claims(jwt, kid, self._keys, config)
+            claims = jwts.signed_claims(jwt, header, self._keys, config)
         if claims is None:
             known = [key.id for key in self._keys]
             details = f"expected a kid of {jwts.shown(known)}, found {jwts.shown(kid)}"

@@ -160,7 +160,7 @@ async def test_a_bad_response_costs_no_known_key(rule, platform, acl, response):
 
 @pytest.mark.parametrize("crit", [["x"], [], None])
 async def test_a_critical_extension_is_refused(rule, acl, monkeypatch, crit):
-    monkeypatch.setattr(jwt.PyJWS, "_validate_headers", lambda *_, **__: None)  # as in 2.10
+    monkeypatch.setattr(jwt.PyJWS, "_validate_headers", lambda *_, **__: None)  # it allows some
     claims = {"aud": "raftreg", "job": "web", "iat": 1, "exp": 2**40}
     for header, status in (({"x": 1}, 200), ({"x": 1, "crit": crit}, 403)):
         assert (await log_in(acl, jwt.encode(claims, issuer().key, "RS256", header)))[0] == status

@@ -110,14 +110,15 @@ async def test_keys_of_several_types(acl):
         "ES384": ec.generate_private_key(ec.SECP384R1()),
         "ES256": ec.generate_private_key(ec.SECP256R1()),
         "EdDSA": ed25519.Ed25519PrivateKey.generate(),
-        "PS256": issuer().key,
+        "PS256": issuer().private,
     }
     form = Encoding.PEM, PublicFormat.SubjectPublicKeyInfo
     pems = [key.public_key().public_bytes(*form).decode() for key in keys.values()]
     await set_up(acl, JWTSupportedAlgs=list(keys), JWTValidationPubKeys=pems)
     claims = jwt.decode(signed(), options={"verify_signature": False})
     for algorithm, key in keys.items():
-        assert (await log_in(acl, jwt.encode(claims, key, algorithm)))[0] == 200, algorithm
+        text = jwt.encode(claims, jwt.Key.load(key, algorithm))
+        assert (await log_in(acl, text))[0] == 200, algorithm
 
 
 async def test_a_repeated_jwt_is_limited(acl):
