@@ -147,7 +147,6 @@ class HttpClient:
         endpoint = self._endpoints[node]
         question = dns.message.make_query(name, kind, use_edns=0, payload=_UDP_PAYLOAD_BYTES)
         try:
-            # dnspython's own timeout can lose a cancellation on Python 3.11.
             async with asyncio.timeout(timeout_s):
                 response, _ = await dns.asyncquery.udp_with_fallback(
                     question, endpoint.address, port=endpoint.dns_port

@@ -10,7 +10,6 @@ given namespaces, so it must run in a sandbox (`sandbox`).
 """
 
 import contextlib
-import ctypes
 import fcntl
 import ipaddress
 import os
@@ -47,7 +46,6 @@ _PRIORITY: Final = -10
 
 _TUNSETIFF: Final = 0x400454CA
 _IFF_TUN_NO_PI: Final = 0x0001 | 0x1000
-_CLONE_NEWNET: Final = 0x40000000
 
 
 class Port(msgspec.Struct, frozen=True):
@@ -85,21 +83,13 @@ def open_port(port: Port) -> int:
         if port.namespace:
             there = os.open(port.namespace, os.O_RDONLY | os.O_CLOEXEC)
             try:
-                _enter(there)
+                os.setns(there, os.CLONE_NEWNET)
             finally:
                 os.close(there)
         return _open_device(port.address)
     finally:
-        _enter(home)
+        os.setns(home, os.CLONE_NEWNET)
         os.close(home)
-
-
-def _enter(namespace: int) -> None:
-    # os.setns is new in Python 3.12.
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.setns(namespace, _CLONE_NEWNET) != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, f"setns: {os.strerror(number)}")
 
 
 def _open_device(address: str) -> int:

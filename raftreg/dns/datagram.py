@@ -8,7 +8,6 @@ What does not fit into a window of time waits in a `Backlog`.
 import asyncio
 import contextlib
 import socket
-import sys
 from collections.abc import Iterable
 from functools import partial
 from time import perf_counter
@@ -26,8 +25,6 @@ BURST_MAX = 16  #: datagrams that are answered between two looks at the clock
 DRAINED_MAX = 2048  #: datagrams that are moved to the backlog at once
 BUFFER_BYTES = 1 << 20  #: socket buffers, so that a burst of queries is not dropped
 
-#: See ip(7). Python has the constant since version 3.12.
-_IP_PKTINFO = 8 if sys.platform == "linux" else getattr(socket, "IP_PKTINFO", 0)
 _PKTINFO_BYTES = socket.CMSG_SPACE(20)  #: `in6_pktinfo`, which is larger than `in_pktinfo`
 
 
@@ -49,7 +46,7 @@ def listen(
     try:
         for tcp in tcp_sockets:
             address = tcp.getsockname()
-            wildcard = is_wildcard(address[0]) and bool(_IP_PKTINFO)
+            wildcard = is_wildcard(address[0])
             sock = _bound(tcp.family, (address[0], port, *address[2:]), wildcard=wildcard)
             opened.append((WildcardListener if wildcard else UdpListener)(responder, sock, loop))
     except BaseException:
@@ -74,7 +71,7 @@ def _bound(family: int, address: Address, *, wildcard: bool) -> socket.socket:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # as with TCP
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, wildcard)
         elif wildcard:
-            sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_PKTINFO, 1)
         for option in (socket.SO_RCVBUF, socket.SO_SNDBUF):
             with contextlib.suppress(OSError):
                 sock.setsockopt(socket.SOL_SOCKET, option, BUFFER_BYTES)

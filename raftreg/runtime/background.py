@@ -53,16 +53,7 @@ async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
     while True:
         await asyncio.sleep(RESTART_AFTER_S)
         with logged_errors(name):
-            return await in_own_task(run())
-
-
-async def in_own_task(attempt: Awaitable[None]) -> None:
-    """Run a coroutine in a task of its own, and pass on its errors.
-
-    A failed task group may leave its task marked as cancelled. In Python 3.11.2, which Debian 12
-    has, the next `asyncio.timeout` that expires would end that task without an error.
-    """
-    await asyncio.gather(attempt)
+            return await run()
 
 
 async def run_logged(name: str, work: Awaitable[None]) -> None:

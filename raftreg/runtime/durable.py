@@ -20,7 +20,7 @@ def exists(path: Path) -> bool:
     """Return whether a file exists, for callers that otherwise replace or delete something.
 
     Raises:
-        OSError: It is unknown. Since Python 3.14, `Path.exists` returns False then.
+        OSError: It is unknown. `Path.exists` returns False then.
     """
     try:
         path.stat()

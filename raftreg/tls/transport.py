@@ -49,9 +49,8 @@ class TlsChannel:
     @cached_property
     def root(self) -> bytes:
         """The trusted certificate that verified the peer, in DER; empty for a resumed session."""
-        # `SSLObject.get_verified_chain` is public only from Python 3.13.
-        chain = cast(Any, self._tls)._sslobj.get_verified_chain()  # noqa: SLF001
-        return ssl.PEM_cert_to_DER_cert(chain[-1].public_bytes()) if chain else b""
+        chain = self._tls.get_verified_chain()
+        return chain[-1] if chain else b""
 
     @property
     def pending(self) -> int:

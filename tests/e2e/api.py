@@ -180,7 +180,6 @@ class Api:
         query = dns.message.make_query(name, kind, use_edns=True)
         api = dns.asyncquery.tcp if tcp else dns.asyncquery.udp
         try:
-            # dnspython's own timeout can lose a cancellation on Python 3.11.
             async with asyncio.timeout(limit_s):
                 return await api(query, member.address, port=DNS_PORT)
         except dns.exception.DNSException as error:

@@ -30,7 +30,7 @@ from tests.docs.terminal import terminal
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
-from tests.support.tools import extract, find
+from tests.support.tools import find
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
@@ -46,7 +46,7 @@ def released(request, tmp_path_factory):
     """An unpacked archive, in a directory with the name of its format."""
     directory = tmp_path_factory.mktemp("released") / request.param.name.partition(".")[0]
     with tarfile.open(request.param) as files:
-        extract(files, directory)
+        files.extractall(directory)
     return directory
 
 
@@ -176,7 +176,7 @@ async def test_data_directories_open_whole(api: Api, new_cluster: NewCluster, re
 
 def unpack_hosts(archive: Path, home: Path) -> None:
     with tarfile.open(archive) as files:
-        extract(files, home)
+        files.extractall(home)
     for settings in home.glob("*/*.toml"):
         settings.write_text(settings.read_text().replace("@DIR@", str(home)))
 

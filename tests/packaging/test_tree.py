@@ -94,18 +94,6 @@ def test_nothing_unpickles() -> None:
     assert offenders([*SHIPPED, *HARNESS], unpickles) == []
 
 
-def test_anext_has_no_default() -> None:
-    """In Python 3.11.2, which Debian 12 has, `anext(values, default)` can raise `SystemError`."""
-
-    def gives_default(source: str) -> bool:
-        return "anext(" in source and any(
-            isinstance(node, ast.Call) and ast.unparse(node.func) == "anext" and node.args[1:]
-            for node in ast.walk(ast.parse(source))
-        )
-
-    assert offenders([*SHIPPED, *HARNESS, *TESTS, *ROOT.glob("bench/**/*.py")], gives_default) == []
-
-
 def test_tests_are_skipped_in_one_place() -> None:
     """Only `missing` and `unable` skip a test: these skips are counted, and fail in CI."""
     assert offenders(TESTS, lambda text: attributes(text) & SKIPS) == ["tests/support/tools.py"]

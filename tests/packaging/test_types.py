@@ -2,7 +2,7 @@
 
 import importlib
 import pkgutil
-from typing import ForwardRef, get_type_hints, is_typeddict
+from typing import get_type_hints, is_typeddict
 
 import msgspec
 
@@ -26,19 +26,6 @@ def typed_dicts() -> list[type]:
     ]
     assert len(found) > 100
     return found
-
-
-def test_inherited_fields_do_not_depend_on_the_imports_of_a_subclass():
-    """On Python 3.14 msgspec looks up the names in inherited annotations in the subclass's module.
-
-    Remedy: the module of the base class does without `from __future__ import annotations`.
-    """
-    unresolved = set()
-    for shape in typed_dicts():
-        for hint in shape.__annotations__.values():
-            if isinstance(hint, ForwardRef) and hint.__forward_module__ != shape.__module__:
-                unresolved.add(f"{shape.__module__} inherits from {hint.__forward_module__}")
-    assert sorted(unresolved) == []
 
 
 def test_msgspec_resolves_every_typed_dict():

@@ -10,14 +10,13 @@ from raftreg.runtime.clock import ManualClock
 from raftreg.server.history.recorder import Recorder
 from raftreg.server.history.table import Where
 from raftreg.server.machine import RegistryMachine
-from tests.support.tools import extract
 
 WRITTEN = datetime(2027, 1, 2, 6, tzinfo=UTC)
 
 
 async def test_the_history_and_the_login_of_format_4(tmp_path):
     with tarfile.open(Path(__file__).with_name("format-4.tar.gz")) as files:
-        extract(files, tmp_path)
+        files.extractall(tmp_path)
     raft, machine = tmp_path / "s1/raft", RegistryMachine()
     with locked(raft) as disk:
         replay(disk, machine)

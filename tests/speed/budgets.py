@@ -8,7 +8,7 @@ from pathlib import Path
 PATH = Path(__file__).with_name("budgets.json")
 TOLERANCE_PERCENT = 3
 #: Each minor version of Python compiles to other bytecodes.
-PYTHON = "3.11"
+PYTHON = "3.14"
 ARE_COMPARABLE = f"{sys.version_info.major}.{sys.version_info.minor}" == PYTHON
 
 

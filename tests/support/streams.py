@@ -7,7 +7,7 @@ cancelled or never began. Python reports it later, as a warning in some other te
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 
 from raftreg.listening import stop_accepting
 
@@ -39,6 +39,5 @@ async def stream_server(
         await stop_accepting([server])
         for task, writer in connections.items():
             task.cancel()
-            with suppress(AttributeError):  # Python 3.11.2, if TLS has ended
-                writer.transport.abort()
+            writer.transport.abort()
         await asyncio.gather(*connections, return_exceptions=True)

@@ -2,7 +2,6 @@
 
 import os
 import shutil
-import tarfile
 from pathlib import Path
 from typing import NoReturn
 
@@ -41,11 +40,3 @@ def _search_path() -> str:
     postgres = sorted(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda p: -int(p.parent.name))
     own = os.environ.get("PATH", os.defpath)
     return os.pathsep.join([*map(str, postgres), own, "/usr/sbin", "/sbin", "/usr/local/sbin"])
-
-
-def extract(files: tarfile.TarFile, directory: Path) -> None:
-    """Extract an archive of this project; Python before 3.11.4 has no filters for members."""
-    if hasattr(tarfile, "data_filter"):
-        files.extractall(directory, filter="data")
-    else:
-        files.extractall(directory)

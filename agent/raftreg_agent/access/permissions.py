@@ -27,10 +27,6 @@ from raftreg_agent.registration.state import LocalState, Source
 READ_AGENT: Final = Need(Resource.AGENT, Level.READ, _NODE)
 WRITE_AGENT: Final = Need(Resource.AGENT, Level.WRITE, _NODE)
 WRITE_NODE: Final = Need(Resource.NODE, Level.WRITE, _NODE)
-# Attributes of an enum are slow in Python 3.11.
-_NODES: Final = Resource.NODE
-_SERVICES: Final = Resource.SERVICE
-_WRITE: Final = Level.WRITE
 
 
 def cause_of(access: Authorization) -> RowCause:
@@ -49,20 +45,20 @@ def readable_service(
     Raises:
         PermissionDenied: The caller may read no service at all.
     """
-    if not access.rights.allows_any(_SERVICES, Level.READ):
-        access.require(_SERVICES, service_id, Level.READ)
+    if not access.rights.allows_any(Resource.SERVICE, Level.READ):
+        access.require(Resource.SERVICE, service_id, Level.READ)
     service = state.services.get(service_id)
     if service is None or service.source is Source.BUILTIN:
         return None
-    return service.row if access.allows(_SERVICES, service.row.name, Level.READ) else None
+    return service.row if access.allows(Resource.SERVICE, service.row.name, Level.READ) else None
 
 
 def shows_check(rights: Rights, state: LocalState, check_id: str) -> bool:
     """Return whether rights allow reading a check of this host, without counting a denial."""
     service = state.services.get(state.checks[check_id].definition.service_id)
     if service is None:
-        return rights.allows(_NODES, state.node.name, Level.READ)
-    return rights.allows(_SERVICES, service.row.name, Level.READ)
+        return rights.allows(Resource.NODE, state.node.name, Level.READ)
+    return rights.allows(Resource.SERVICE, service.row.name, Level.READ)
 
 
 def require_registration(
@@ -81,7 +77,7 @@ def require_registration(
     written = {part.service.id: part.service for part in parts}
     for row in written.values():
         for name in written_services(row):
-            access.require(_SERVICES, name, _WRITE)
+            access.require(Resource.SERVICE, name, Level.WRITE)
     for row in written.values():
         replaced = local.state.services.get(row.id)
         if replaced is not None and replaced.row.name != row.name:
@@ -98,7 +94,7 @@ def require_service_change(access: Authorization, state: LocalState, service_id:
     Raises:
         PermissionDenied: The caller may write neither its service nor the host.
     """
-    if not access.has(_NODES, state.node.name, _WRITE):
+    if not access.has(Resource.NODE, state.node.name, Level.WRITE):
         _require_instance(access, state, service_id)
 
 
@@ -111,7 +107,7 @@ def require_check_owner(access: Authorization, state: LocalState, service_id: st
     if service_id:
         _require_instance(access, state, service_id)
     else:
-        access.require(_NODES, state.node.name, _WRITE)
+        access.require(Resource.NODE, state.node.name, Level.WRITE)
 
 
 def _require_instance(access: Authorization, state: LocalState, service_id: str) -> None:
@@ -119,10 +115,14 @@ def _require_instance(access: Authorization, state: LocalState, service_id: str)
     service = state.services.get(service_id)
     if service is not None:
         name = service.row.name
-        told = None if access.has(_SERVICES, name, Level.READ) else (_SERVICES, service_id)
-        access.require(_SERVICES, name, _WRITE, told)
+        told = (
+            None
+            if access.has(Resource.SERVICE, name, Level.READ)
+            else (Resource.SERVICE, service_id)
+        )
+        access.require(Resource.SERVICE, name, Level.WRITE, told)
     elif not writes_on_node(access, state.node.name):
-        refuse_early(access, _SERVICES, service_id)
+        refuse_early(access, Resource.SERVICE, service_id)
 
 
 def require_check_content(
@@ -143,7 +143,7 @@ def require_check_content(
         PermissionDenied: A permission is missing.
     """
     if is_reserved_for_other(check.check_id, check.service_id):
-        access.require(_NODES, local.node.name, _WRITE)
+        access.require(Resource.NODE, local.node.name, Level.WRITE)
     if check.kind is CheckKind.ALIAS:
         _require_alias_target(access, local, check, written)
     if check.check_id in local.state.checks:
@@ -165,11 +165,11 @@ def _require_alias_target(
         service = local.state.services.get(service_id)
         row = None if service is None else service.row
     else:
-        access.require(_NODES, check.alias_node, Level.READ)
+        access.require(Resource.NODE, check.alias_node, Level.READ)
         row = local.catalog().service(check.alias_node, service_id)
     if service_id:
         name = service_id if row is None else row.name
-        access.require(_SERVICES, name, Level.READ, (_SERVICES, service_id))
+        access.require(Resource.SERVICE, name, Level.READ, (Resource.SERVICE, service_id))
 
 
 def require_check_change(access: Authorization, state: LocalState, check_id: str) -> None:
@@ -179,15 +179,15 @@ def require_check_change(access: Authorization, state: LocalState, check_id: str
         PermissionDenied: The caller may write neither its service nor the host.
     """
     node, check = state.node.name, state.checks.get(check_id)
-    if access.has(_NODES, node, _WRITE):
+    if access.has(Resource.NODE, node, Level.WRITE):
         return
     if check is None:
         if not writes_on_node(access, node):
-            refuse_early(access, _NODES, node)
+            refuse_early(access, Resource.NODE, node)
     elif service := state.services.get(check.definition.service_id):
-        access.require(_SERVICES, service.row.name, _WRITE, (_NODES, node))
+        access.require(Resource.SERVICE, service.row.name, Level.WRITE, (Resource.NODE, node))
     else:
-        access.require(_NODES, node, _WRITE)
+        access.require(Resource.NODE, node, Level.WRITE)
 
 
 def may_change_check(rights: Rights, state: LocalState, check_id: str) -> bool:
@@ -196,6 +196,6 @@ def may_change_check(rights: Rights, state: LocalState, check_id: str) -> bool:
     if check is None:
         return False
     service = state.services.get(check.definition.service_id)
-    if service is not None and rights.allows(_SERVICES, service.row.name, _WRITE):
+    if service is not None and rights.allows(Resource.SERVICE, service.row.name, Level.WRITE):
         return True
-    return rights.allows(_NODES, state.node.name, _WRITE)
+    return rights.allows(Resource.NODE, state.node.name, Level.WRITE)

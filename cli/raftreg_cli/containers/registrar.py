@@ -15,7 +15,6 @@ import structlog
 from raftreg.client.access.tokens import TokenSource
 from raftreg.client.agent import AgentAPI
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError, Rejected, TooLarge
-from raftreg.runtime.background import in_own_task
 from raftreg.runtime.clock import Clock
 from raftreg_cli.containers.container import Container, is_stop_signal
 from raftreg_cli.containers.engine import ENGINE_ERRORS, LIVE_STATES, Engine, Info, explain
@@ -132,7 +131,7 @@ class Registrar:
         while True:
             await _take(self._must_list, _RETRY_S)
             try:
-                await in_own_task(self._read_containers())
+                await self._read_containers()
             except* ENGINE_ERRORS as errors:
                 self._note_outage("engine", explain(errors.exceptions[0]))
 
@@ -222,7 +221,7 @@ class Registrar:
         while True:
             wait_s = self._every_s
             try:
-                await in_own_task(self._compare())
+                await self._compare()
                 self._note_outage("agent", "")
             except* RaftregError as errors:
                 error = errors.exceptions[0]

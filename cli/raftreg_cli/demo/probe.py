@@ -136,7 +136,6 @@ class Probe:
         """
         query = dns.message.make_query(f"{service}.service.consul.", "SRV", use_edns=True)
         try:
-            # dnspython's own timeout can lose a cancellation on Python 3.11.
             async with asyncio.timeout(_QUESTION_TIMEOUT_S):
                 answer = await dns.asyncquery.udp(query, host.address, port=host.dns_port)
         except (dns.exception.DNSException, OSError) as error:

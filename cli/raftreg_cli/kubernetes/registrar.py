@@ -14,7 +14,6 @@ import structlog
 
 from raftreg.client.retry import Backoff
 from raftreg.errors import RaftregError
-from raftreg.runtime.background import in_own_task
 from raftreg_cli.kubernetes.api import NODES, SERVICES, SLICES, Kubernetes, path_of
 from raftreg_cli.kubernetes.exporter import Exporter
 from raftreg_cli.kubernetes.importer import Importer
@@ -71,7 +70,7 @@ class Registrar:
         try:
             cluster_id = await self._kubernetes.cluster_id()
             async with self._writer.holding(cluster_id, platform.node()):
-                await in_own_task(self._work())
+                await self._work()
         except* RaftregError as errors:
             first: BaseException = errors
             while isinstance(first, BaseExceptionGroup):

@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final
 
 from raftreg.dataplane.log import get_logger
-from raftreg.runtime.background import in_own_task
 
 RESTART_S: Final = 1.0
 
@@ -28,7 +27,7 @@ async def always(work: Callable[[], Awaitable[None]]) -> None:
     """Run endless work, and restart it after an exception."""
     while True:
         try:
-            await in_own_task(work())
+            await work()
         except Exception:  # noqa: BLE001 - see above
             _log.exception("fault", part=getattr(work, "__qualname__", ""))
         await asyncio.sleep(RESTART_S)

@@ -34,9 +34,6 @@ from raftreg.runtime.slices import then
 OPTIONS: Final = frozenset(
     {"passing", "stale", "consistent", "cached", "index", "wait", "tag", "dc"}
 )
-# Attributes of an enum are slow in Python 3.11.
-_SERVICES: Final = Resource.SERVICE
-_READ: Final = Level.READ
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
 _QUERY = re.compile(r"[A-Za-z0-9=&._:/-]*")
 
@@ -143,7 +140,7 @@ class CatalogRoute(ReadRoute):
         """
         assert access.principal is not None
         rights = access.principal.rights
-        return rights.reads_nodes and rights.allows(_SERVICES, self._service, _READ)
+        return rights.reads_nodes and rights.allows(Resource.SERVICE, self._service, Level.READ)
 
     def _filtered(self, access: Authorization, *, gzip: bool) -> tuple[Answer, int]:
         """Return the response with the rows that a caller may see."""

@@ -4,8 +4,6 @@ Keys may be in any letter case and in snake_case. Errors have Consul's texts whe
 ones.
 """
 
-# No postponed annotations: other modules inherit from these types, and on Python 3.14 msgspec would
-# look up the names in the module of the subclass.
 from collections.abc import Container
 from typing import Any, Required, TypedDict
 

@@ -31,7 +31,6 @@ from raftreg.model import Check, Node, ServiceInstance
 from raftreg.schema.servers import HTTP_META, HTTPS_META
 from raftreg.server.access.key_permissions import require_key
 
-# Attributes of an enum are slow in Python 3.11.
 READ, WRITE = Level.READ, Level.WRITE
 NODE, SERVICE = Resource.NODE, Resource.SERVICE
 CatalogOp = NodeOp | ServiceOp | CheckOp

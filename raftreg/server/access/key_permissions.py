@@ -7,7 +7,6 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import KVOp, KVVerb
 from raftreg.http.access.permissions import Authorization
 
-_KEY: Final = Resource.KEY  # attributes of an enum are slow in Python 3.11
 _CHECKS: Final = (KVVerb.CHECK_INDEX, KVVerb.CHECK_SESSION, KVVerb.CHECK_NOT_EXISTS)
 #: These need no permission: their results leave out the keys that the caller may not read.
 _GETS: Final = (KVVerb.GET, KVVerb.GET_OR_EMPTY, KVVerb.GET_TREE)
@@ -26,11 +25,11 @@ def require_key(access: Authorization, verb: KVVerb, key: str) -> None:
         PermissionDenied: The caller does not have it.
     """
     if verb in KEY_LEVELS:
-        access.require(_KEY, key, KEY_LEVELS[verb])
+        access.require(Resource.KEY, key, KEY_LEVELS[verb])
     elif verb not in _GETS:
-        access.require_below(_KEY, key, Level.WRITE)
+        access.require_below(Resource.KEY, key, Level.WRITE)
 
 
 def has_keys(access: Authorization, operations: Iterable[KVOp]) -> bool:
     """Return whether a caller may run operations with verbs of `KEY_LEVELS`; count no denial."""
-    return all(access.has(_KEY, each.key, KEY_LEVELS[each.verb]) for each in operations)
+    return all(access.has(Resource.KEY, each.key, KEY_LEVELS[each.verb]) for each in operations)

@@ -1,7 +1,5 @@
 """JSON objects of configuration entries and intentions. Pure."""
 
-# No postponed annotations: other modules inherit from these types, and on Python 3.14 msgspec would
-# look up the names in the module of the subclass.
 from typing import Any, Literal, NotRequired, TypedDict
 
 from raftreg.core.config.entries import PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_SPLITTER

@@ -33,9 +33,6 @@ CONFIRMED_S: Final = 2.0
 #: A larger body is not the renewal of one agent, and is not decoded twice.
 _AGENT_BODY_BYTES_MAX: Final = 16 * 1024
 
-# Attributes of an enum are slow in Python 3.11.
-_NODE: Final = Resource.NODE
-_WRITE: Final = Level.WRITE
 
 _from_json = JsonDecoder[Renewal](Renewal)
 _from_msgpack = MsgpackDecoder[Renewal](Renewal)
@@ -172,7 +169,7 @@ def _permitted(state: State, access: Authorization, body: bytes, is_msgpack: boo
     if len(renewal) > BATCH_MAX:
         raise InvalidRequest(f"at most {BATCH_MAX} renewals per request")
     for claim in renewal.nodes:
-        access.require(_NODE, claim.name, _WRITE)
+        access.require(Resource.NODE, claim.name, Level.WRITE)
     for session_id in renewal.sessions:
         if session := state.sessions.get(session_id):
             require_session(access, session)
@@ -206,4 +203,4 @@ def _response(
 def _is_id_taken(state: State, access: Authorization, claim: NodeRenewal) -> bool:
     """Return whether the id in a renewal is that of a node which the caller may not replace."""
     holder = state.catalog.node_by_id(claim.id) if claim.id else None
-    return holder is not None and not access.allows(_NODE, holder.name, _WRITE)
+    return holder is not None and not access.allows(Resource.NODE, holder.name, Level.WRITE)

@@ -45,9 +45,6 @@ _DELETE_OPTIONS: Final = _WRITE_OPTIONS | {"cas"}
 #: Keys that need no decoding, and are below the length limit.
 _KEY = re.compile(r"[A-Za-z0-9._~!$&'()*+,;=:@/-]{1,1024}")
 
-# Attributes of an enum are slow in Python 3.11.
-_KEYS: Final = Resource.KEY
-_READ: Final = Level.READ
 
 #: Returns more endpoints for the fast path.
 MoreEndpoints = Callable[[ReadContext, Spawn], Iterable[FastEndpoint]]
@@ -197,10 +194,10 @@ class ReadKey(ReadRoute):
         principal = access.principal
         if principal is None or principal.rights is self._reader:
             return
-        if principal.rights.allows(_KEYS, self._key, _READ):
+        if principal.rights.allows(Resource.KEY, self._key, Level.READ):
             self._reader = principal.rights
         else:
-            access.require(_KEYS, self._key, _READ)  # counts the denial
+            access.require(Resource.KEY, self._key, Level.READ)  # counts the denial
 
     def index(self, access: Authorization) -> int:
         """Return the current index of the data; see `ReadRoute.index`."""

@@ -48,8 +48,6 @@ from raftreg.server.writes import write_head
 #: Time that a write takes in the next turn of the loop.
 WRITE_S: Final = 0.00003
 
-# Attributes of an enum are slow in Python 3.11.
-_WRITE: Final = Level.WRITE
 _VERB: Final = attrgetter("verb")
 
 _log = structlog.get_logger("raftreg.server.fastpath_writes")
@@ -274,7 +272,7 @@ class RegisterInstance(_Write):
         fields = Fields(body)
         service = fields.fields("Service")
         name = "" if service is None else service.text("Service")
-        if not name or label_fault(name) or not access.has(Resource.SERVICE, name, _WRITE):
+        if not name or label_fault(name) or not access.has(Resource.SERVICE, name, Level.WRITE):
             return None
         self._context.check_datacenter(fields.text("Datacenter"))
         return catalog_registration(fields, datacenter=settings.datacenter)

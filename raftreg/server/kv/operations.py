@@ -21,8 +21,6 @@ from raftreg.server.writes import write_head
 #: Pause before the refusal of a delayed permit: Consul's Go client retries without one.
 DELAYED_PERMIT_PAUSE_S: Final = 1.0
 
-# Attributes of an enum are slow in Python 3.11.
-_SET, _RENEW = KVVerb.SET, KVVerb.RENEW
 #: The parameters of a PUT that exclude each other, with their verbs.
 _CONDITIONS: Final = {"cas": KVVerb.CAS, "acquire": KVVerb.LOCK, "release": KVVerb.UNLOCK}
 
@@ -34,7 +32,7 @@ def check_put(access: Authorization, key: str, params: Query) -> None:
         InvalidRequest, PermissionDenied, TooLarge: The request is refused.
     """
     check_key(key)
-    require_key(access, _SET, key)
+    require_key(access, KVVerb.SET, key)
     check_not_reserved(key)
     _check_conflicts(params, _CONDITIONS)
 
@@ -46,11 +44,11 @@ def put_operation(key: str, params: Query, value: bytes) -> KVOp:
         InvalidRequest: A parameter is invalid, or a renewal has a body.
     """
     if not params:
-        return KVOp(verb=_SET, key=key, value=value)
+        return KVOp(verb=KVVerb.SET, key=key, value=value)
     if "renew" in params:
         return _renewal(key, params, value)
     flags, ttl_ms = _number(params, "flags"), _ttl_ms(params)
-    verb, session = _SET, ""
+    verb, session = KVVerb.SET, ""
     for name in params:
         if name in _CONDITIONS:
             verb, session = _CONDITIONS[name], "" if name == "cas" else params[name]
@@ -85,7 +83,7 @@ def write_response(operation: KVOp, outcome: Outcome) -> tuple[bytes, bytes]:
     A renewal has no index header, since it does not change the key's ModifyIndex.
     """
     body = TRUE if outcome.result is True else FALSE
-    return body, b"" if operation.verb is _RENEW else write_head(outcome)
+    return body, b"" if operation.verb is KVVerb.RENEW else write_head(outcome)
 
 
 def check_key(key: str) -> None:
@@ -111,7 +109,7 @@ def _renewal(key: str, params: Query, value: bytes) -> KVOp:
     index = _number(params, "cas")
     if "cas" in params and not index:
         raise InvalidRequest("?renew with ?cas=0: a missing key can't be renewed")
-    return KVOp(verb=_RENEW, key=key, index=index, ttl_ms=_ttl_ms(params))
+    return KVOp(verb=KVVerb.RENEW, key=key, index=index, ttl_ms=_ttl_ms(params))
 
 
 def _ttl_ms(params: Query) -> int:

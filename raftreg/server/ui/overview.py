@@ -6,8 +6,6 @@ Consul does not document these endpoints. Fields and rules are those of its `age
 (https://github.com/hashicorp/consul/blob/main/agent/ui_endpoint.go).
 """
 
-# No postponed annotations: other modules inherit from these types, and on Python 3.14 msgspec would
-# look up the names in the module of the subclass.
 from collections import Counter, defaultdict
 from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Any, NotRequired, TypedDict

@@ -265,7 +265,6 @@ async def _resolved(query: dns.message.Message, server: str) -> dns.message.Mess
     async with asyncio.timeout(_PATIENCE_S):
         while True:
             with suppress(OSError):
-                # dnspython's own timeout can lose a cancellation on Python 3.11.
                 async with asyncio.timeout(_DNS_ANSWER_S):
                     return await dns.asyncquery.udp(query, server, port=8600)
             await asyncio.sleep(_ASKED_EVERY_S)

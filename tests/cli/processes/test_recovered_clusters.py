@@ -40,7 +40,6 @@ from raftreg_cli.processes.recovery import restore_once
 from tests.cli.processes.founding_rig import Servers, copies_at_syncs, files_of, servers_in
 from tests.e2e.cluster import raftreg
 from tests.raft.replica_rig import STEP_S
-from tests.support.tools import extract
 from tests.support.waiting import eventually, until
 
 
@@ -393,7 +392,7 @@ async def test_restore_happens_once(servers: Servers) -> None:
 async def test_data_and_backups_of_released_versions(tmp_path: Path, data_format: int) -> None:
     """Both ways lead to the same keys."""
     with tarfile.open(Path(__file__).parents[2] / f"released/format-{data_format}.tar.gz") as tar:
-        extract(tar, tmp_path)
+        tar.extractall(tmp_path)
     # Their members had addresses that other processes may have now.
     with mock.patch("raftreg.raft.network.probe._hellos", mock.AsyncMock(return_value={})):
         async with servers_in(tmp_path, "s1", "x") as servers:

@@ -95,7 +95,7 @@ async def test_a_silent_client_is_disconnected(
         writer.write(b"\x16\x03")
         with pytest.raises(ConnectionError):
             await talk(listener.https_port, authority.client(), _request("GET /hot"))
-        with capture_logs() as lines, suppress(ConnectionResetError):  # Python 3.12 resets it
+        with capture_logs() as lines, suppress(ConnectionResetError):  # it may be reset
             assert await reader.read() == b""
         assert "longer than" in lines[0]["reason"]
         writer.close()

@@ -137,8 +137,6 @@ class Process:
     def _ended(self, loop: ProcessLoop, task: asyncio.Task[None]) -> None:
         """Handle the end of a process that ended by itself."""
         fault = None if task.cancelled() else task.exception()
-        if isinstance(fault, ExceptionGroup) and not fault.message:
-            fault = fault.exceptions[0]  # `except*` wraps a raised error before Python 3.11.4
         if fault is not None and not isinstance(fault, RaftregError):
             self.world.broken(f"{self.name} crashed", fault)
         self.world.note(f"{self.name} ends: {fault or 'in order'}")

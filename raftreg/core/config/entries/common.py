@@ -1,7 +1,5 @@
 """Types that entries of several kinds use."""
 
-# No postponed annotations: other modules inherit from these types, and on Python 3.14 msgspec would
-# look up the names in the module of the subclass.
 from typing import Annotated, Any, Literal, TypedDict
 
 from msgspec import Meta as Limits
