@@ -3,15 +3,16 @@
 import asyncio
 import gc
 import os
-import sys
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
-from types import FrameType
-from typing import Any
+from sys import monitoring
+from threading import get_ident
+from types import CodeType
 
 #: The simulator, and the handles of its event loop. uvloop and the kernel do their work in C.
 _IGNORED = (f"{Path(__file__).parents[1]}{os.sep}", asyncio.events.__file__)
+_TOOL = monitoring.PROFILER_ID
 
 #: Bytecodes by the file and the name of a function.
 Counts = Counter[tuple[str, str]]
@@ -23,27 +24,24 @@ def count(work: Callable[[], object]) -> Counts:
     Files in tests/ do not count, but the functions that they call do. Other threads do not count.
     The garbage collector is off meanwhile, since it would run finalizers of earlier work.
     """
-    counts = Counts()
+    counts, thread = Counts(), get_ident()
 
-    def on_call(frame: FrameType, _event: str, _argument: Any) -> Any:
-        if frame.f_code.co_filename.startswith(_IGNORED):
-            return None
-        frame.f_trace_lines, frame.f_trace_opcodes = False, True
-        return on_event
-
-    def on_event(frame: FrameType, event: str, _argument: Any) -> Any:
-        if event == "opcode":
-            code = frame.f_code
+    def on_instruction(code: CodeType, _offset: int) -> object:
+        if code.co_filename.startswith(_IGNORED):
+            return monitoring.DISABLE
+        if get_ident() == thread:
             counts[code.co_filename, code.co_qualname] += 1
-        return on_event
+        return None
 
-    tracer, collects = sys.gettrace(), gc.isenabled()
+    collects = gc.isenabled()
     gc.disable()
-    sys.settrace(on_call)
+    monitoring.use_tool_id(_TOOL, "bytecodes")
+    monitoring.register_callback(_TOOL, monitoring.events.INSTRUCTION, on_instruction)
+    monitoring.set_events(_TOOL, monitoring.events.INSTRUCTION)
     try:
         work()
     finally:
-        sys.settrace(tracer)
+        monitoring.free_tool_id(_TOOL)
         if collects:
             gc.enable()
     return counts

@@ -54,21 +54,14 @@ def test_other_threads_do_not_count(product):
     assert {file for file, _ in counts} & {"product.py", threading.__file__} == {threading.__file__}
 
 
-def test_the_collector_is_off_and_the_former_tracer_returns_after_an_error():
+def test_the_collector_is_off_and_counting_ends_after_an_error():
     def fail():
         raise ValueError(f"collects: {gc.isenabled()}")
 
-    def former(*_):
-        return None
-
-    before = sys.gettrace()
-    sys.settrace(former)
-    try:
-        with pytest.raises(ValueError, match="collects: False"):
-            count(fail)
-        assert (sys.gettrace(), gc.isenabled()) == (former, True)
-    finally:
-        sys.settrace(before)
+    with pytest.raises(ValueError, match="collects: False"):
+        count(fail)
+    assert gc.isenabled()
+    assert sys.monitoring.get_events(sys.monitoring.PROFILER_ID) == 0
 
 
 def test_a_refused_request_gives_no_count():
