@@ -1,5 +1,7 @@
 """`RegistryClient`: the client's public class, composed of the request loop and the API classes."""
 
+from __future__ import annotations  # `inspect.signature` must not need aiohttp
+
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import cached_property

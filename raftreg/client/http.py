@@ -5,6 +5,8 @@ that took effect. Requests that must not be sent twice get a new connection each
 may be about to close an idle one.
 """
 
+from __future__ import annotations  # `inspect.signature` must not need aiohttp
+
 import asyncio
 import io
 import math
