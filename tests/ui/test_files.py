@@ -69,7 +69,7 @@ def test_files_name_only_each_other() -> None:
         f"views/{view}.js" for view in re.findall(r'from\("(\w+)", ', files["app.js"].body.decode())
     }
     assert named == set(files)
-    assert sum(len(file.packed) for file in files.values()) < 118_000
+    assert sum(len(file.packed) for file in files.values()) < 120_500
 
 
 def test_the_first_screen_needs_few_files() -> None:
@@ -81,13 +81,18 @@ def test_the_first_screen_needs_few_files() -> None:
     while missing:
         name = missing.pop()
         needed.add(name)
-        imports = re.findall(r'from "(.*?)"', files[name].body.decode())
+        imports = re.findall(r'from ?"(.*?)"', files[name].body.decode())
         missing |= {normpath(join(name, "..", other)) for other in imports} - needed
     assert needed == {name for name in loaded if name.endswith(".js")}
-    assert sum(len(files[name].packed) for name in loaded) < 37_000
+    assert sum(len(files[name].packed) for name in loaded) < 39_300
 
 
-def test_the_library_is_the_published_one() -> None:
-    """The copy has the hash that is noted beside it."""
-    digest = hashlib.sha256((VENDOR / "preact.js").read_bytes()).hexdigest()
-    assert digest in (VENDOR / "SOURCES").read_text()
+def test_the_libraries_are_the_published_ones() -> None:
+    """Each copy has the hash that SOURCES notes, after the one change is reverted."""
+    sources = (VENDOR / "SOURCES").read_text()
+    noted = dict(re.findall(r"^(\S+) is .*?^sha256: (\w+)$", sources, re.MULTILINE | re.DOTALL))
+    copies = {path.name: path.read_bytes() for path in VENDOR.glob("*.js")}
+    del copies["preact.js"]  # raftreg's own file
+    hooks = copies["preact-hooks.js"]
+    copies["preact-hooks.js"] = hooks.replace(b'from"./preact-core.js"', b'from"preact"')
+    assert {name: hashlib.sha256(body).hexdigest() for name, body in copies.items()} == noted

@@ -13,6 +13,8 @@ from tests.ui.test_services import DENIED, MARKUP, register, register_sidecar, r
 
 _LAYOUT = Path(routes.__file__).parent / "static" / "layout.js"
 _TEST = Path(__file__).with_name("layout_test.mjs")
+_SIZES = """arguments[0].map((selector) => document.querySelector(selector).getBoundingClientRect())
+  .map(({ width, height }) => [Math.round(width), Math.round(height)])"""
 
 
 def test_the_layout_of_any_graph(tmp_path: Path) -> None:
@@ -92,6 +94,8 @@ async def test_health_versions_and_rates(api: Running, browser: Browser) -> None
     assert "100 % denied" in await browser.text(".edge.level2")
     assert "/s" in await browser.text(".edge.level0")
     assert await browser.js("document.querySelectorAll('.map path.level2').length") == 1
+    frame, drawing = await browser.js(_SIZES, [".map > div", ".map > div > svg"])
+    assert frame == drawing
     await browser.resize(360)
     await browser.shows("calls db", ".map")
     assert (

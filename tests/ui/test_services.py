@@ -13,6 +13,29 @@ from tests.ui.browser import Browser
 
 MARKUP = "<img src=x onerror=alert(1)>"
 DENIED = Outcome(status=403, blocked=Reason.DENIED)
+#: Types a letter and leaves the view. When the list is gone, it sends a scroll event, fires the
+#: timer of the search if that is still set, and returns the address.
+_LEAVE_WHILE_TYPING = """
+const [done, field, timers] = [arguments[0], document.getElementById("search"), new Map()];
+const [set, clear] = [setTimeout, clearTimeout];
+window.clearTimeout = (id) => timers.delete(id) || clear(id);
+window.setTimeout = (run, ms) => {
+  if (ms !== 150) return set(run, ms); // TYPING_MS of parts.js
+  const id = Symbol();
+  timers.set(id, run);
+  if (field.value) location.hash = "#/sessions";
+  return id;
+};
+new MutationObserver((_, observer) => {
+  if (field.isConnected) return;
+  observer.disconnect();
+  dispatchEvent(new Event("scroll"));
+  timers.forEach((run) => run());
+  done(location.hash);
+}).observe(document.body, { childList: true, subtree: true });
+field.value = "a";
+field.dispatchEvent(new Event("input"));
+"""
 
 
 async def register(api: Running, service: str, node: str, status: str, **fields: Any) -> None:
@@ -148,10 +171,20 @@ async def test_a_long_list_is_quick(api: Running, browser: Browser) -> None:
     await browser.open(f"{api.url}/ui/")
     await browser.shows("s000", "tbody")
     assert "s149" not in await browser.text("tbody")
+    row_px = await browser.js("document.querySelector('tbody tr').offsetHeight")
+    assert await browser.js("document.querySelector('tbody').offsetHeight") > 140 * row_px
     await browser.js("scrollTo(0, document.body.scrollHeight)")
     await browser.shows("s149", "tbody")
     assert "s000" not in await browser.text("tbody")
     assert await browser.js("document.querySelectorAll('*').length") < 3_000
+
+
+async def test_a_view_ends_with_its_elements(api: Running, browser: Browser) -> None:
+    """After the user has left, the list handles no scrolling, and the search changes no address."""
+    await register(api, "api", "n1", "passing")
+    await browser.open(f"{api.url}/ui/")
+    await browser.shows("api", "tbody")
+    assert await browser.send("execute/async", script=_LEAVE_WHILE_TYPING, args=[]) == "#/sessions"
 
 
 async def test_text_of_users_stays_text(api: Running, browser: Browser) -> None:

@@ -205,7 +205,8 @@ export function Verdict({ status, text, about }) {
 /** Field for a search. `change` gets the text when the user pauses. The key "/" leads here. */
 export function Search({ text, change, what, hint, title }) {
   const [typed, setTyped] = useState(text);
-  useEffect(() => {
+  // A layout effect ends with the view, so `change` can't replace the address of the next view.
+  useLayoutEffect(() => {
     const timer = setTimeout(() => typed !== text && change(typed), TYPING_MS);
     return () => clearTimeout(timer);
   }, [typed]);
@@ -232,7 +233,8 @@ export function Some({ rows, children, step = 100 }) {
 export function LongBody({ rows, children }) {
   const body = useRef();
   const [{ from, to, height }, setPart] = useState({ from: 0, to: 2 * ROWS_STEP, height: ROW_PX });
-  useEffect(() => {
+  // A layout effect ends with the view. Other effects end after the next paint, when `body` is already null.
+  useLayoutEffect(() => {
     const look = () => {
       const drawn = [...body.current.querySelectorAll("tr:not(.gap)")].map((row) => row.getBoundingClientRect());
       const one = (drawn.at(-1).bottom - drawn[0].top) / drawn.length;
@@ -250,7 +252,7 @@ export function LongBody({ rows, children }) {
     };
   }, []);
   const start = Math.min(from, Math.max(0, rows.length - ROWS_STEP));
-  const gap = (count) => count > 0 && html`<tr class="gap" aria-hidden="true"><td style=${{ height: count * height }}></td></tr>`;
+  const gap = (count) => count > 0 && html`<tr class="gap" aria-hidden="true"><td style=${{ height: `${count * height}px` }}></td></tr>`;
   return html`<tbody ref=${body}>
     ${gap(start)}${rows.slice(start, to).map((row, at) => children(row, start + at + 2))}${gap(rows.length - to)}
   </tbody>`;

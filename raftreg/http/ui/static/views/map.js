@@ -157,7 +157,7 @@ function Drawing({ edges, draw, live, services, gateways, centre, empty }) {
     <${News} edges=${edges} drawn=${drawn} silent=${drawn.edges.filter(({ key }) => !last.current.has(key)).length} redraw=${redraw} />
     ${centre === undefined && drawn.more[0] > 0 && html`<p class="hint">The ${drawn.nodes.length} services with the most errors and calls. The search finds the others.</p>`}
     <div class="map ${centre === undefined ? "" : "one"}">
-      <div style=${{ ...size, zoom: Math.max(ZOOM_MIN, Math.min(1, (width - FRAME) / size.width)) }}>
+      <div style=${{ width: `${size.width}px`, height: `${size.height}px`, zoom: Math.max(ZOOM_MIN, Math.min(1, (width - FRAME) / size.width)) }}>
         <svg width=${size.width} height=${size.height} aria-hidden="true">
           <defs>${LEVELS.map((_, level) => html`<marker key=${level} id="arrow${level}" class="level${level}" viewBox="0 0 8 8" refX="8" refY="4"
             markerWidth="10" markerHeight="10" markerUnits="userSpaceOnUse" orient="auto-start-reverse"><path d="M0 0 8 4 0 8Z" /></marker>`)}</defs>

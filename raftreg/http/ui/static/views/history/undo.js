@@ -1,6 +1,6 @@
 // Undo of a change of keys: check-and-set transactions, which never replace a newer value.
 
-import { html, useEffect, useMemo, useState } from "../../vendor/preact.js";
+import { html, useLayoutEffect, useMemo, useState } from "../../vendor/preact.js";
 import { Asking, useWrites } from "../../actions.js";
 import { ask, path } from "../../api.js";
 import { Page, Some, count } from "../../parts.js";
@@ -71,7 +71,7 @@ function Run({ index, plan, rows }) {
   const [result, report] = useState(null);
   const [isRunning, setRunning] = useState(false);
   const end = useMemo(() => new AbortController(), []);
-  useEffect(() => () => end.abort(), []);
+  useLayoutEffect(() => () => end.abort(), []); // no further write after the user has left
   const total = plan.Cursor ? rows.reduce((sum, row) => sum + (row.Count || 1), 0) : plan.Keys.length;
   const lack = !plan.Cursor && plan.Keys.every((key) => key.Skip) ? "No key can be restored." : "";
   const skipped = result?.skipped ?? plan.Keys.filter((key) => key.Skip);
