@@ -40,7 +40,7 @@ async def test_another_datacenter_is_read_only_and_shows_no_local_data(pair, bro
     west, east = pair
     await browser.open(f"{west.url}/ui/#/services/api")
     await browser.shows("west (local)", ".datacenter")
-    await browser.click(".datacenter option[value=east]")
+    await browser.click(".datacenter option:nth-child(2)")
     text = await browser.shows("Live from east", "main")
     assert (MARKUP in text, "on e1" in text, "w1" in text) == (True, True, False)
     await register(east, "api", "e2", "critical")
