@@ -27,6 +27,7 @@ async def test_flags_and_ttl_survive_a_change(api: Running, browser: Browser) ->
     await browser.click(".list a")
     await browser.shows("flags 42 · deleted 1h", ".editor")
     await browser.click("textarea")
+    assert await browser.js("document.activeElement.spellcheck") is False  # it may use a service
     await browser.type("0")
     await browser.click(SAVE)
     await browser.shows("Saved", ".editor")

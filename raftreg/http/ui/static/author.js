@@ -60,7 +60,7 @@ function Question({ resolve, cancel }) {
       <h2 id="author-question">Who is making this change?</h2>
       <p>The change history shows this name. This browser remembers it.</p>
       <input ref=${field} name="author" aria-label="Your name" defaultValue=${author.get()} maxlength=${NAME_CHARS_MAX}
-        required pattern=".*\\S.*" autocomplete="username" autocapitalize="off" spellcheck="false" />
+        required pattern=".*\\S.*" autocomplete="username" autocapitalize="off" />
       <div class="row"><button class="main">Continue</button><button type="button" onClick=${() => end(resolve, "")}>Continue without a name</button></div>
     </form>
   </dialog>`;

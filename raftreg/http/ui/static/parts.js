@@ -213,7 +213,7 @@ export function Search({ text, change, what, hint, title }) {
   return html`<label class="search">
     <span class="unseen">Search ${what}</span>
     <input type="search" id="search" value=${typed} placeholder=${hint} title=${title} aria-keyshortcuts="/"
-      autocapitalize="off" spellcheck="false" onInput=${(event) => setTyped(event.target.value)} />
+      autocapitalize="off" onInput=${(event) => setTyped(event.target.value)} />
     <kbd aria-hidden="true">/</kbd>
   </label>`;
 }

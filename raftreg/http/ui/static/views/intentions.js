@@ -24,9 +24,9 @@ export function Intentions({ params }) {
     ${() => html`
       <section class="card">
         <form class="row" onSubmit=${submit}>
-          <label>May <input name="source" defaultValue=${source} placeholder="web" required autocapitalize="off" spellcheck="false" aria-label="Calling service" /></label>
-          <label>call <input name="destination" defaultValue=${destination} placeholder="api" required autocapitalize="off" spellcheck="false" aria-label="Called service" /></label>
-          <label>from datacenter <input name="peer" defaultValue=${peer} placeholder="optional: local, west" autocapitalize="off" spellcheck="false" /></label>
+          <label>May <input name="source" defaultValue=${source} placeholder="web" required autocapitalize="off" aria-label="Calling service" /></label>
+          <label>call <input name="destination" defaultValue=${destination} placeholder="api" required autocapitalize="off" aria-label="Called service" /></label>
+          <label>from datacenter <input name="peer" defaultValue=${peer} placeholder="optional: local, west" autocapitalize="off" /></label>
           <button>Check</button>
         </form>
         ${isPair && check && html`<${Answer} source=${source} peer=${peer} destination=${destination} check=${check} rules=${rules.data} />`}

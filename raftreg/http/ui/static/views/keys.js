@@ -40,7 +40,7 @@ function Folder({ prefix }) {
             : html`<p class="empty">No key${prefix && " in this folder"} ${text ? "matches this search" : live.isFiltered ? "is visible" : "is stored"}.</p>`}
         </section>
         <section><form class="row" onSubmit=${create}>
-          <label>New key ${prefix}<input name="name" required autocomplete="off" autocapitalize="off" spellcheck="false" /></label>
+          <label>New key ${prefix}<input name="name" required autocomplete="off" autocapitalize="off" /></label>
           <button>Create…</button>
         </form></section>`}
     <//>`;
@@ -132,7 +132,7 @@ function Form({ name, target, newest }) {
       ? html`<p>This value is binary. It can be changed with <code>raftreg kv put</code>.</p><pre class="card">${value.hex}</pre><div class="row">${remove}<${Lack} text=${lack} /></div>`
       : html`<form onSubmit=${save}>
           <label class="unseen" for="value">Value of ${name}</label>
-          <textarea id="value" rows="12" spellcheck="false" value=${draft ?? value.text} onInput=${(event) => edit(event.target.value)} />
+          <textarea id="value" rows="12" value=${draft ?? value.text} onInput=${(event) => edit(event.target.value)} />
           <div class="row">
             <button class="main" title=${lack} disabled=${lack || isOld || (draft === null && newest.ModifyIndex > 0)}>Save</button>
             ${draft !== null && html`<button type="button" onClick=${() => setDraft(null)}>Discard changes</button>`}

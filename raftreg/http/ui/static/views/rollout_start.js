@@ -32,7 +32,7 @@ export function Start({ service, started }) {
   });
   return html`<section><h2>New rollout</h2>
     <form class="row" onSubmit=${preview} onInput=${() => setPlan(null)}>
-      <label>Version <input name="version" list="versions" required placeholder="v2" autocomplete="off" autocapitalize="off" spellcheck="false" /></label>
+      <label>Version <input name="version" list="versions" required placeholder="v2" autocomplete="off" autocapitalize="off" /></label>
       <datalist id="versions">${versions.map((version) => html`<option key=${version} value=${version} />`)}</datalist>
       <button disabled=${lack} title=${lack}>Plan</button>
       <${Lack} text=${lack} />

@@ -28,7 +28,7 @@ export function Rollouts() {
       ${ended.length > 0 && html`<section><h2>Ended</h2><${Some} rows=${ended}>${(rows) => html`<${Table} rows=${rows} />`}<//></section>`}
       ${!rollouts.length && html`<p class="empty">A canary rollout shifts traffic to a new version in steps, and rolls back if that version is worse.</p>`}
       <section><form class="row" onSubmit=${choose}>
-        <label>Service <input name="service" required placeholder="api" autocapitalize="off" spellcheck="false" /></label><button>New rollout</button>
+        <label>Service <input name="service" required placeholder="api" autocapitalize="off" /></label><button>New rollout</button>
       </form></section>`}
   <//>`;
 }

@@ -37,7 +37,7 @@ function Filter({ chosen: [by, text] = ["service", ""] }) {
   };
   return html`<form class="row" onSubmit=${submit}>
     <select name="by" aria-label="Filter by">${Object.entries(FILTERS).map(([name, title]) => html`<option value=${name} defaultSelected=${name === by}>${title}</option>`)}</select>
-    <input id="search" name="text" aria-label="Name" defaultValue=${text} autocapitalize="off" spellcheck="false" />
+    <input id="search" name="text" aria-label="Name" defaultValue=${text} autocapitalize="off" />
     <button>Filter</button>${text && html`<a href="#/changes">Show all</a>`}
   </form>`;
 }
