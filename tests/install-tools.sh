@@ -79,7 +79,6 @@ for program in "${!PACKAGE_OF[@]}"; do
 done
 compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || packages+=(postgresql)
 /usr/bin/python3 -c 'import consul' 2>/dev/null || packages+=(python3-consul) # Patroni's client
-/usr/bin/python3 -c 'import ensurepip' 2>/dev/null || packages+=(python3-venv)
 
 if ((${#packages[@]})) || ! command -v consul >/dev/null; then
   command -v apt-get >/dev/null || {

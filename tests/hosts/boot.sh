@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Boot a host, as process 1 of new namespaces within those of network.sh.
-# Usage: boot.sh NAME ADDRESS LOGS CONTROL_GROUP ENVIRONMENT_OF_TESTS
+# Usage: boot.sh NAME ADDRESS LOGS CONTROL_GROUP ENVIRONMENT_OF_TESTS PREFIX_OF_PYTHON
 #
-# The host sees this machine's /usr and /etc through overlays, and can write only to its own disk
-# and its logs. Its systemd knows none of the distribution's units, and can't change the kernel.
+# The host sees this machine's /usr and /etc through overlays, and the Python of the tests as /srv/python.
+# It can write only to its own disk and its logs. Its systemd knows none of the distribution's units,
+# and can't change the kernel.
 set -euo pipefail
-name=$1 address=$2 logs=$3 packages=$5
+name=$1 address=$2 logs=$3 packages=$5 python=$6
 directory=${logs%/*}
 disk=$directory/disks/${logs##*/} group=$4/${logs##*/}
 
@@ -20,13 +21,14 @@ ip route add default via "${address%.*}.254"
 echo "$name" >/proc/sys/kernel/hostname
 
 [[ -d $disk ]] && is_new=false || is_new=true
-mkdir -p "$disk"/{root,{changes,work}/{etc,usr}}
+mkdir -p "$disk"/{root,{changes,work}/{etc,usr,srv/python}}
 mount --bind "$disk/root" "$disk/root"
 cd "$disk/root"
-mkdir -p dev etc home opt proc root run srv/{packages,shared} sys tmp usr var/{lib,log,tmp}
-for each in etc usr; do
-  mount -t overlay overlay -o "lowerdir=/$each,upperdir=$disk/changes/$each,workdir=$disk/work/$each" $each
-done
+mkdir -p dev etc home opt proc root run srv/{packages,python,shared} sys tmp usr var/{lib,log,tmp}
+overlay() { mount -t overlay overlay -o "lowerdir=$1,upperdir=$disk/changes/$2,workdir=$disk/work/$2" "$2"; }
+overlay /etc etc
+overlay /usr usr
+overlay "$python" srv/python
 mount --bind "$logs" var/log
 mount --bind -o ro "$directory/shared" srv/shared
 mount --bind -o ro "$packages" srv/packages

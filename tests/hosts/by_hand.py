@@ -9,9 +9,10 @@ import shutil
 
 from tests.hosts.cluster import Cluster, secret_in
 from tests.hosts.rig import Host
+from tests.hosts.software import PYTHON
 
-INSTALL = """sudo sh -ec '
-    python3 -m venv /opt/raftreg
+INSTALL = f"""sudo sh -ec '
+    {PYTHON} -m venv /opt/raftreg
     /opt/raftreg/bin/pip install /srv/shared/release/raftreg-*.whl
     ln -s /opt/raftreg/bin/raftreg /usr/local/bin/raftreg'"""
 _SECRETS = """

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from tests.hosts.cluster import Cluster, is_server, secret_in
 from tests.hosts.rig import Host
+from tests.hosts.software import PYTHON
 from tests.support.waiting import until
 
 LOOKUPS = ("http", "cached", "dns")
@@ -77,7 +78,7 @@ class Load:
         shutil.copy(Path(__file__).with_name("client.py"), host.home)
         with (host.logs / "requests").open("a") as output:
             await host.start(
-                f"exec python3 client.py {self._token} {' '.join(kinds)}", stdout=output
+                f"exec {PYTHON} client.py {self._token} {' '.join(kinds)}", stdout=output
             )
         self._clients += [host] * (host not in self._clients)
 

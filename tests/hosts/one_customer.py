@@ -1,6 +1,6 @@
 """A shop, and customers of which one misbehaves.
 
-`python3 one_customer.py serve PORT` is the shop. `python3 one_customer.py call PORT` prints, for
+`python one_customer.py serve PORT` is the shop. `python one_customer.py call PORT` prints, for
 each misbehaviour, the statuses of that customer and of another one.
 """
 

@@ -8,6 +8,7 @@ a folder that begins with its name.
 import asyncio
 import re
 import subprocess
+import sys
 import sysconfig
 import tempfile
 from collections.abc import AsyncIterator
@@ -60,7 +61,7 @@ class Host:
             self._process = await _start(
                 *rig.enter, "unshare", *_NAMESPACES, "--fork", "--kill-child",
                 *("bash", _HERE / "boot.sh", self.name, self.address, self.logs, rig.group),
-                sysconfig.get_path("purelib"),
+                sysconfig.get_path("purelib"), sys.base_prefix,
                 stdout=log,
             )  # fmt: skip
         rig.booted.append(self._process)

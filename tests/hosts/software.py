@@ -1,6 +1,7 @@
 """What the hosts install: the wheel of the checkout, or that of an earlier release.
 
-Hosts have no package index. Their Python finds the dependencies in the environment of the tests.
+Hosts have no package index. They get the Python of the tests beside the system's `python3`, and it
+finds the dependencies in the environment of the tests.
 """
 
 import asyncio
@@ -14,17 +15,23 @@ from pathlib import Path
 from tests.hosts.rig import Host
 from tests.released.versions import Release
 from tests.support import wheel
-from tests.support.tools import missing, unable
+from tests.support.tools import missing
 
-_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
+#: The command for the Python of the tests. `python3` is that of the system, without dependencies.
+PYTHON = f"python{sys.version_info.major}.{sys.version_info.minor}"
 #: pip must not take these for installed.
 _HIDDEN = ("raftreg", "pip", "setuptools")
+#: This Python has moved, so it also needs links to its standard library and to a shared libpython.
+_LINK_PYTHON = f"""
+    rm -rf /usr/lib/{PYTHON}
+    ln -sf /srv/python/lib/*{PYTHON}* /usr/lib/
+    ln -sf /srv/python/bin/{PYTHON} /usr/bin/
+"""
 
 
 async def provide(host: Host, built: Path) -> None:
-    """Put a wheel into the reader's home directory, and its dependencies in reach of Python."""
-    if (await host.run("python3 -V")).split()[1].rpartition(".")[0] != _VERSION:
-        unable(f"hosts run the system's Python, which is not {_VERSION} as that of the tests")
+    """Give a host `PYTHON`, the dependencies, and a wheel in the reader's home directory."""
+    await host.run(f"sudo sh -ec '{_LINK_PYTHON}'")
     _link_dependencies(host)
     shutil.copy(built, host.home)
 
@@ -35,7 +42,7 @@ def _link_dependencies(host: Host) -> None:
     for each in Path(sysconfig.get_path("purelib")).iterdir():
         if not each.name.startswith(_HIDDEN):
             (links / each.name).symlink_to(f"/srv/packages/{each.name}")
-    customize = host.path(f"/usr/lib/python{_VERSION}/sitecustomize.py")
+    customize = host.path(f"/srv/python/lib/{PYTHON}/sitecustomize.py")
     customize.unlink(missing_ok=True)
     customize.write_text("import sys\nsys.path.append('/srv/dependencies')\n")
     host.path("/etc/pip.conf").write_text("[global]\nno-index = true\n")

@@ -13,6 +13,7 @@ from subprocess import PIPE
 import psutil
 
 from tests.hosts.cluster import INVITATION, section
+from tests.hosts.software import PYTHON
 from tests.support.tools import find
 
 GUIDE = "docs/guides/datacenters.md"
@@ -103,7 +104,7 @@ async def programs_for_consul_work(host):
         "import consul; client = consul.Consul(token='$(sudo raftreg token)'); "
         "print(client.health.service('api', dc='east'), client.kv.get('shared/a', dc='east'))"
     )
-    assert re.search("east-2.*shared/a", await host.run(f'python3 -c "{program}"'))
+    assert re.search("east-2.*shared/a", await host.run(f'{PYTHON} -c "{program}"'))
     query = {"Name": "nearest", "Service": {"Service": "api", "Failover": {"NearestN": 1}}}
     curl = 'curl -fsS -H "$(sudo raftreg token --header)"'
     await host.run(f"{curl} -d '{json.dumps(query)}' 127.0.0.1:8500/v1/query")

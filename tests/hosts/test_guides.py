@@ -11,6 +11,7 @@ from tests.docs.page import KEEPS_RUNNING, Step, host_steps, steps
 from tests.docs.terminal import Terminal
 from tests.docs.test_pages import PAGES, STEP_LIMIT_S
 from tests.hosts.cluster import ON_PAIR, deregister_all, section
+from tests.hosts.software import PYTHON
 from tests.support.tools import find
 from tests.support.wheel import ROOT
 
@@ -88,7 +89,7 @@ async def test_each_guide_takes_one_grant(pair):
         assert "denied" in (await host.attempt("cat /etc/raftreg/tokens/www-data")).output
         await host.run("sudo raftreg grant shop")
         program = "import consul; assert consul.Consul().agent.service.register('shop', port=80)"
-        await host.run(f'CONSUL_HTTP_TOKEN=$(raftreg token) python3 -c "{program}"')
+        await host.run(f'CONSUL_HTTP_TOKEN=$(raftreg token) {PYTHON} -c "{program}"')
         await host.until("raftreg lookup shop")
 
 

@@ -5,6 +5,7 @@ import shutil
 from pathlib import Path
 
 from tests.hosts.cluster import ON_PAIR, secret_in
+from tests.hosts.software import PYTHON
 
 
 @ON_PAIR
@@ -21,12 +22,12 @@ async def test_only_that_customer_fails(pair):
     )
     proxy = "prlimit --nofile=1024: raftreg proxy"  # the soft limit of an ordinary unit
     await host.start(
-        f"{proxy} --service shop --local-port 8080 -- python3 one_customer.py serve 8080"
+        f"{proxy} --service shop --local-port 8080 -- {PYTHON} one_customer.py serve 8080"
     )
     await edge.start(f"RAFTREG_HTTP_TOKEN={token} {proxy} --service edge --upstream shop:9191")
     await edge.until("curl -si -H 'X-Raftreg-Hops: 31' 127.0.0.1:9191", " 508 ")  # two sidecars
     await edge.until("curl -fsS --fail-early '127.0.0.1:9191/[1-5]'")
-    assert json.loads(await edge.run("python3 one_customer.py call 9191")) == {
+    assert json.loads(await edge.run(f"{PYTHON} one_customer.py call 9191")) == {
         "hops": [{"508": 200}, {"200": 20}],
         "page": [{"500": 200}, {"200": 20}],
         "sockets": [{"101": 1200}, {"200": 120}],

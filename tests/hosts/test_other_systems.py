@@ -41,7 +41,7 @@ async def test_from_the_installation_to_a_restart_that_nobody_notices(cluster, l
         (each.home / "rules").write_text(FIREWALL.format(PORTS[each.name]))
         await each.run(f"sudo nft -f rules && sudo hostname {each.name}.example.com")
         each.path("/etc/hosts").write_text(f"127.0.0.1 localhost {each.name}.example.com\n")
-    python = host.path("/usr/sbin/python3")  # only sudo searches there; the load needs a Python
+    python = host.path("/usr/sbin/python3")  # only sudo searches there; the load needs `python3`
     python.write_text(OLD_PYTHON)
     python.chmod(0o755)
     await host.run("! sudo python3 -V")
