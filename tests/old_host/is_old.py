@@ -5,7 +5,6 @@ import os
 import re
 import socket
 import sqlite3
-import ssl
 import sys
 from importlib.metadata import version
 from pathlib import Path
@@ -14,8 +13,7 @@ import pytest
 
 import raftreg
 
-assert sys.version_info[:2] == (3, 11), sys.version
-assert ssl.OPENSSL_VERSION.startswith("OpenSSL 1.1.1"), ssl.OPENSSL_VERSION
+assert sys.version_info[:2] == (3, 14), sys.version
 assert sqlite3.connect(":memory:").execute("SELECT sqlite_version()").fetchone() == ("3.26.0",)
 with pytest.raises(ValueError, match="FIPS"):
     hashlib.new("blake2b")

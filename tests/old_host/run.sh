@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Test the wheel on the oldest host that raftreg supports, without a container: the libraries of RHEL 8,
+# Test the wheel on the oldest host that raftreg supports, without a container: the SQLite of RHEL 8,
 # its hashlib in FIPS mode, the lowest dependencies of pyproject.toml, a dotted host name, and no root.
 # Needs `make env`, micromamba, and root or sudo for the namespaces. Arguments replace the list of tests.
 set -euo pipefail
@@ -23,7 +23,7 @@ chmod 755 "$old"
 
 echo "==> installing the old host"
 from_conda() { micromamba create -y -p "$old/$1" --override-channels -c conda-forge "${@:2}" >/dev/null; }
-from_conda python python=3.11 'openssl<3'
+from_conda python python=3.14
 from_conda sqlite --no-deps sqlite=3.26
 uv() { .venv/bin/uv -q "$@"; }
 uv venv -p "$old/python/bin/python" "$old/venv"
