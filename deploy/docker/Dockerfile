@@ -1,8 +1,8 @@
 # syntax=docker/dockerfile:1
 # An image with raftreg on a plain Python, run by an unprivileged user.
 #   docker build -f deploy/docker/Dockerfile -t raftreg .
-# Pin the base by digest in your own registry: --build-arg PYTHON=python:3.11-slim@sha256:...
-ARG PYTHON=python:3.11-slim
+# Pin the base by digest in your own registry: --build-arg PYTHON=python:3.14-slim@sha256:...
+ARG PYTHON=python:3.14-slim
 
 FROM ${PYTHON} AS build
 WORKDIR /src
@@ -23,7 +23,7 @@ RUN /opt/raftreg/bin/pip install --no-deps --no-build-isolation . \
 
 FROM ${PYTHON}
 # The base image has no bytecode, so each process would compile its part of the standard library.
-RUN python -m compileall -q -x '/(tests?|site-packages|idlelib|lib2to3)/' \
+RUN python -m compileall -q -x '/(tests?|site-packages|idlelib)/' \
     "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 # Health checks that were written for Consul's image call these.
 RUN command -v curl || (apt-get update && apt-get install -y --no-install-recommends curl wget \

@@ -19,15 +19,20 @@ if [[ ! -d engines ]]; then
   mv partial/files engines
 fi
 
-# The base of our image: Debian's Python, and curl for the tests.
-if [[ ! -f python.tar ]]; then
+# The base of our image: Debian, curl for the tests, and conda-forge's Python in /usr/local.
+if [[ ! -f python-3.14.tar ]]; then
   echo "==> making a base image"
+  rm -rf partial
+  mkdir partial
+  micromamba create -q -y -p "$cache/partial/python" --relocate-prefix /usr/local \
+    --override-channels -c conda-forge python=3.14 pip
   mirror=$(apt-get indextargets --format '$(ORIGIN) $(REPO_URI)' 'Created-By: Packages' |
     awk '$1 == "Debian" && $2 !~ /security/ && !found++ { print $2 }')
   PATH=$PATH:$cache/engines/usr/bin unshare --mount mmdebstrap --quiet --mode=root --variant=essential \
-    --include=python3-venv,python-is-python3,passwd,curl,libstdc++6 --dpkgopt='path-exclude=/usr/share/doc/*' \
-    bookworm partial/python.tar "$mirror"
-  mv partial/python.tar .
+    --include=passwd,curl,libstdc++6 --dpkgopt='path-exclude=/usr/share/doc/*' \
+    --customize-hook="sync-in partial/python /usr/local" bookworm partial/python.tar "$mirror"
+  mv partial/python.tar python-3.14.tar
+  rm -r partial
 fi
 
 # The lab has no network, so the base image gets the packages that the Dockerfile installs.
@@ -35,6 +40,6 @@ if ! cat "$checkout"/requirements/{build,run}.txt | cmp -s - wheels/requirements
   echo "==> downloading the packages of the image"
   rm -rf wheels
   "$checkout/.venv/bin/python" -m pip download -qq --disable-pip-version-check --no-build-isolation \
-    --python-version 3.11 --no-deps -d wheels -r "$checkout/requirements/build.txt" -r "$checkout/requirements/run.txt"
+    --python-version 3.14 --no-deps -d wheels -r "$checkout/requirements/build.txt" -r "$checkout/requirements/run.txt"
   cat "$checkout"/requirements/{build,run}.txt >wheels/requirements
 fi

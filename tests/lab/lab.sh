@@ -25,19 +25,20 @@ mount --make-rprivate /
 hostname node-1
 
 # The machine's sockets and state are hidden, and the engines' files appear in /usr and /etc.
-mkdir -p "$disk"/{etc,work,opt,var/{lib,log,tmp,cache},lab/{bin,cache,home,log,kubernetes}}
+mkdir -p "$disk"/{etc,opt,work/{etc,opt},var/{lib,log,tmp,cache},lab/{bin,cache,home,log,kubernetes}}
 mount -t tmpfs tmpfs /run
 mkdir $lab
 mount --bind "$disk/lab" $lab
 mount --bind -o ro "$cache" $lab/cache
 mount -t overlay overlay -o "lowerdir=$cache/engines/usr:/usr" /usr
 cp -a "$cache"/engines/etc/{cni,containers} "$disk/etc"
-mount -t overlay overlay -o "lowerdir=/etc,upperdir=$disk/etc,workdir=$disk/work" /etc
+mount -t overlay overlay -o "lowerdir=/etc,upperdir=$disk/etc,workdir=$disk/work/etc" /etc
 rm -rf /etc/{resolv.conf,hosts,docker,containerd,kubernetes}
 echo 'nameserver 127.0.0.1' >/etc/resolv.conf
 printf '127.0.0.1 localhost\n10.0.0.1 node-1\n' >/etc/hosts
 ln -s /run "$disk/var/run"
-mount --bind "$disk/opt" /opt
+# containerd writes to /opt, and the Python of the tests may be there.
+mount -t overlay overlay -o "lowerdir=/opt,upperdir=$disk/opt,workdir=$disk/work/opt" /opt
 mount --bind "$disk/var" /var
 mount --make-rshared /var
 mount --make-rshared /run

@@ -20,7 +20,7 @@ wait_for() {
   done
 }
 
-# No registry can be reached, so Debian's builds stand in for two public images.
+# No registry can be reached, so builds of Debian and conda-forge stand in for two public images.
 make_images() {
   local root
   root=$(mktemp -d -p $lab)
@@ -29,10 +29,10 @@ make_images() {
   install -d -m 1777 "$root/tmp"
   chroot "$root" /bin/busybox --install -s /bin
   tar -C "$root" -c . | docker import -c 'CMD ["/bin/sleep", "inf"]' - busybox:stable
-  docker import -c 'ENV PATH=/usr/sbin:/usr/bin' cache/python.tar debian-python
+  docker import -c 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin' cache/python-3.14.tar debian-python
   cp -r cache/wheels "$root"
   printf 'FROM debian-python\nCOPY wheels /wheels\nENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels\n' >"$root/Dockerfile"
-  docker build -q -t python:3.11-slim "$root"
+  docker build -q -t python:3.14-slim "$root"
 }
 
 start_docker() {
@@ -40,7 +40,7 @@ start_docker() {
     daemon dockerd dockerd --add-runtime crun=$lab/bin/crun --default-runtime crun --oom-score-adjust 0 --dns 127.0.0.1
     wait_for docker version
   fi
-  docker image inspect python:3.11-slim >/dev/null 2>&1 || make_images >/dev/null
+  docker image inspect python:3.14-slim >/dev/null 2>&1 || make_images >/dev/null
 }
 
 start_podman() {
@@ -73,7 +73,7 @@ start_kubernetes() {
   cp -r "$settings" node
   daemon containerd containerd --config node/containerd.toml
   wait_for ctr version
-  docker save busybox:stable python:3.11-slim | ctr images import - >/dev/null
+  docker save busybox:stable python:3.14-slim | ctr images import - >/dev/null
   wait_for kubectl get --raw /readyz
   daemon controllers "${plane[@]}" controllers
   daemon scheduler kube-scheduler --kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0

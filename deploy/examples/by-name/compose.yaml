@@ -42,7 +42,7 @@ services:
     network_mode: service:api-agent
     command: [proxy, --service, api, --local-port, "8080"]
   api:
-    image: python:3.11-slim
+    image: python:3.14-slim
     network_mode: service:api-agent
     command: [python, /greeter.py]
     environment: {NAME: api}

@@ -17,7 +17,7 @@ spec:
       serviceAccountName: api
       containers:
         - name: api
-          image: python:3.11-slim
+          image: python:3.14-slim
           command: [python, /app/greeter.py]
           env:
             - {name: NAME, value: api}
