@@ -94,7 +94,7 @@ class Cluster:
         """Boot a new host that has the wheel in the reader's home directory."""
         host = self.hosts[name] = Host(self.rig, name)
         await host.boot(address or f"10.0.0.{1 if is_server(name) else 2}{name[-1]}")
-        await software.provide(host, self._wheel)
+        software.provide(host, self._wheel)
         self.prepare(host)
         return host
 

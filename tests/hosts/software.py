@@ -21,19 +21,23 @@ from tests.support.tools import missing
 PYTHON = f"python{sys.version_info.major}.{sys.version_info.minor}"
 #: pip must not take these for installed.
 _HIDDEN = ("raftreg", "pip", "setuptools")
-#: This Python has moved, so it also needs links to its standard library and to a shared libpython.
-_LINK_PYTHON = f"""
-    rm -rf /usr/lib/{PYTHON}
-    ln -sf /srv/python/lib/*{PYTHON}* /usr/lib/
-    ln -sf /srv/python/bin/{PYTHON} /usr/bin/
-"""
 
 
-async def provide(host: Host, built: Path) -> None:
+def provide(host: Host, built: Path) -> None:
     """Give a host `PYTHON`, the dependencies, and a wheel in the reader's home directory."""
-    await host.run(f"sudo sh -ec '{_LINK_PYTHON}'")
+    _add_python(host)
     _link_dependencies(host)
     shutil.copy(built, host.home)
+
+
+def _add_python(host: Host) -> None:
+    # Not a link: a venv would then seek the standard library at the path that Python was built for.
+    command = host.path(f"/usr/bin/{PYTHON}")
+    command.unlink(missing_ok=True)
+    command.write_text(f'#!/bin/sh\nexec /srv/python/bin/{PYTHON} "$@"\n')
+    command.chmod(0o755)
+    for library in host.path("/srv/python/lib").glob(f"lib{PYTHON}.so.*"):  # of a shared build
+        host.path(f"/usr/lib/{library.name}").symlink_to(f"/srv/python/lib/{library.name}")
 
 
 def _link_dependencies(host: Host) -> None:
