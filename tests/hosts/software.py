@@ -21,6 +21,12 @@ from tests.support.tools import missing
 PYTHON = f"python{sys.version_info.major}.{sys.version_info.minor}"
 #: pip must not take these for installed.
 _HIDDEN = ("raftreg", "pip", "setuptools")
+#: A build of conda-forge seeks time zones and CAs below its original path, which the hosts lack.
+_CUSTOMIZE = """import os, sys
+sys.path.append("/srv/dependencies")
+os.environ.setdefault("PYTHONTZPATH", "/usr/share/zoneinfo")
+os.environ.setdefault("SSL_CERT_FILE", "/etc/ssl/certs/ca-certificates.crt")
+"""
 
 
 def provide(host: Host, built: Path) -> None:
@@ -48,7 +54,7 @@ def _link_dependencies(host: Host) -> None:
             (links / each.name).symlink_to(f"/srv/packages/{each.name}")
     customize = host.path(f"/srv/python/lib/{PYTHON}/sitecustomize.py")
     customize.unlink(missing_ok=True)
-    customize.write_text("import sys\nsys.path.append('/srv/dependencies')\n")
+    customize.write_text(_CUSTOMIZE)
     host.path("/etc/pip.conf").write_text("[global]\nno-index = true\n")
 
 
