@@ -30,8 +30,13 @@ make_images() {
   chroot "$root" /bin/busybox --install -s /bin
   tar -C "$root" -c . | docker import -c 'CMD ["/bin/sleep", "inf"]' - busybox:stable
   docker import -c 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin' cache/python-3.14.tar debian-python
-  cp -r cache/wheels "$root"
-  printf 'FROM debian-python\nCOPY wheels /wheels\nENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels\n' >"$root/Dockerfile"
+  cp -r cache/wheels "$checkout/tests/lab/image/sitecustomize.py" "$root"
+  cat >"$root/Dockerfile" <<END
+FROM debian-python
+COPY sitecustomize.py /usr/local/lib/python3.14/
+COPY wheels /wheels
+ENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels
+END
   docker build -q -t python:3.14-slim "$root"
 }
 
