@@ -2,6 +2,7 @@
 
 import os
 import ssl
+import sys
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from ipaddress import ip_address
@@ -12,6 +13,7 @@ from raftreg.config.text_files import PEM_BYTES_MAX, plain_pem, read_bytes
 from raftreg.errors import ConfigurationError
 
 _CERTIFICATE_ENDINGS: Final = frozenset({".pem", ".crt", ".cer"})
+_MFD_CLOEXEC: Final = 1
 #: Reasons of OpenSSL, in plain words.
 _FAULTS: Final = {
     "KEY_VALUES_MISMATCH": "the key does not belong to the certificate",
@@ -190,12 +192,11 @@ def for_openssl(path: str | Path) -> Iterator[str]:
 @contextmanager
 def in_memory(data: bytes) -> Iterator[str]:
     """Give the path of a file in memory: OpenSSL reads certificates and keys from files only."""
-    if hasattr(os, "memfd_create"):
-        descriptor = os.memfd_create("certificate", os.MFD_CLOEXEC)
-        with open(descriptor, "wb") as file:  # noqa: PTH123  # a descriptor
+    if sys.platform == "linux":
+        with open(_memfd(), "wb") as file:
             file.write(data)
             file.flush()
-            yield f"/proc/self/fd/{descriptor}"
+            yield f"/proc/self/fd/{file.fileno()}"
         return
     import tempfile  # noqa: PLC0415  # slow to load; only for other systems
 
@@ -203,6 +204,17 @@ def in_memory(data: bytes) -> Iterator[str]:
         named.write(data)
         named.flush()
         yield named.name
+
+
+def _memfd() -> int:
+    """Call memfd_create(2). Portable builds of Python, such as conda-forge's, lack it in `os`."""
+    import ctypes  # noqa: PLC0415  # slow to load
+
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"certificate", _MFD_CLOEXEC)
+    if descriptor < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    return descriptor
 
 
 def _fault(error: Exception) -> str:

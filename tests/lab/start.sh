@@ -30,10 +30,9 @@ make_images() {
   chroot "$root" /bin/busybox --install -s /bin
   tar -C "$root" -c . | docker import -c 'CMD ["/bin/sleep", "inf"]' - busybox:stable
   docker import -c 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin' cache/python-3.14.tar debian-python
-  cp -r cache/wheels "$checkout/tests/lab/image/sitecustomize.py" "$root"
+  cp -r cache/wheels "$root"
   cat >"$root/Dockerfile" <<END
 FROM debian-python
-COPY sitecustomize.py /usr/local/lib/python3.14/
 COPY wheels /wheels
 ENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels
 END
