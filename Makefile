@@ -105,7 +105,7 @@ test-kubernetes: $(VENV)/.dev ## the chart, pods, Docker and Podman in private n
 test-tools: ## install the programs that some tests run, on Debian or Ubuntu (dig, nginx, ...)
 	@tests/install-tools.sh
 
-test-lowest: $(VENV)/.dev ## the wheel on an old host: RHEL 8's libraries, FIPS mode, the lowest dependencies
+test-lowest: $(VENV)/.dev ## the wheel on an old host: RHEL 8's SQLite, FIPS mode, the lowest dependencies
 	@tests/old_host/run.sh $(ARGS)
 
 test-wheels: $(VENV)/.dev ## the pinned dependencies have wheels for each system that the README names

@@ -20,8 +20,6 @@ declare -A PACKAGE_OF=(
   [ss]=iproute2
   [nft]=nftables
   [nginx]=nginx-light
-  [node]=nodejs
-  [npm]=npm
   [patronictl]=patroni
   [pebble]=pebble
   [prometheus]=prometheus
@@ -112,3 +110,9 @@ from_conda() {
 
 from_conda kubernetes kube-apiserver kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm etcd coredns
 from_conda nomad nomad nomad=1.11
+if ! node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)' 2>/dev/null; then
+  from_conda node node nodejs=26
+  for program in /usr/local/lib/raftreg-node/bin/{node,npm}; do
+    [[ ! -x $program ]] || "${as_root[@]}" ln -sf "$program" /usr/local/bin/
+  done
+fi
