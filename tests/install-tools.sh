@@ -110,6 +110,19 @@ from_conda() {
 
 from_conda kubernetes kube-apiserver kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm etcd coredns
 from_conda nomad nomad nomad=1.11
+
+# Clusters of two versions run the earlier one as its users did: on Python 3.11, with the libraries of 0.5.
+from_conda released python3.11 python=3.11 pip
+released=/usr/local/lib/raftreg-released/bin
+if [[ -x $released/python3.11 && ! -x $released/raftreg ]]; then
+  tree=$(mktemp -d)
+  git -C "$(dirname "$0")/.." archive 5849e651 | tar -xC "$tree"
+  pip=("${as_root[@]}" "$released/python3.11" -m pip install -qq --no-build-isolation)
+  for part in build run; do "${pip[@]}" --require-hashes -r "$tree/requirements/$part.txt"; done
+  "${pip[@]}" --no-deps "$tree"
+  "${as_root[@]}" rm -rf "$tree"
+fi
+
 if ! node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)' 2>/dev/null; then
   from_conda node node nodejs=26
   for program in /usr/local/lib/raftreg-node/bin/{node,npm}; do

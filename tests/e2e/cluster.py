@@ -13,6 +13,7 @@ from pathlib import Path
 from raftreg_cli.supervise import die_with_parent
 from tests.e2e.addresses import AddressBlock
 from tests.support.process_logs import tail
+from tests.support.tools import RELEASED, find
 
 RAFT_PORT, HTTP_PORT, DNS_PORT = 8300, 8500, 8600
 #: Settings of a server with which a busy machine causes no election and ends no lease of its host.
@@ -33,7 +34,7 @@ class Member:
     Attributes:
         flags: Further command-line arguments.
         variables: Further environment variables.
-        sources: Source tree of the version to run; None: the version under test.
+        sources: Source tree of a release, which runs on Python 3.11; None: the version under test.
     """
 
     def __init__(self, name: str, kind: str, address: str, directory: Path) -> None:
@@ -86,6 +87,9 @@ class Member:
         """Start the process. It is killed when the test process dies."""
         self.directory.mkdir(parents=True, exist_ok=True)
         self.definitions.mkdir(exist_ok=True)
+        if self.sources is not None:
+            python = find("python3.11", RELEASED)
+            command = [python if word == sys.executable else word for word in command]
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 die_with_parent.command([*command, *self.flags]),

@@ -19,7 +19,7 @@ SDIST_TOP = {
     *("raftreg", "agent", "cli", "bench", "deploy", "docs", "jepsen_like", "requirements"),
     *("tests", "typings"),
     *("ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "LICENSE", "Makefile", "README.md"),
-    *("SECURITY.md", "PKG-INFO", "pyproject.toml", ".gitignore"),
+    *("SECURITY.md", "PKG-INFO", "pyproject.toml", ".gitignore", ".python-version"),
 }
 
 

@@ -14,6 +14,8 @@ UNABLE = "not possible on this machine: "
 #: Where `make test-tools` puts Kubernetes' programs and Helm, and Nomad.
 KUBERNETES = Path("/usr/local/lib/raftreg-kubernetes/bin")
 NOMAD = Path("/usr/local/lib/raftreg-nomad/bin")
+#: An installation of raftreg 0.5, whose Python and libraries run all earlier releases.
+RELEASED = Path("/usr/local/lib/raftreg-released/bin")
 
 
 def find(name: str, folder: Path | None = None) -> str:
