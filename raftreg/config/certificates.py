@@ -3,8 +3,9 @@
 import os
 import ssl
 import sys
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
+from functools import cache
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
@@ -193,7 +194,7 @@ def for_openssl(path: str | Path) -> Iterator[str]:
 def in_memory(data: bytes) -> Iterator[str]:
     """Give the path of a file in memory: OpenSSL reads certificates and keys from files only."""
     if sys.platform == "linux":
-        with open(_memfd(), "wb") as file:
+        with os.fdopen(_memfd_create()(b"certificate", _MFD_CLOEXEC), "wb") as file:
             file.write(data)
             file.flush()
             yield f"/proc/self/fd/{file.fileno()}"
@@ -206,15 +207,19 @@ def in_memory(data: bytes) -> Iterator[str]:
         yield named.name
 
 
-def _memfd() -> int:
-    """Call memfd_create(2). Portable builds of Python, such as conda-forge's, lack it in `os`."""
+@cache
+def _memfd_create() -> Callable[[bytes, int], int]:
+    """Return memfd_create(2). Portable builds of Python, such as conda-forge's, lack it in `os`."""
     import ctypes  # noqa: PLC0415  # slow to load
 
-    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"certificate", _MFD_CLOEXEC)
-    if descriptor < 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))
-    return descriptor
+    def checked(result: Any, *_: object) -> Any:
+        if result < 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        return result
+
+    function = ctypes.CDLL(None, use_errno=True).memfd_create
+    function.errcheck = checked
+    return function
 
 
 def _fault(error: Exception) -> str:
