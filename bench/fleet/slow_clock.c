@@ -134,6 +134,11 @@ int sem_clockwait(sem_t *semaphore, clockid_t id, const struct timespec *at) {
     return REAL(sem_clockwait)(semaphore, id, &deadline);
 }
 
+int sem_timedwait(sem_t *semaphore, const struct timespec *at) {
+    struct timespec deadline = real_deadline(at);
+    return REAL(sem_timedwait)(semaphore, &deadline);
+}
+
 int clock_nanosleep(clockid_t id, int flags, const struct timespec *at, struct timespec *left) {
     struct timespec deadline = flags & TIMER_ABSTIME ? real_deadline(at) : *at;
     return REAL(clock_nanosleep)(id, flags, &deadline, left);

@@ -14,6 +14,7 @@
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
+#include <semaphore.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -35,12 +36,16 @@ struct setting {
 };
 
 static const volatile uint64_t *words;
+/* How far the wall clock was ahead when this thread last read it. */
+static __thread int64_t ahead_ns;
+static int (*real_timedwait)(sem_t *, const struct timespec *);
 static int (*real_gettime)(clockid_t, struct timespec *);
 
 __attribute__((constructor)) static void begin(void) {
     const char *path = getenv("JEPSEN_LIKE_CLOCK");
     int fd = path ? open(path, O_RDONLY | O_CLOEXEC) : -1;
     real_gettime = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
+    real_timedwait = (int (*)(sem_t *, const struct timespec *))dlsym(RTLD_NEXT, "sem_timedwait");
     if (fd < 0)
         return;
     void *mapped = mmap(NULL, sizeof(struct setting), PROT_READ, MAP_SHARED, fd, 0);
@@ -81,12 +86,22 @@ static int64_t moved_ns(const struct setting *setting) {
 
 int clock_gettime(clockid_t id, struct timespec *at) {
     struct setting setting;
-    if ((id != CLOCK_REALTIME && id != CLOCK_REALTIME_COARSE) || !read_setting(&setting))
-        return true_time(id, at);
-    int64_t wall_ns = moved_ns(&setting);
+    int result = true_time(id, at);
+    if (id != CLOCK_REALTIME && id != CLOCK_REALTIME_COARSE)
+        return result;
+    int64_t true_ns = at->tv_sec * SECOND_NS + at->tv_nsec;
+    int64_t wall_ns = read_setting(&setting) ? moved_ns(&setting) : true_ns;
+    ahead_ns = wall_ns - true_ns;
     at->tv_sec = wall_ns / SECOND_NS;
     at->tv_nsec = wall_ns % SECOND_NS;
     return 0;
+}
+
+/* A Python that was built for an old C library gives its locks a deadline of the wall clock. */
+int sem_timedwait(sem_t *restrict semaphore, const struct timespec *restrict at) {
+    int64_t true_ns = at->tv_sec * SECOND_NS + at->tv_nsec - ahead_ns;
+    struct timespec deadline = {true_ns / SECOND_NS, true_ns % SECOND_NS};
+    return real_timedwait(semaphore, &deadline);
 }
 
 int gettimeofday(struct timeval *restrict at, void *restrict zone) {

@@ -87,6 +87,19 @@ def test_a_process_with_one_core_uses_no_more_cpu_time_than_passes_on_the_slow_c
     assert SystemClock.monotonic() - last_s >= 3 * 0.095
 
 
+def test_a_thread_does_not_spin_on_a_clock_that_is_behind() -> None:
+    if reason := why_unavailable():
+        missing(f"a slow clock: {reason}")
+    wait = (
+        "import threading, time; began = time.monotonic()\n"
+        "threading.Event().wait(0.01); print(time.monotonic() - began)"
+    )
+    with slow_clock() as clock:
+        clock.set_speed(0.1)
+        command = [sys.executable, "-c", wait]
+        assert float(subprocess.check_output(command, env=os.environ | clock.environment)) > 0.0005
+
+
 def test_one_false_death_in_one_run_misses_the_goal() -> None:
     runs = [
         Outcome(event="cut", agents=5000, false_deaths=deaths, figures={"whole_s": whole_s})

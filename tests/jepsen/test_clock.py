@@ -15,9 +15,10 @@ from raftreg.runtime.clock import SystemClock
 from tests.support.tools import unable
 
 TELL = """
-import datetime, sys, time
+import datetime, sys, threading, time
 for _ in sys.stdin:
     time.sleep(0.001)
+    threading.Event().wait(0.001)  # its deadline may be a time of the wall clock
     print(time.time(), datetime.datetime.now().timestamp(), time.monotonic(), flush=True)
 """
 #: Readings are compared over a pipe to a process on a busy machine.
