@@ -3,6 +3,8 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from raftreg.runtime.futures import outcome_of
+
 
 class Coalescer:
     """Shares the runs of an action among its callers.
@@ -28,7 +30,7 @@ class Coalescer:
         if earlier is not None:
             await asyncio.wait([earlier])
         if self._running is not None and self._running is not earlier:
-            await asyncio.shield(self._running)
+            await outcome_of(self._running)
         else:
             await self._run()
 

@@ -30,6 +30,7 @@ from raftreg.errors import RaftregError
 from raftreg.http.link import ALIVE, ALIVE_EVERY_S, Factory, Link, upgrade_request
 from raftreg.runtime import resolver
 from raftreg.runtime.clock import Clock
+from raftreg.runtime.futures import outcome_of
 from raftreg.runtime.tracebacks import without_frames
 from raftreg.schema.servers import IDENTITY_PATH, Identity
 from raftreg.tls.transport import TlsChannel, TlsTransport
@@ -320,7 +321,7 @@ class Links:
             raw, _ = await asyncio.get_running_loop().create_connection(lambda: first, sock=sock)
             on_failure.callback(raw.abort)
             if isinstance(first, TlsTransport):
-                await asyncio.shield(first.ready)
+                await outcome_of(first.ready)
             transport = await upgrade.done
             link = None if transport is None else Link(transport, partial(self._lost, url))
             await self._admit(url, link)

@@ -16,6 +16,7 @@ import structlog
 
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
+from raftreg.runtime.futures import outcome_of
 from raftreg.runtime.tracebacks import without_frames
 
 RESTART_AFTER_S: Final = 1.0
@@ -92,7 +93,7 @@ async def finish_in_thread[T](work: Callable[..., T], *args: object) -> T:
     """
     running = asyncio.get_running_loop().run_in_executor(None, work, *args)
     try:
-        return await asyncio.shield(running)
+        return await outcome_of(running)
     except asyncio.CancelledError:
         await asyncio.gather(running, return_exceptions=True)
         raise

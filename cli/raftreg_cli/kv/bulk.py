@@ -17,6 +17,7 @@ from raftreg.client.records import kv_entry
 from raftreg.decoding import JsonDecoder, file_text
 from raftreg.errors import Conflict, InvalidRequest, RaftregError, TooLarge
 from raftreg.model import KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, KVEntry
+from raftreg.runtime.futures import outcome_of
 from raftreg_cli.batches import batches
 from raftreg_cli.history.reading import read_past
 from raftreg_cli.kv import etcd
@@ -216,7 +217,7 @@ async def import_entries(
         step = _import_group(client, group, done, tally or Tally())
         write = asyncio.create_task(step)  # noqa: TID251  # awaited here on every path
         try:
-            await asyncio.shield(write)
+            await outcome_of(write)
         except asyncio.CancelledError:  # after Ctrl-C, the undo needs the index of this group
             with suppress(RaftregError):
                 await write

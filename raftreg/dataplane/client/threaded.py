@@ -11,6 +11,7 @@ from aiohttp import FormData
 from raftreg.client.threads.blocking import BackgroundLoop, in_thread
 from raftreg.client.threads.forks import forks
 from raftreg.dataplane.client.api import MeshClient
+from raftreg.runtime.futures import outcome_of
 
 _CHUNK_BYTES: Final = 64 * 1024
 
@@ -44,7 +45,7 @@ class ThreadedClient:
                 self._make().__aenter__(), context=Context()
             )
             self._clients[forks()] = opening
-        return await asyncio.shield(opening)
+        return await outcome_of(opening)
 
 
 async def _close(clients: dict[int, asyncio.Task[MeshClient]]) -> None:
