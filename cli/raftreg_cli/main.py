@@ -105,6 +105,7 @@ EXIT_CODES = {
     6: "no leader, server too busy, or a read failed; nothing was changed, safe to retry",
     7: "unknown outcome: the change may have taken effect",
     8: "no server could be reached, or another program has the port; nothing was changed",
+    9: "it would do harm, and there was neither a terminal nor --yes; nothing was changed",
     130: "interrupted",
 }
 _EPILOG = """\
