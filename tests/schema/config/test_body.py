@@ -74,3 +74,10 @@ def test_protocols_are_read_in_any_case() -> None:
     """Protocols are stored in lower case, as in Consul."""
     entry = config_entry({"Kind": "service-defaults", "Name": "web", "Protocol": "HTTP"})
     assert entry.body["Protocol"] == "http"
+
+
+def test_a_split_keeps_its_empty_header_changes():
+    """Terraform's provider reads both objects without a test for nil."""
+    splits = [{"Weight": 100, "RequestHeaders": {}, "ResponseHeaders": {}}]
+    entry = config_entry({"Kind": "service-splitter", "Name": "api", "Splits": splits})
+    assert config_entry_json(entry)["Splits"] == splits

@@ -218,8 +218,9 @@ class Split(TypedDict, total=False):
     ServiceSubset: str
     Namespace: str
     Partition: str
-    RequestHeaders: HeaderModifiers
-    ResponseHeaders: HeaderModifiers
+    # Terraform's provider writes empty objects here, and crashes if it does not get them back.
+    RequestHeaders: Annotated[HeaderModifiers, Limits(extra={EXACT: True})]
+    ResponseHeaders: Annotated[HeaderModifiers, Limits(extra={EXACT: True})]
     Raftreg: OwnSplit
 
 
