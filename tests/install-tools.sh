@@ -110,6 +110,7 @@ from_conda() {
 
 from_conda kubernetes kube-apiserver kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm etcd coredns
 from_conda nomad nomad nomad=1.11
+from_conda clients terraform terraform=1.15 terraform-provider-consul=2.23 vault=2.0 traefik=3.7 prometheus=2.34
 
 # Clusters of two versions run the earlier one as its users did: on Python 3.11, with the libraries of 0.5.
 from_conda released python3.11 python=3.11 pip

@@ -1,13 +1,5 @@
-"""Prometheus's `consul_sd_configs` at an agent.
+"""`consul_sd_configs` at an agent, run by Prometheus and by VictoriaMetrics."""
 
-Debian builds Prometheus without its Consul discovery. So the example is run by VictoriaMetrics,
-which reads the same file and has a discovery of its own, and by Prometheus wherever the one that
-is installed understands the file. What Prometheus's discovery asks and needs is tested besides.
-"""
-
-import asyncio
-import shutil
-import subprocess
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -16,10 +8,11 @@ from typing import Any
 import aiohttp
 import pytest
 
-from tests.e2e.api import Api, Response
+from tests.e2e.api import Api
 from tests.e2e.cluster import Member
 from tests.examples.backends import backend
-from tests.examples.programs import EXAMPLES, Programs, install
+from tests.examples.programs import Programs, install
+from tests.support.tools import CLIENTS, find
 from tests.support.waiting import until
 
 Command = Callable[[Path, Path, str], list[str]]
@@ -27,7 +20,7 @@ Command = Callable[[Path, Path, str], list[str]]
 
 def _prometheus(config: Path, data: Path, where: str) -> list[str]:
     return [
-        "prometheus",
+        find("prometheus", CLIENTS),  # Debian builds it without this discovery
         f"--config.file={config}",
         f"--storage.tsdb.path={data}",
         f"--web.listen-address={where}",
@@ -45,17 +38,7 @@ def _victoria_metrics(config: Path, data: Path, where: str) -> list[str]:
     ]
 
 
-def _scrapers() -> dict[str, Command]:
-    found: dict[str, Command] = {"victoria-metrics": _victoria_metrics}
-    example = EXAMPLES / "prometheus" / "services.yml"
-    if promtool := shutil.which("promtool"):
-        check = [promtool, "check", "config", str(example)]
-        if subprocess.run(check, capture_output=True, timeout=20, check=False).returncode == 0:
-            found["prometheus"] = _prometheus
-    return found
-
-
-SCRAPERS = _scrapers()
+SCRAPERS: dict[str, Command] = {"prometheus": _prometheus, "victoria-metrics": _victoria_metrics}
 
 
 @pytest.mark.parametrize("scraper", SCRAPERS)
@@ -127,47 +110,3 @@ async def test_targets_follow_the_registry(
         await until("critical marked, maintenance and deregistered gone, new there", followed)
     for name in ("sick", "resting", "new", "untagged"):
         await api.put(agent, f"/v1/agent/service/deregister/{name}")
-
-
-def _meta(answer: Response) -> int:
-    """Reads the headers as Go's client of Consul does, which fails on a missing one."""
-    assert answer.status == 200, answer.text
-    assert int(answer.headers["X-Consul-LastContact"]) >= 0
-    assert answer.headers["X-Consul-KnownLeader"] == "true"
-    return int(answer.headers["X-Consul-Index"])
-
-
-async def test_what_prometheus_asks_is_answered(agent: Member, api: Api, net: str) -> None:
-    """The three requests of Prometheus's discovery (discovery/consul/consul.go), as it makes them.
-
-    First without an index, then blocking for two minutes; stale; one tag parameter for each tag.
-    """
-    about = (await api.get(agent, "/v1/agent/self")).json()
-    assert about["Config"]["Datacenter"] == "dc1"
-
-    services = "/v1/catalog/services?stale=&wait=120000ms"
-    before = _meta(await api.get(agent, services))
-    async with asyncio.TaskGroup() as group:
-        waiting = group.create_task(api.get(agent, f"{services}&index={before}"))
-        await api.register(
-            agent, "asked", Tags=["metrics", "v2"], Meta={"a": "b"}, Address=f"{net}.9", Port=80
-        )
-    answer = waiting.result()
-    assert _meta(answer) > before
-    assert set(answer.json()["asked"]) == {"metrics", "v2"}
-
-    path = "/v1/health/service/asked?stale=&tag=metrics&tag=v2&wait=120000ms"
-    answer = await api.get(agent, path)
-    _meta(answer)
-    (row,) = answer.json()
-    assert row["Node"]["Node"] == agent.name
-    assert row["Node"]["TaggedAddresses"]["lan"] == agent.address
-    assert row["Node"]["Datacenter"] == "dc1"
-    assert {key: row["Service"][key] for key in ("Service", "Address", "Port", "Meta")} == {
-        "Service": "asked",
-        "Address": f"{net}.9",
-        "Port": 80,
-        "Meta": {"a": "b"},
-    }
-    assert {check["Status"] for check in row["Checks"]} == {"passing"}
-    await api.put(agent, f"/v1/agent/service/deregister/{row['Service']['ID']}")

@@ -14,6 +14,8 @@ UNABLE = "not possible on this machine: "
 #: Where `make test-tools` puts Kubernetes' programs and Helm, and Nomad.
 KUBERNETES = Path("/usr/local/lib/raftreg-kubernetes/bin")
 NOMAD = Path("/usr/local/lib/raftreg-nomad/bin")
+#: Terraform with its provider, Vault, Traefik, and a Prometheus with discovery by Consul.
+CLIENTS = Path("/usr/local/lib/raftreg-clients/bin")
 #: An installation of raftreg 0.5, whose Python and libraries run all earlier releases.
 RELEASED = Path("/usr/local/lib/raftreg-released/bin")
 
