@@ -41,14 +41,15 @@ class LazyGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command that the next word names.
+        """Find the command that the next word names. Return its name, itself and its words.
 
         Raises:
             click.UsageError: There is no such command; the text suggests a similar one.
         """
         name = args[0]
         if name.startswith("-") or ctx.resilient_parsing or self.get_command(ctx, name):
-            return super().resolve_command(ctx, args)
+            found, command, words = super().resolve_command(ctx, args)
+            return found, command, _with_program_apart(command, words) if command else words
         meant = self._meant(ctx, args)
         advice = f" Did you mean `raftreg {meant}`?" if meant else ""
         raise click.UsageError(f"No such command {name!r}.{advice}", ctx)
@@ -100,3 +101,23 @@ class CreatingGroup(LazyGroup):
             is_own = not args[0].startswith("-")
         make = super().make_context if is_own else create.make_context
         return make(info_name, args, parent, **extra)
+
+
+def _with_program_apart(command: click.Command, words: list[str]) -> list[str]:
+    """Put `--` before the program that a command runs, so that the program keeps its options.
+
+    A program is a last argument of the type `click.UNPROCESSED`. click's own setting for this,
+    `allow_interspersed_args`, would end the options at the first argument, such as a lock's key.
+    """
+    arguments = [each for each in command.params if isinstance(each, click.Argument)]
+    if not arguments or arguments[-1].type is not click.UNPROCESSED:
+        return words
+    options = [each for each in command.params if isinstance(each, click.Option)]
+    values = {name: each.nargs for each in options if not each.is_flag for name in each.opts}
+    at, missing = 0, len(arguments)
+    while at < len(words) and words[at] != "--":
+        missing -= words[at] == "-" or not words[at].startswith("-")
+        if not missing:
+            return [*words[:at], "--", *words[at:]]
+        at += 1 + values.get(words[at], 0)
+    return words

@@ -171,8 +171,6 @@ def _on_option(error: click.NoSuchOption, command: click.Command, words: Sequenc
         return f"{message} Write {unknown}, with two dashes."
     if unknown[1:].isdecimal():
         return f"{message} Put `--` before a value that begins with a dash."
-    if _runs_a_program(command) and own == words:
-        return f"{message} Put `--` before the program: its options are its own then."
     if advice := _OPTIONS.get((command.name or "", unknown)):
         return f"No such option {typed or unknown!r}. {advice}"
     close = get_close_matches(unknown, known, n=1) if typed else ()
@@ -199,8 +197,3 @@ def _on_surplus(words: str, ctx: click.Context) -> str:
         return ". Put quotes around a time with spaces."
     takes_value = any(param.name == "value" for param in ctx.command.params)
     return ". Put quotes around a value with spaces." if takes_value else ""
-
-
-def _runs_a_program(command: click.Command) -> bool:
-    """Return whether a command takes a program with its arguments."""
-    return any(param.nargs == -1 and param.type is click.UNPROCESSED for param in command.params)

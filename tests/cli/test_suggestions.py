@@ -28,7 +28,7 @@ from raftreg_cli.suggestions import SUGGESTIONS
         ("kv get -stail a", "option '-stail'. Did you mean --stale?"),
         ("members -datacenter=dc1", "No such option '-datacenter'."),
         ("template a.j2", "Write --template IN:OUT."),
-        ("run --name x ls -l", "Put `--` before the program"),
+        ("run --nmae x ls -l", "--name"),
         ("lookup web --passing", "shows healthy instances alone"),
         ("--json status", "Write it after the command"),
         ("status --http-addr ,", "--http-addr is empty"),

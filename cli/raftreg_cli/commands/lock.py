@@ -18,6 +18,7 @@ from raftreg.errors import RaftregError
 from raftreg.runtime.clock import new_id
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
+from raftreg_cli.harms import harmless
 from raftreg_cli.supervise import child, lock_guard
 
 CLEAN_UP_TIMEOUT_S = 3.0
@@ -97,6 +98,7 @@ _TERMINATED = 128 + signal.SIGTERM
 )
 @click.argument("prefix")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@harmless
 @with_client
 async def lock(
     call: Call,

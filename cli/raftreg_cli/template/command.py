@@ -10,6 +10,7 @@ import click
 from raftreg.errors import ConfigurationError
 from raftreg.runtime.extras import install_command
 from raftreg_cli.call import Call, in_datacenter, with_patient_client
+from raftreg_cli.harms import harmless
 from raftreg_cli.processes import logs, process
 from raftreg_cli.template import spec as specs
 from raftreg_cli.template.spec import Plan
@@ -52,6 +53,7 @@ from raftreg_cli.template.spec import Plan
     show_default=True,
     help="Lowest level of log lines on stderr.",
 )
+@harmless
 @in_datacenter
 @with_patient_client
 async def template(

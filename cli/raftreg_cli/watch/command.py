@@ -10,6 +10,7 @@ import msgspec
 from raftreg.runtime import stderr
 from raftreg_cli.call import Call, in_datacenter, with_patient_client
 from raftreg_cli.durations import Duration
+from raftreg_cli.harms import harmless
 from raftreg_cli.hidden_rows import warn_of_old_copy
 from raftreg_cli.kv.slash import warn_of_slash
 from raftreg_cli.processes import process
@@ -47,6 +48,7 @@ from raftreg_cli.watch.plan import Kind, Pending, WatchOptions, blocking_read, c
     help="Stop a handler that runs longer (default: no limit).",
 )
 @click.argument("handler", nargs=-1, type=click.UNPROCESSED)
+@harmless
 @in_datacenter
 @with_patient_client
 async def watch(

@@ -233,3 +233,9 @@ async def test_the_commands_of_a_shell_end_with_it(dev: Dev, end: str | signal.S
             await client.kv.delete(f"{prefix}/.lock")
     async with asyncio.timeout(_WAIT_S_MAX):
         assert await process.communicate() == (b"", None)
+
+
+def test_the_program_gets_its_options(raftreg) -> None:
+    """`-n` after the program is not the number of holders."""
+    ran = raftreg("lock", "cli/lock/head", "head", "-n", "2", stdin=b"1\n2\n3\n")
+    assert (ran.code, ran.out) == (0, "1\n2\n")
