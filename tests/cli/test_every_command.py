@@ -119,13 +119,13 @@ def test_without_a_server_every_command_exits_with_8(
     monkeypatch.setattr("raftreg_cli.call.CONNECT_S_MAX", 60.0)
     file = tmp_path / "file.json"
     file.write_text("{}")
-    words = name.split()
+    words = [*name.split(), "--http-addr", NOBODY]
     for param in LEAVES[name].params:
         if not param.required:
             continue
         words += [param.opts[0]] if isinstance(param, click.Option) else []
         words += [_example(param, file)] * max(param.nargs, 1)
-    ran = CliRunner().invoke(cli, [*words, "--http-addr", NOBODY])
+    ran = CliRunner().invoke(cli, words)
     assert ran.exit_code == 8, ran.output
     sentence, advice = ran.stderr.splitlines()
     assert sentence == f"Error: can't connect to {NOBODY}: Connection refused"

@@ -350,7 +350,8 @@ def test_every_command_has_a_line_or_a_reason() -> None:
 @pytest.mark.system
 def test_no_command_ends_as_an_empty_success(run: Run) -> None:
     """The lines share one cluster and its state, so they are one test."""
-    as_json = [f"{line} --json" for line in _lines(EMPTY) if _command(line) not in WITHOUT_DATA]
+    named = [(line, name) for line in _lines(EMPTY) if (name := _command(line)) not in WITHOUT_DATA]
+    as_json = [line.replace(name, f"{name} --json", 1) for line, name in named]
     runs = [(line, run(line)) for line in _lines(EMPTY) + as_json]
     for line in _lines(CHANGES):
         runs += [(line, first := run(line)), (line, run(line))]

@@ -1,6 +1,7 @@
 """Process `raftreg dev`: a server in memory, with its agent."""
 
 import tempfile
+from contextlib import ExitStack
 from pathlib import Path
 from random import SystemRandom
 
@@ -8,6 +9,7 @@ import click
 import structlog
 
 from raftreg.client.access.client_file import read_client_file, user_directory
+from raftreg.client.access.dev_lock import dev_lock
 from raftreg.config import HTTP_PORT_DEFAULT, DevSettings, ServerSettings, join_host_port
 from raftreg.config.processes import DEV_DIRECTORY_SUFFIX, local_host
 from raftreg.raft.api import Server
@@ -17,6 +19,7 @@ from raftreg.server.machine import RegistryMachine
 from raftreg_agent.process.reloading import SettingsReloader
 from raftreg_cli.processes.server_process import ServerParts, run_server_process
 
+_DEFAULT_HTTP = join_host_port("127.0.0.1", HTTP_PORT_DEFAULT)
 _log = structlog.get_logger(__name__)
 
 
@@ -28,8 +31,10 @@ async def run_dev(settings: DevSettings, *, reloader: SettingsReloader | None = 
     """
     clock, rng = SystemClock(), SystemRandom()
     machine = RegistryMachine()
-    with tempfile.TemporaryDirectory(suffix=DEV_DIRECTORY_SUFFIX) as directory:
+    with tempfile.TemporaryDirectory(suffix=DEV_DIRECTORY_SUFFIX) as directory, ExitStack() as held:
         server = settings.server(directory)
+        if server.local_http == _DEFAULT_HTTP:
+            held.enter_context(dev_lock())
         address = join_host_port(server.address, server.raft_port)
         replica = InMemoryReplica(
             Server(id=new_id(rng), name=server.node, address=address), machine, clock
@@ -57,9 +62,8 @@ async def run_dev(settings: DevSettings, *, reloader: SettingsReloader | None = 
 def welcome(settings: ServerSettings) -> str:
     """Return the first message of `raftreg dev`: its addresses, and commands to copy and try."""
     http = settings.local_http
-    default = http == join_host_port("127.0.0.1", HTTP_PORT_DEFAULT)
-    has_cluster = read_client_file(user_directory()).http_addr  # commands would call its servers
-    where = "" if default and not has_cluster else f" --http-addr {http}"
+    has_cluster = read_client_file(user_directory()).http_addr
+    where = "" if has_cluster or http == _DEFAULT_HTTP else f" --http-addr {http}"
     ready = f"raftreg is ready. HTTP: {http}"
     commands = [
         f"raftreg services register --name web --port 8080{where}",
@@ -71,6 +75,8 @@ def welcome(settings: ServerSettings) -> str:
         ready += f"  DNS: {join_host_port(host, settings.dns_port)}"
         name = f"web.service.{settings.dns.domain}"
         commands.insert(2, f"dig @{host} -p {settings.dns_port} {name} SRV")
+    if has_cluster:  # programs, too, must be told which of the two registries is meant
+        commands.insert(0, f"export RAFTREG_HTTP_ADDR={http}")
     steps = "\n".join(f"  {command}" for command in commands)
     page = f"{http if '://' in http else f'http://{http}'}/ui/"
     return f"\n{ready}\nOpen {page} in a browser. Now try, in another terminal:\n{steps}\n"

@@ -19,7 +19,6 @@ from raftreg_cli.setup import texts
 from raftreg_cli.setup.invited import Inviter
 from raftreg_cli.setup.layout import MARK, PRIVATE, PUBLIC, Layout, is_ours
 
-_TOKEN: Final = "token"
 _CLAIM: Final = f"{MARK} Commands of this user read it. Invitation:"
 
 
@@ -33,7 +32,7 @@ class Person:
     def __init__(self, directory: Path | None) -> None:
         self.directory = (directory or client_file.user_directory()).absolute()
         self._layout = Layout(self.directory, self.directory)
-        self._token, self._ca = self.directory / _TOKEN, self.directory / HTTPS_CA
+        self._token, self._ca = self.directory / client_file.PERSON_TOKEN, self.directory / HTTPS_CA
         self._files = (self._token, self._ca, self._layout.client_file)
 
     @property

@@ -3,6 +3,7 @@
 import functools
 import os
 import pwd
+import re
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +17,7 @@ DIRECTORY_VARIABLE: Final = "RAFTREG_DIR"
 #: Names of the token files beside it, and of the folder with the grants.
 SERVER_TOKEN: Final = "management-token"
 AGENT_TOKEN: Final = "host-token"
+PERSON_TOKEN: Final = "token"
 TOKENS: Final = "tokens"
 _DATA: Final = Path("/var/lib/raftreg")
 
@@ -39,6 +41,11 @@ class ClientFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
         return self.is_of_server or Path(self.token_file).name == AGENT_TOKEN
 
     @property
+    def is_of_person(self) -> bool:
+        """True for the file of a person, which names servers and no agent."""
+        return Path(self.token_file).name == PERSON_TOKEN and self.http_addr.startswith("https:")
+
+    @property
     def is_owned(self) -> bool:
         """True if this user may read `token_file`."""
         return os.access(self.token_file, os.R_OK, effective_ids=True)
@@ -58,6 +65,20 @@ class ClientFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
         path = Path(self.ca_file)
         return self.ca_file and str(current_ca(path, data_directory(path.parent)))
+
+    def shares_cluster(self, other: ClientFile) -> bool:
+        """Return whether both files name one datacenter, and have a CA in common."""
+        return self.tls_server_name == other.tls_server_name and bool(self._cas() & other._cas())
+
+    def _cas(self) -> set[bytes]:
+        """Return the certificates in `ca_file` and its successor; none if they can't be read."""
+        from raftreg.config.authority import read_pem  # noqa: PLC0415  # heavy; only for a file
+
+        try:
+            files = [read_pem(Path(name)) or b"" for name in {self.ca_file, self.present_ca_file()}]
+        except ConfigurationError:
+            return set()
+        return set(re.findall(rb"-BEGIN CERTIFICATE-+([^-]+)", b"".join(files)))
 
 
 def host_directory() -> Path:

@@ -1,9 +1,11 @@
 """Finds address, CA and token for commands, sidecars and Python clients.
 
 The order is: arguments, variables, the `client.toml` of the user, and that of the host.
+Clients that are given no address all use one registry, or are refused (ADR 68).
 """
 
 import os
+import shlex
 from collections.abc import Sequence
 from ssl import SSLContext
 from typing import Final
@@ -14,16 +16,20 @@ from msgspec.structs import replace
 from raftreg.client.access.client_file import (
     DIRECTORY_VARIABLE,
     ClientFile,
+    host_directory,
     read_client_file,
     user_directory,
 )
+from raftreg.client.access.dev_lock import is_dev_running
 from raftreg.client.access.tokens import TokenFile, TokenSource, token_source
 from raftreg.client.retry import base_url
 from raftreg.client.tls import ClientTls, TlsOptions
+from raftreg.errors import ConfigurationError
 
 #: The first variable that is set wins.
 ADDRESS_VARIABLES: Final = ("RAFTREG_HTTP_ADDR", "CONSUL_HTTP_ADDR")
 LOCAL_AGENT: Final = "127.0.0.1"  #: port 8500, or 8501 for HTTPS
+_CHOOSE_LOCAL: Final = f"export {ADDRESS_VARIABLES[0]}={LOCAL_AGENT}:8500"
 
 
 class Target(Struct, frozen=True):
@@ -55,16 +61,20 @@ def find_target(
         tls: Certificates for HTTPS.
         token: The token; "" for none.
         token_file: File with the token, if that is None.
-        is_local: The client needs the agent of its host, so the file of the user does not count.
+        is_local: The client needs the agent of its host, and never uses the file of a person.
         is_command: The file's CA verifies any HTTPS address, which then also gets its token.
             Otherwise the file counts only for its own addresses.
 
     Raises:
-        ConfigurationError: An address, a variable or a file is invalid.
+        ConfigurationError: An address, a variable or a file is invalid. Or no address is
+            given, and the client might use another registry than the other clients of this user.
     """
     tls = TlsOptions.from_environment() if tls is None else tls
     source = token_source(token, token_file)
     given = _listed(addresses)
+    if given is None:
+        is_plain = isinstance(tls, TlsOptions) and not tls.enabled  # else no file gives the address
+        _require_one_registry(_files(is_local=False), is_local=is_local or not is_plain)
     if not isinstance(tls, TlsOptions) or (
         given is not None and token is not None and not is_command
     ):
@@ -88,6 +98,34 @@ def find_target(
     if source or not all(has_ca if url.startswith("https:") else own for url in urls):
         return Target(given, tls, source or str)
     return Target(given, tls, TokenFile(file.present_token_file), file)
+
+
+def _require_one_registry(files: Sequence[ClientFile], *, is_local: bool) -> None:
+    """Raise `ConfigurationError` if a person's file is not the only default, or has no agent."""
+    own, host = files[0], files[-1]
+    is_beside_host = own is not host
+    if is_beside_host and host.http_addr:
+        if own.shares_cluster(host):
+            return
+        choice = f"export {DIRECTORY_VARIABLE}={shlex.quote(str(host_directory()))}"
+        raise _ambiguous(own, f"the cluster of this host, at {host.http_addr}", choice)
+    if is_beside_host and is_dev_running():
+        raise _ambiguous(own, "`raftreg dev`", _CHOOSE_LOCAL)
+    if is_local and (is_beside_host or own.is_of_person):
+        raise ConfigurationError(
+            f"this needs an agent on this machine, but you have joined the cluster at "
+            f"{own.http_addr} as a person, without one. Nothing was sent.\n"
+            f"To use a local agent or `raftreg dev` for everything: {_CHOOSE_LOCAL}"
+        )
+
+
+def _ambiguous(own: ClientFile, other: str, choice: str) -> ConfigurationError:
+    return ConfigurationError(
+        "two registries could be meant, so nothing was sent. Choose one:\n"
+        f"  {other}: {choice}\n"
+        f"  the cluster that you have joined, at {own.http_addr}: "
+        f"export {DIRECTORY_VARIABLE}={shlex.quote(str(user_directory()))}"
+    )
 
 
 def _files(*, is_local: bool) -> list[ClientFile]:

@@ -43,7 +43,7 @@ class EdgeSettings(msgspec.Struct, frozen=True, kw_only=True):
     admin_port: Annotated[
         Port, Flag(help="Port for metrics, health, state and the questions of Caddy.")
     ] = EDGE_ADMIN_PORT
-    http_addr: AgentAddress = "127.0.0.1"
+    http_addr: AgentAddress = ""
     http_token: Token = ""
     http_token_file: TokenFile = ""
     notice_s: Annotated[

@@ -5,10 +5,8 @@ from typing import Annotated, Final
 
 import msgspec
 
-from raftreg.client.access.client_file import read_client_file
-from raftreg.client.access.defaults import LOCAL_AGENT, Target, find_target
+from raftreg.client.access.defaults import Target, find_target
 from raftreg.client.liveness.program_check import owner_of
-from raftreg.client.tls import TlsOptions
 from raftreg.config import Flag, LogFormat, LogLevel, OptionalPort, Port, Seconds
 from raftreg.mesh.local_upstreams import LocalUpstream, parse_upstreams
 
@@ -70,9 +68,9 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
         service: A sidecar does not start without it.
         upstreams: Each is `NAME[:ADDRESS]:PORT`, such as `api:9191` or `api:127.1.0.1:80`. See
             docs/guides/calling-by-name.md.
-        http_addr: The port may be left out. `https://127.0.0.1:8501` and `unix:///run/raftreg.sock`
-            work, too. HTTPS takes its certificates from the variables of commands: see
-            docs/reference/configuration.md#command-line.
+        http_addr: If empty, that of commands. The port may be left out. `https://127.0.0.1:8501`
+            and `unix:///run/raftreg.sock` work, too. HTTPS takes its certificates from the
+            variables of commands: see docs/reference/configuration.md#command-line.
         http_token: Every user of the host can read it on a command line. Without this setting and
             `http_token_file`, `CONSUL_HTTP_TOKEN` and `CONSUL_HTTP_TOKEN_FILE` are read, and then
             the token from `raftreg grant`, or that of the host. The identity of the service is
@@ -96,7 +94,7 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
             name="--upstream",
         ),
     ] = ()
-    http_addr: AgentAddress = "127.0.0.1"
+    http_addr: AgentAddress = ""
     http_token: Token = ""
     http_token_file: TokenFile = ""
     bind: Annotated[
@@ -174,11 +172,12 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     def target(self) -> Target:
         """Return address and token for the agent. Raises `ConfigurationError`."""
-        address = self.http_addr
-        if address == LOCAL_AGENT and not TlsOptions.from_environment().enabled:
-            address = read_client_file().http_addr or address
         return find_target(
-            address, None, self.http_token or None, self.http_token_file, is_local=True
+            self.http_addr or None,
+            None,
+            self.http_token or None,
+            self.http_token_file,
+            is_local=True,
         )
 
     def __repr__(self) -> str:

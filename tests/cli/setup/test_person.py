@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from raftreg.client import RegistryClient
 from raftreg.client.access.defaults import find_target
 from raftreg.core import levels
-from raftreg.errors import Conflict, Forbidden
+from raftreg.errors import ConfigurationError, Conflict, Forbidden
 from raftreg_cli.setup import join
 from raftreg_cli.setup.person import Person
 from tests.server.access_rig import MANAGEMENT, by
@@ -49,10 +49,20 @@ async def test_a_reader_changes_nothing_gets_no_ca_and_may_leave(cluster, person
     assert (await cluster.api.ask("GET", "/v1/kv/a", **own))[0] == 404
     for request in ("PUT /v1/kv/a", f"PUT {PATH}", "GET /v1/snapshot", "GET /v1/acl/authority"):
         assert (await cluster.api.ask(*request.split(), **own))[0] == 403
-    assert find_target(is_local=True).token() != find_target().token()
+    with pytest.raises(ConfigurationError, match="needs an agent"):
+        find_target(is_local=True)
     await person.leave(force=False)
     assert (await cluster.api.ask("GET", "/v1/kv/a", **own))[0] == 403
     assert not list(person.directory.iterdir())
+
+
+async def test_on_a_host_of_the_cluster_a_person_uses_its_agent(cluster, person, monkeypatch):
+    host = cluster.host()
+    await join.join(host, await cluster.invite(), LIMIT_S)
+    monkeypatch.setattr("raftreg.client.access.client_file.DIRECTORY", host.layout.config)
+    await person.join(await cluster.invite(User="ops"), LIMIT_S)
+    assert find_target().file.is_of_person
+    assert find_target(is_local=True).file.is_of_host
 
 
 async def test_an_invitation_serves_only_its_own_kind(cluster, person):
