@@ -12,7 +12,7 @@ class HistorySettings(msgspec.Struct, frozen=True, kw_only=True):
         bytes_max: Size of its files. Without this setting 1 GiB, and at most a tenth of the disk.
             0 turns the history off and deletes it. See docs/operations/storage.md#history.
         skip_values: Prefixes of the keys whose former values are never kept, the same on all
-            servers.
+            servers. A deletion by a shorter prefix is refused while such keys exist.
     """
 
     bytes_max: Annotated[int, msgspec.Meta(ge=0)] | None = None

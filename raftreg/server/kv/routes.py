@@ -12,7 +12,7 @@ from raftreg.core.commands import KVOp
 from raftreg.core.kv.sorted_entries import Selection
 from raftreg.core.reads import Found
 from raftreg.durations import format_duration
-from raftreg.errors import InvalidRequest
+from raftreg.errors import Conflict, InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.operation import BYTES, Flag, Param, Unsigned, route
 from raftreg.http.params import NO_QUERY, Query, ReadOptions, query_from, read_options
@@ -36,6 +36,7 @@ from raftreg.server.kv.operations import (
     put_operation,
     write_response,
 )
+from raftreg.server.kv.without_undo import refusals
 
 PREFIX = "/v1/kv/"
 ROUTE = "/v1/kv/{key}"  #: name of the route in metrics
@@ -206,11 +207,15 @@ class KV(Endpoints):
             Param("cas", "only if the key has this ModifyIndex", Unsigned),
         ],
         answer=bool,
+        also={409: "it would reach keys without an undo (`history.skip_values`) from above"},
     )
     async def delete(self, request: web.Request) -> Reply:
         """Deletes a key, or all keys with a prefix."""
         key, params = split_target(request, PREFIX)
-        return await self._write(request, delete_operation(authorization_of(request), key, params))
+        op = delete_operation(authorization_of(request), key, params)
+        for _, reason in await refusals(self._context, (op,)):
+            raise Conflict(f"nothing was deleted, since {reason}")
+        return await self._write(request, op)
 
     async def _write(self, request: web.Request, op: KVOp) -> Reply:
         outcome = await self._context.store.write(request, op)

@@ -18,6 +18,7 @@ from raftreg.server.access.permissions import require_by_state
 from raftreg.server.catalog.own_node import until_registered
 from raftreg.server.catalog.spelling import as_stored, respelled
 from raftreg.server.handlers import Endpoints
+from raftreg.server.kv.without_undo import refusals
 from raftreg.server.txn.json import TxnBody, TxnJson
 from raftreg.server.txn.operations import is_read_only, key_operations, operations_of
 from raftreg.server.txn.responses import result_of, txn_response
@@ -99,6 +100,8 @@ class Transactions(Endpoints):
             await self._context.reads.ready(options)
             outcome = await self._context.store.read_txn(request, command)
             head = read_head_bytes(outcome.index, self._context.reads.head(options))
+        elif errors := await refusals(self._context, command.operations):
+            return TxnResult(ok=False, errors=errors), b"", False
         else:
             outcome = await self._context.store.write(request, command)
             head = write_head(outcome)
