@@ -19,7 +19,7 @@ from raftreg.core.commands import RestoreChunk
 from raftreg.core.history.origin import Actor
 from raftreg.core.snapshots.restore import wants_empty_part
 from raftreg.core.snapshots.source import Source
-from raftreg.errors import InvalidRequest, NotProposed, RaftregError, TooLarge
+from raftreg.errors import Conflict, InvalidRequest, NotFound, NotProposed, RaftregError, TooLarge
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
 from raftreg.http.middleware import BEGUN
 from raftreg.http.operation import PLAIN, Flag, Param, Raw, internal_route, route
@@ -54,6 +54,7 @@ _RESTORE_QUERY = (
     Param("replace-tokens", "take the snapshot's tokens, also those that were deleted", Flag),
     Param("replace-entries", "take its configuration entries, even if they protect less", Flag),
     Param("take-mesh-ca", "take the CA and the trust domain of the snapshot's mesh", Flag),
+    Param("without-undo", "go on even if the present state can't be saved", Flag),
     Param("report", "answer with a report instead of an empty body", Flag),
 )
 
@@ -134,7 +135,7 @@ class Snapshots(Endpoints):
                 source = await in_thread(partial(source_of, state))
                 await self._context.reads.read_index()
                 last, report = await self._plan(request, source, found)
-                report = await self._save_present(report)
+                report = await self._save_present(report, needed="without-undo" not in query)
                 await self._replicate(state, last, actor_of(request))
         _log.info("snapshot_restored", **msgspec.structs.asdict(report))
         return Reply(msgspec.json.encode(report)) if "report" in query else Reply(b"", 200, TEXT)
@@ -180,13 +181,16 @@ class Snapshots(Endpoints):
             adds_protections=adds and not decision.keeps_entries,
         )
 
-    async def _save_present(self, report: RestoreReport) -> RestoreReport:
-        """Save the state for an undo. A failure is only reported: the restore may be its remedy."""
+    async def _save_present(self, report: RestoreReport, *, needed: bool) -> RestoreReport:
+        """Save the state for an undo. Raise `Conflict` if that is `needed`, and the disk fails."""
         try:
             return replace(report, undo_file=str(await self._undo_files.save()))
-        except RaftregError as error:
-            return replace(report, undo_error=error.message)
-        except OSError as error:
+        except (RaftregError, OSError) as error:
+            if needed and not isinstance(error, NotFound):
+                raise Conflict(
+                    f"the present state can't be saved for an undo: {error}; nothing was changed. "
+                    "Mend that, or add --without-undo"
+                ) from None
             return replace(report, undo_error=str(error))
 
     async def _replicate(self, state: IO[bytes], last: RestoreChunk, actor: Actor) -> None:

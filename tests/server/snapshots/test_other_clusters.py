@@ -362,13 +362,15 @@ async def test_a_level_at_which_the_mesh_ca_would_move_needs_the_option(cluster)
     assert staging.machine.state.connect == production.machine.state.connect
 
 
-async def test_only_the_newest_states_are_kept_and_a_failure_is_reported(cluster, tmp_path):
+async def test_only_the_newest_states_are_kept_and_a_failure_refuses(cluster, tmp_path):
     production, broken = await cluster("production"), await cluster("broken")
     backup = await production.save()
     files = [(await production.restore(backup))[1]["UndoFile"] for _ in range(12)]
     assert sorted(map(str, (tmp_path / "production").iterdir())) == files[-10:]
 
     (tmp_path / "broken").write_text("no directory")
-    _, report = await broken.restore(backup, "keep-tokens")
+    status, text = await broken.restore(backup, "keep-tokens")
+    assert (status, "--without-undo" in text, await broken.owner()) == (409, True, "broken")
+    _, report = await broken.restore(backup, "keep-tokens&without-undo")
     assert (report["UndoFile"], "broken" in report["UndoError"]) == ("", True)
     assert await broken.owner() == "production"
