@@ -93,6 +93,24 @@ async def test_partial_and_truly_empty_lists_are_results(server, shell):
     assert (await shell.run("lookup", "new")).code == 4
 
 
+async def test_an_export_that_lacks_hidden_keys_needs_yes(server, shell, tmp_path):
+    file = tmp_path / "keys.json"
+    file.write_text("all keys")
+    shell.env["CONSUL_HTTP_TOKEN"] = await token(server, KEYS)
+    for options in ((), (f"--file={file}",)):
+        ran = await shell.run("kv", "export", *options)
+        assert (ran.code, ran.out, file.read_text()) == (9, "", "all keys")
+    for word in ("--yes", "edge/", "/edge/"):
+        assert [row["key"] for row in await shell.row("kv", "export", word)] == ["edge/a"]
+
+
+async def test_a_token_for_a_folder_deletes_and_erases_it_by_its_name(server, shell):
+    shell.env["CONSUL_HTTP_TOKEN"] = await token(server, KEYS.replace("read", "write"))
+    assert (await shell.row("history", "erase", "--recurse", "edge"))["erased"]
+    assert (await shell.row("kv", "delete", "--recurse", "edge"))["deleted"]
+    assert (await shell.run("history", "erase", "edge")).code == 3
+
+
 async def test_audit_mode_refuses_nothing(server, shell):
     await turn_on(server, Mode.AUDIT)
     assert await shell.row("kv", "list", "none/") == []

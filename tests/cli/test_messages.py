@@ -88,48 +88,21 @@ def test_durations_of_options_have_units(raftreg_here: Raftreg) -> None:
     assert (ran.code, "write 10s" in ran.err) == (2, True), ran.err
 
 
-@pytest.mark.parametrize(("answer", "code"), [(b"n\n", 1), (b"y\n", 0)])
-def test_on_a_terminal_a_restore_asks_first(
-    raftreg_here: Raftreg, dev: Dev, tmp_path: Path, answer: bytes, code: int
+@pytest.mark.parametrize(("answer", "code"), [(b"n\n", 9), (b"y\n", 0)])
+def test_on_a_terminal_deleting_all_keys_asks_first(
+    raftreg_here: Raftreg, dev: Dev, answer: bytes, code: int
 ) -> None:
-    """With the age of the file; scripts are not asked."""
-    file = tmp_path / "backup.snap"
-    raftreg_here("kv", "put", "restored", "old")
-    assert raftreg_here("snapshot", "save", str(file)).code == 0
-    raftreg_here("kv", "put", "restored", "new")
-    person, terminal = os.openpty()
-    os.write(person, answer)
-    done = subprocess.run(
-        command_line("snapshot", "restore", str(file)),
-        env=dev.environment(),
-        stdin=terminal,
-        capture_output=True,
-        check=False,
-    )
-    os.close(person)
-    os.close(terminal)
-    assert done.returncode == code, done.stderr
-    assert b"index " in done.stderr
-    assert b" ago, " in done.stderr
-    assert raftreg_here("kv", "get", "restored").out == ("old" if code == 0 else "new")
-
-
-def test_deleting_all_keys_needs_a_confirmation(raftreg_here: Raftreg, dev: Dev) -> None:
-    """`raftreg kv delete --recurse "$PREFIX"` may have an empty variable. Scripts are not asked."""
+    """`raftreg kv delete --recurse "$PREFIX"` may have an empty variable."""
     raftreg_here("kv", "put", "precious", "1")
     person, terminal = os.openpty()
-    os.write(person, b"n\n")
-    done = subprocess.run(
-        command_line("kv", "delete", "--recurse", ""),
-        env=dev.environment(),
-        stdin=terminal,
-        capture_output=True,
-        check=False,
-    )
+    os.write(person, answer)
+    line = command_line("kv", "delete", "--recurse", "")
+    done = subprocess.run(line, env=dev.environment(), stdin=terminal, stderr=terminal, check=False)
+    shown = os.read(person, 4096)
     os.close(person)
     os.close(terminal)
-    assert (done.returncode, b"delete ALL keys" in done.stderr) == (1, True)
-    assert raftreg_here("kv", "get", "precious").out == "1"
+    assert (done.returncode, b"delete ALL keys" in shown) == (code, True)
+    assert raftreg_here("kv", "get", "precious").out == ("1" if code else "")
 
 
 def test_inspect_shows_the_age_of_a_snapshot(raftreg_here: Raftreg, tmp_path: Path) -> None:

@@ -109,7 +109,7 @@ invite revoke ghost
 kv cas ghost 7 x
 kv delete ghost
 kv delete ghost --recurse
-kv export
+kv export --yes
 kv export ghost
 kv get ghost
 kv history ghost
@@ -197,7 +197,7 @@ kv cas b 0 1
 kv export --file keys.json
 kv import @keys.json
 history erase a
-history values off
+history values off --yes
 history values on
 kv delete a
 session create
@@ -322,7 +322,7 @@ def _fault(line: str, ran: Result) -> str:
     """Return the rule that a command has broken, or ""."""
     if not isinstance(ran.exception, SystemExit | None) or "internal error" in ran.output.lower():
         return f"internal error {ran.exception!r}"
-    if ran.exit_code > 5 or re.search(
+    if ran.exit_code not in {*range(6), 9} or re.search(
         "No such option|unexpected extra|Missing (arg|opt)", ran.stderr
     ):
         return "the line did not run"

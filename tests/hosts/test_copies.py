@@ -114,7 +114,7 @@ async def refresh_staging(cluster):
     await staging.run("sudo raftreg kv put own 1")
     refused = await staging.attempt("sudo raftreg snapshot restore east.snap")
     assert "(east; east-1), but this is cluster" in refused.output
-    report = await staging.run("sudo raftreg snapshot restore --replace-tokens east.snap")
+    report = await staging.run("sudo raftreg snapshot restore --replace-tokens --yes east.snap")
     await staging.run(f"sudo {report.splitlines()[-1]}")
     await staging.until("sudo raftreg kv get own", "1")
     await staging.until("raftreg lookup consul", "staging-1")

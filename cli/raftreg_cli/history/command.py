@@ -1,6 +1,7 @@
 """`raftreg history` and `raftreg kv history`: the timeline, and former values of keys."""
 
-from contextlib import aclosing, suppress
+from collections.abc import Iterable
+from contextlib import aclosing, nullcontext, suppress
 from typing import Any
 
 import click
@@ -8,13 +9,14 @@ import click
 from raftreg.client.history.api import PAGE_SIZE_MAX
 from raftreg.client.history.records import Gap, Page, Record
 from raftreg.client.options import Read, segment
-from raftreg.errors import Forbidden, RaftregError
+from raftreg.errors import Forbidden, NotFound, RaftregError
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
+from raftreg_cli.harms import confirm, harms
 from raftreg_cli.history import reading
 from raftreg_cli.history.copies import note_copies
-from raftreg_cli.kv.slash import warn_of_slash
+from raftreg_cli.kv.names import folder_of, keep_slash_option, meant
 from raftreg_cli.lazy import CreatingGroup
-from raftreg_cli.output import Output, columns, confirm, printable, yes_option
+from raftreg_cli.output import Output, columns, printable
 
 _limit_option = click.option(
     "--limit",
@@ -44,6 +46,7 @@ def history() -> None:
 @click.option("--accessor", metavar="ID", help="Only changes by the token with this accessor.")
 @_limit_option
 @click.option("--follow", "-f", is_flag=True, help="Keep printing changes, until Ctrl-C.")
+@keep_slash_option
 @reads
 @in_datacenter
 @with_client
@@ -58,9 +61,10 @@ async def list_(call: Call, /, limit: int, follow: bool, read: Read, **wanted: A
     """
     if wanted["key"] is not None and wanted["prefix"] is not None:
         raise click.UsageError("--key and --prefix exclude each other")
-    warn_of_slash(wanted["key"] or wanted["prefix"] or "")
     if (wanted["key"] or "").endswith("/"):
         wanted["prefix"] = wanted.pop("key")
+    for name in ("key", "prefix"):
+        wanted[name] = wanted.get(name) and await meant(call, wanted[name])
     if not follow:
         await _show(call, wanted, limit, read)
         return
@@ -78,6 +82,7 @@ async def list_(call: Call, /, limit: int, follow: bool, read: Read, **wanted: A
 @click.command("history")
 @click.argument("key")
 @_limit_option
+@keep_slash_option
 @reads
 @in_datacenter
 @with_client
@@ -88,61 +93,44 @@ async def of_key(call: Call, key: str, limit: int, read: Read) -> None:
     `raftreg kv get KEY --at 8841` prints the value that the change at index 8841 wrote, and
     `raftreg kv undo 8841` reverts the change. Exit code 1 if records are missing.
     """
-    warn_of_slash(key)
+    key = await meant(call, key)
     await _show(call, {"prefix" if key[-1:] in ("", "/") else "key": key}, limit, read)
 
 
 @history.command()
 @click.argument("key", required=False)
-@click.option("--recurse", is_flag=True, help="Erase for all keys that begin with KEY.")
+@click.option("--recurse", is_flag=True, help="Also erase for the keys below KEY/.")
 @click.option("--service", metavar="NAME", help="Instead of KEY: this service and its sidecar.")
 @click.option("--node", metavar="NAME", help="Instead of KEY: this host and its own checks.")
-@yes_option
+@keep_slash_option
+@harms("erases the former values of all keys")
 @with_client
-async def erase(
-    call: Call, /, key: str | None, recurse: bool, yes: bool, **named: str | None
-) -> None:
+async def erase(call: Call, /, key: str | None, recurse: bool, **named: str | None) -> None:
     """Erase the former values of KEY on all servers; its present value and its timeline stay.
 
-    For a service or a host, erase the former metadata, tags and outputs of checks.
+    For a service or a host, erase the former metadata, tags and outputs of checks. Exit code 4 if
+    the name neither exists nor is in the history.
     """
     wanted = {kind: name for kind, name in named.items() if name is not None}
     if len(wanted) + (key is not None) != 1 or (wanted and recurse):
         raise click.UsageError("give KEY, --service or --node; --recurse is only for KEY")
     if key is None:
         await _erase_catalog(call, *wanted.popitem())
-        return
-    warn_of_slash(key)
-    if recurse and not key:
-        confirm("KEY is empty: erase the former values of ALL keys?", yes=yes)
-    await call.client.history.erase(key, recurse=recurse)
-    with suppress(RaftregError):
-        page = await _newest(call, {"prefix" if recurse else "key": key}, 10, read=Read())
-        if not page.cursor and all(change.kind == "erasure" for change in page.changes):
-            reading.note(f"Warning: no write of {key!r} is recorded. Is the name right?")
-    subject = f"all keys under {key!r}" if recurse else repr(key)
-    data = {"key": key, "erased": True, "recurse": recurse}
-    call.show(data, f"Erased the former values of {subject}.")
-    await note_copies(call)
-    if key.endswith("/") and not recurse:
-        reading.note("The keys below it keep their former values, unless you add --recurse.")
-    with suppress(RaftregError):
-        if await (call.client.kv.keys(key, separator="/") if recurse else call.client.kv.get(key)):
-            reading.note(
-                f"{'A key under ' if recurse else ''}{key!r} still has a present value. "
-                "To remove that too, change or delete the key, and erase again."
-            )
+    elif key.endswith("/") and not recurse:
+        raise click.UsageError("KEY ends with a slash: add --recurse for the keys below it")
+    else:
+        await _erase_keys(call, await meant(call, key), recurse=recurse)
 
 
 @history.command()
 @click.argument("state", type=click.Choice(["on", "off"]), required=False)
-@yes_option
+@harms("erases the former values of all keys")
 @with_client
-async def values(call: Call, state: str | None, yes: bool) -> None:
+async def values(call: Call, state: str | None) -> None:
     """Show or set whether the cluster keeps former values of keys; off also erases them all."""
     keeps = state == "on"
-    if state == "off":
-        confirm("Erase the former values of ALL keys, and keep no further ones?", yes=yes)
+    if state == "off" and (await call.client.history.status()).keeps_values:
+        confirm("This would erase the former values of ALL keys, and keep no further ones.")
     if state is None:
         keeps = (await call.client.history.status()).keeps_values
     else:
@@ -152,22 +140,63 @@ async def values(call: Call, state: str | None, yes: bool) -> None:
         await note_copies(call)
 
 
+async def _erase_keys(call: Call, key: str, *, recurse: bool) -> None:
+    prefix, erased, is_present = folder_of(key), dict[str, dict[str, Any]](), False
+    if recurse:
+        if not key:
+            confirm("This would erase the former values of ALL keys.")
+        await call.client.history.erase(prefix, recurse=True)
+        erased[f"all keys under {prefix!r}"] = {"prefix": prefix}
+    if key != prefix or not recurse:
+        with suppress(Forbidden) if recurse else nullcontext():  # a token may cover only the folder
+            await call.client.history.erase(key)
+            erased[repr(key)] = {"key": key}
+    with suppress(RaftregError):
+        below = recurse and await call.client.kv.keys(prefix, separator="/")
+        is_present = bool(below or await call.client.kv.get(key))
+    subject = ", and of ".join(erased)
+    if key and not is_present:
+        await _require_records(call, subject, erased.values())
+    data = {"key": key, "erased": True, "recurse": recurse}
+    call.show(data, f"Erased the former values of {subject}.")
+    await note_copies(call)
+    if is_present:
+        reading.note(
+            f"{'A key under ' if recurse else ''}{key!r} still has a present value. "
+            "To remove that too, change or delete the key, and erase again."
+        )
+
+
 async def _erase_catalog(call: Call, kind: str, name: str) -> None:
-    names = await call.client.history.erase_catalog(**{kind: name})
+    names, is_present = await call.client.history.erase_catalog(**{kind: name}), False
+    with suppress(RaftregError):
+        is_present = bool(await call.get(f"/v1/catalog/{kind}/{segment(name)}"))
+    if not is_present:
+        await _require_records(call, repr(name), [{kind: name}])
     text = f"Erased the former rows and check outputs of {' and '.join(map(repr, names))}."
     call.show({kind: name, "erased": True, "names": names}, text)
     await note_copies(call)
     if kind == "service" and not names[-1].endswith("-sidecar-proxy"):
         reading.note("The token may not write its sidecar, which may have the same metadata.")
-    with suppress(RaftregError):
-        page = await _newest(call, {kind: name}, 10, read=Read())
-        if await call.get(f"/v1/catalog/{kind}/{segment(name)}"):
-            reading.note(
-                f"{name!r} is still registered. If it still has the secret, change or deregister "
-                "it, and erase again."
-            )
-        elif not page.cursor and all(each.kind == "catalog-erasure" for each in page.changes):
-            reading.note(f"Warning: no change of {name!r} is recorded. Is the name right?")
+    if is_present:
+        reading.note(
+            f"{name!r} is still registered. If it still has the secret, change or deregister it, "
+            "and erase again."
+        )
+
+
+async def _require_records(call: Call, subject: str, filters: Iterable[dict[str, Any]]) -> None:
+    """Raise `NotFound` if the timeline is readable, and has only erasures for these filters.
+
+    Call it after the erasure: other servers may have records that this one lacks.
+    """
+    try:
+        pages = [await _newest(call, wanted, PAGE_SIZE_MAX, read=Read()) for wanted in filters]
+    except RaftregError:
+        return
+    kinds = {change.kind for page in pages for change in page.changes}
+    if kinds <= {"erasure", "catalog-erasure"} and not any(page.cursor for page in pages):
+        raise NotFound(f"no change of {subject} is recorded. Is the name right?")
 
 
 async def _newest(call: Call, wanted: dict[str, Any], limit: int, *, read: Read) -> Page:

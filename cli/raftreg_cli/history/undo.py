@@ -20,6 +20,7 @@ from raftreg.model import TXN_OPERATIONS_MAX, KVEntry
 from raftreg.schema.config.author import AUTHOR_HEADER, UNDO_AUTHOR
 from raftreg_cli.batches import batches
 from raftreg_cli.call import Call, with_client
+from raftreg_cli.harms import harmless
 from raftreg_cli.history.reading import note, reads_history
 from raftreg_cli.kv.bulk import get_all
 from raftreg_cli.output import printable, progress
@@ -132,6 +133,7 @@ def _indexes(ctx: click.Context, param: click.Parameter, text: str) -> list[rang
 @click.command()
 @click.argument("index", callback=_indexes)
 @click.option("--dry-run", is_flag=True, help="Only show what would happen.")
+@harmless
 @with_client
 @reads_history
 async def undo(call: Call, index: list[range], dry_run: bool) -> int:

@@ -19,12 +19,12 @@ from raftreg.errors import Conflict, InvalidRequest, RaftregError, TooLarge
 from raftreg.model import KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, KVEntry
 from raftreg.runtime.futures import outcome_of
 from raftreg_cli.batches import batches
+from raftreg_cli.harms import confirm
 from raftreg_cli.history.reading import read_past
 from raftreg_cli.kv import etcd
-from raftreg_cli.kv.entry import BareKey, Entry, entry_of, unknown_fields
+from raftreg_cli.kv.entry import BareKey, Entry, entry_of
 from raftreg_cli.kv.import_report import Tally
-from raftreg_cli.kv.slash import keys_to_export, warn_of_slash
-from raftreg_cli.output import Advance, confirm, progress
+from raftreg_cli.output import Advance, progress
 from raftreg_cli.replacement import rewriting
 
 if TYPE_CHECKING:
@@ -42,8 +42,7 @@ async def export(
     Args:
         client: Client of the registry.
         prefix: Prefix of the keys.
-        target: File to write; None: stdout. A file that exists is replaced at the end; by an
-            empty export only after a question, if stdin is a terminal.
+        target: File to write, as by `rewriting`; None: stdout.
         at: Moment of the entries; None: now.
     """
     entries = _entries_under(client, prefix, at)
@@ -52,16 +51,16 @@ async def export(
     # Blocking writes are fine: nothing else runs in this process.
     try:
         with rewriting(target) as file:
-            count = await _export_to(file, entries)
-            if not count and _has_content(target):
-                confirm(f"There are no keys under {prefix!r}. Empty {target}?", yes=False)
-            return count
+            return await _export_to(file, entries)
     except OSError as problem:
         raise click.FileError(str(target), problem.strerror) from None
 
 
-def _has_content(path: Path) -> bool:
-    return path.is_file() and path.stat().st_size > len(_EMPTY)
+def _confirm_export(client: RegistryClient, prefix: str, count: int) -> None:
+    if client.was_filtered:
+        confirm(f"The export would lack keys under {prefix!r} that the token may not read.")
+    elif not count:
+        confirm(f"The export would be empty: there are no keys under {prefix!r}.")
 
 
 async def _entries_under(
@@ -69,11 +68,13 @@ async def _entries_under(
 ) -> AsyncIterator[KVEntry]:
     """Yield the entries of an export. Keys that were deleted in the meantime are missing."""
     if at is not None:
-        for form in dict.fromkeys((prefix, prefix.lstrip("/")) if prefix.strip("/") else ("",)):
-            for entry in await read_past(client.history.tree, form, at, read=DEFAULT_READ):
-                yield entry
+        past = await read_past(client.history.tree, prefix, at, read=DEFAULT_READ)
+        _confirm_export(client, prefix, len(past))
+        for entry in past:
+            yield entry
         return
-    keys = await keys_to_export(client, prefix)
+    keys = await client.kv.keys(prefix)
+    _confirm_export(client, prefix, len(keys))
     with progress("exporting keys", len(keys)) as advance:
         for group in batches(keys, TXN_OPERATIONS_MAX):
             for entry in await get_all(client, group):
@@ -112,12 +113,12 @@ async def get_all(client: RegistryClient, keys: Sequence[str]) -> list[KVEntry]:
     return [entry for entry in found if entry is not None]
 
 
-def read_entries(source: str, prefix: str) -> list[Entry]:
+def read_entries(source: str, prefix: str) -> etcd.Converted:
     """Read an export, the response of `/v1/kv/?recurse`, or the output of `etcdctl get -w json`.
 
     Args:
         source: Path of the file, also after "@" as Consul has it; "-" for stdin.
-        prefix: Prefix to add to every key.
+        prefix: Prefix to add to every key, in the place of its leading slashes.
 
     Raises:
         InvalidRequest: The file is malformed; the text says where.
@@ -127,9 +128,7 @@ def read_entries(source: str, prefix: str) -> list[Entry]:
         source = source[1:]
     data = _read(source)
     if data.lstrip().startswith(b"{"):
-        found = etcd.from_output(data, source, prefix)
-        etcd.report(found.left_out)
-        return list(found.entries)
+        return etcd.from_output(data, source, prefix)
     entries = _entries(data, source)
     for entry in entries:
         if len(entry.value) > KV_VALUE_BYTES_MAX:
@@ -138,16 +137,13 @@ def read_entries(source: str, prefix: str) -> list[Entry]:
             )
         if not entry.key + prefix:
             raise InvalidRequest(f"{source} holds an entry without a key")
-    if not prefix:
-        warn_of_slash(next((entry.key for entry in entries if entry.key.startswith("/")), ""))
-    elif entries and prefix[-1].isalnum() and entries[0].key[:1].isalnum():
-        first = prefix + entries[0].key
-        click.echo(f"Warning: the prefix ends without a slash, so a key is {first!r}.", err=True)
-    return [msgspec.structs.replace(entry, key=prefix + entry.key) for entry in entries]
+    if prefix:
+        entries = [msgspec.structs.replace(e, key=prefix + e.key.lstrip("/")) for e in entries]
+    return etcd.Converted(tuple(entries), {})
 
 
 def _entries(data: bytes, source: str) -> list[Entry]:
-    """Decode a list of rows, and warn of fields that are ignored."""
+    """Decode a list of rows."""
     try:
         rows = JsonDecoder[list[dict[str, Any]]](list[dict[str, Any]]).decode(data)
     except msgspec.DecodeError as problem:
@@ -158,8 +154,6 @@ def _entries(data: bytes, source: str) -> list[Entry]:
             entries.append(entry_of(row))
         except (InvalidRequest, msgspec.ValidationError) as problem:
             raise InvalidRequest(f"{source}, entry {number}: {problem}") from None
-    if unknown := sorted({repr(name) for row in rows for name in unknown_fields(row)}):
-        click.echo(f"Warning: unknown fields are ignored: {', '.join(unknown)[:256]}.", err=True)
     return entries
 
 

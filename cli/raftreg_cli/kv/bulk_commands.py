@@ -4,16 +4,19 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
+from msgspec.structs import replace
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import TlsOptions
+from raftreg.wording import listed
 from raftreg_cli.call import Call, in_datacenter, with_client
+from raftreg_cli.harms import confirm, harms
 from raftreg_cli.history.reading import moment_option, reads_history
 from raftreg_cli.kv import bulk as kv_bulk
 from raftreg_cli.kv import etcd_import
-from raftreg_cli.kv.etcd import Etcd
+from raftreg_cli.kv.etcd import Etcd, confirm_losses, report
 from raftreg_cli.kv.import_report import reported, show_plan
-from raftreg_cli.kv.slash import warn_of_slash
+from raftreg_cli.kv.names import bare, keep_slash_option, meant
 from raftreg_cli.output import progress
 
 if TYPE_CHECKING:
@@ -26,25 +29,25 @@ if TYPE_CHECKING:
     "--file", "target", type=click.Path(path_type=Path), help="File to write instead of stdout."
 )
 @moment_option("--at", "Export the entries at this time")
+@keep_slash_option
+@harms("exports no key, or lacks keys that the token may not read")
 @in_datacenter
 @with_client
 @reads_history
 async def export(call: Call, prefix: str, target: Path | None, at: Moment | None) -> None:
     """Write all entries under PREFIX as JSON, in the format of `consul kv export`.
 
-    The PREFIX / means all keys. Keys may change during the export. For a backup use
-    `raftreg snapshot save`.
+    A new --file is private. A replaced one stays as FILE.previous, if it differs. Keys may change
+    during the export. For a backup use `raftreg snapshot save`.
     """
-    count = await kv_bulk.export(call.client, prefix, target, at)
-    if not count:
-        click.echo(f"Warning: the export is empty: there are no keys under {prefix!r}.", err=True)
+    count = await kv_bulk.export(call.client, await meant(call, prefix), target, at)
     if target:
         call.show({"exported": count, "file": str(target)}, f"Exported {count} keys to {target}.")
 
 
 @click.command("import")
 @click.argument("source", default="-")
-@click.option("--prefix", default="", help="Prefix to add to every key.")
+@click.option("--prefix", default="", help="Prefix for every key; staging means staging/.")
 @click.option("--etcd", metavar="URL", help="Import from etcd at these URLs, separated by commas.")
 @click.option("--etcd-prefix", default="", help="Only etcd's keys with this prefix.")
 @click.option("--etcd-ca-file", default="", metavar="FILE", help="CA of etcd's members.")
@@ -52,6 +55,8 @@ async def export(call: Call, prefix: str, target: Path | None, at: Moment | None
 @click.option("--etcd-key", default="", metavar="FILE", help="Private key of that certificate.")
 @click.option("--follow", is_flag=True, help="With --etcd: keep importing later changes.")
 @click.option("--dry-run", is_flag=True, help="Only name the keys to create and to replace.")
+@keep_slash_option
+@harms("leaves out keys of etcd, or drops the leading slash of a file's keys")
 @in_datacenter
 @with_client
 async def import_(
@@ -74,8 +79,10 @@ async def import_(
     """
     if follow and dry_run:
         raise click.UsageError("--follow and --dry-run exclude each other")
-    warn_of_slash(prefix)
+    prefix = await meant(call, prefix + "/" * prefix[-1:].isalnum())
     if etcd is not None:
+        if source != "-":
+            raise click.UsageError("SOURCE and --etcd exclude each other")
         tls = TlsOptions(
             enabled=False,
             ca_file=files["etcd_ca_file"],
@@ -89,13 +96,22 @@ async def import_(
             else:
                 await etcd_import.run(call, copier, follow=follow)
         return
-    if follow:
-        raise click.UsageError("--follow needs --etcd")
-    entries = kv_bulk.read_entries(source, prefix)
+    if follow or etcd_prefix:
+        raise click.UsageError("--follow and --etcd-prefix need --etcd")
+    await _import_file(call, source, prefix, dry_run=dry_run)
+
+
+async def _import_file(call: Call, source: str, prefix: str, *, dry_run: bool) -> None:
+    found = kv_bulk.read_entries(source, prefix)
+    entries = [replace(entry, key=bare(entry.key)) for entry in found.entries]
     await kv_bulk.refuse_emptying(call.client, entries)
+    report(found.left_out)
     if dry_run:
         show_plan(call, await kv_bulk.plan(call.client, entries))
         return
+    confirm_losses(found.left_out)
+    if renamed := [entry.key for entry in found.entries if entry.key != bare(entry.key)]:
+        confirm(f"Without --keep-slash, {listed(renamed)} would lose the leading slash.")
     async with reported(call) as tally:
         with progress("importing keys", len(entries)) as advance:
             await kv_bulk.import_entries(call.client, entries, advance, tally)

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
-from click.core import ParameterSource
 
 from raftreg.client.options import DEFAULT_READ, Read, key_path
 from raftreg.client.records import duration_text
@@ -21,11 +20,12 @@ from raftreg.wording import counted, listed
 from raftreg_cli import output
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.durations import Duration
+from raftreg_cli.harms import confirm, harmless, harms
 from raftreg_cli.history.reading import moment_option, note, read_past, reads_history
-from raftreg_cli.kv.slash import has_keys, prefix_to_read, warn_of_slash
+from raftreg_cli.kv.names import folder_of, keep_slash_option, meant
 from raftreg_cli.kv.undo_offer import offer_undo
 from raftreg_cli.lazy import LazyGroup
-from raftreg_cli.output import Output, columns, confirm, printable, yes_option
+from raftreg_cli.output import Output, columns, printable
 
 if TYPE_CHECKING:
     from raftreg.client.history.api import Moment
@@ -65,18 +65,19 @@ def kv() -> None:
 @click.argument("key")
 @click.option("--detailed", is_flag=True, help="Also show indexes, flags and session.")
 @moment_option("--at", "Print the value at this time")
+@keep_slash_option
 @reads
 @in_datacenter
 @with_client
 @reads_history
 async def get(call: Call, key: str, detailed: bool, at: Moment | None, read: Read) -> None:
     """Print the value of KEY, unchanged; exit code 4 when the key does not exist."""
+    key = await meant(call, key)
     if at is None:
         entry = await call.client.kv.get(key, read=read)
     elif (entry := await read_past(call.client.history.key, key, at, read=read)) is None:
         raise NotFound(f"there was no key {key!r} at that time")
     if entry is None:
-        warn_of_slash(key)
         folder = await _folder(call, key, read)
         command = f"raftreg kv list {shlex.quote(folder)}{call.where}"
         hint = f", but keys under it: `{command}`" if folder else ""
@@ -95,23 +96,31 @@ async def get(call: Call, key: str, detailed: bool, at: Moment | None, read: Rea
 
 @kv.command("put")
 @click.argument("key")
-@click.argument("value", default="")
+@click.argument("value", required=False)
 @flags_option
 @ttl_option
+@keep_slash_option
+@harmless
 @in_datacenter
 @with_client
-async def put(call: Call, key: str, value: str, flags: int, ttl_s: float | None) -> None:
-    """Set KEY to VALUE. @FILE reads the value from a file, - from stdin."""
+async def put(call: Call, key: str, value: str | None, flags: int, ttl_s: float | None) -> None:
+    """Set KEY to VALUE. @FILE reads the value from a file, - from stdin.
+
+    Without VALUE it creates an empty key, unless KEY has a value or stdin is redirected.
+    """
     await _set(call, key, value, flags, ttl_s, None)
 
 
 @kv.command("renew")
 @click.argument("key")
 @ttl_option
+@keep_slash_option
+@harmless
 @in_datacenter
 @with_client
 async def renew(call: Call, key: str, ttl_s: float | None) -> None:
     """Restart the TTL of KEY; exit code 4 when the key does not exist."""
+    key = await meant(call, key)
     if not await call.client.kv.renew(key, ttl_s=ttl_s):
         raise NotFound(f"there is no key {key!r}")
     call.show({"key": key, "renewed": True}, f"Renewed {printable(key)}.")
@@ -120,13 +129,15 @@ async def renew(call: Call, key: str, ttl_s: float | None) -> None:
 @kv.command("cas")
 @click.argument("key")
 @click.argument("index", type=click.IntRange(min=0))
-@click.argument("value", default="")
+@click.argument("value", required=False)
 @flags_option
 @ttl_option
+@keep_slash_option
+@harmless
 @in_datacenter
 @with_client
 async def cas(
-    call: Call, key: str, index: int, value: str, flags: int, ttl_s: float | None
+    call: Call, key: str, index: int, value: str | None, flags: int, ttl_s: float | None
 ) -> None:
     """Set KEY only if its ModifyIndex is INDEX (0: only if the key does not exist).
 
@@ -137,24 +148,24 @@ async def cas(
 
 @kv.command("delete")
 @click.argument("key")
-@click.option("--recurse", is_flag=True, help="Delete all keys that begin with KEY.")
+@click.option("--recurse", is_flag=True, help="Also delete the keys below KEY/.")
 @click.option(
     "--cas", type=click.IntRange(min=0), help="Delete only if the ModifyIndex of KEY is this."
 )
-@yes_option
+@keep_slash_option
+@harms("deletes all keys")
 @in_datacenter
 @with_client
-async def delete(call: Call, key: str, recurse: bool, cas: int | None, yes: bool) -> None:
+async def delete(call: Call, key: str, recurse: bool, cas: int | None) -> None:
     """Delete KEY; a key that does not exist is no error.
 
-    With --recurse, app/web also matches app/webhooks/, and an empty KEY matches all keys. On a
-    terminal the command then asks first.
+    With --recurse, app/web takes app/web/, but not app/webhooks/. An empty KEY means all keys.
     """
     if recurse and cas is not None:
         raise click.UsageError("--recurse and --cas exclude each other")
-    warn_of_slash(key)
+    key = await meant(call, key)
     if recurse:
-        await _delete_tree(call, key, yes=yes)
+        await _delete_tree(call, key)
         return
     existed = await call.client.kv.get(key) is not None
     response = await call.client.request("DELETE", key_path(key), params={"cas": cas})
@@ -176,6 +187,7 @@ async def delete(call: Call, key: str, recurse: bool, cas: int | None, yes: bool
     "--separator", default="", help="List names up to the next separator, like directories."
 )
 @moment_option("--at", "List the entries at this time")
+@keep_slash_option
 @reads
 @in_datacenter
 @with_client
@@ -184,10 +196,7 @@ async def list_(
     call: Call, prefix: str, keys: bool, separator: str, at: Moment | None, read: Read
 ) -> None:
     """List the entries under PREFIX."""
-    if at is None:
-        prefix = await prefix_to_read(call.client, prefix, read)
-    else:
-        warn_of_slash(prefix)
+    prefix = await meant(call, prefix)
     if keys or separator:
         if at is None:
             names = await call.client.kv.keys(prefix, separator=separator, read=read)
@@ -211,6 +220,7 @@ async def list_(
 @kv.command("watch")
 @click.argument("key")
 @click.option("--recurse", is_flag=True, help="Watch all keys that begin with KEY.")
+@keep_slash_option
 @in_datacenter
 @with_client
 async def watch(call: Call, key: str, recurse: bool) -> None:
@@ -218,10 +228,7 @@ async def watch(call: Call, key: str, recurse: bool) -> None:
 
     With --json, each line is an object with the index and the entries.
     """
-    if recurse:
-        key = await prefix_to_read(call.client, key)
-    else:
-        warn_of_slash(key)
+    key = await meant(call, key)
     kv_api = call.client.kv
     watched = kv_api.watch_tree(key) if recurse else kv_api.watch(key)
     async with aclosing(watched) as changes:
@@ -233,14 +240,15 @@ async def watch(call: Call, key: str, recurse: bool) -> None:
 
 
 async def _set(
-    call: Call, key: str, value: str, flags: int, ttl_s: float | None, cas: int | None
+    call: Call, key: str, value: str | None, flags: int, ttl_s: float | None, cas: int | None
 ) -> None:
     """Write a key, and tell a person if that has replaced a value."""
-    data, old = read_value(value), None
-    _warn_of_slips(key)
-    if output.is_watched():
+    key, data, old = await meant(call, key), read_value(value or ""), None
+    if value is None or output.is_watched():
         with suppress(Forbidden):
             old = await call.client.kv.get(key)
+    if value is None and ((old and old.value) or _stdin_is_redirected()):
+        raise click.UsageError("VALUE is missing: write - to read stdin, or '' for an empty value")
     params = {"flags": flags or None, "ttl": duration_text(ttl_s) if ttl_s else None, "cas": cas}
     response = await call.client.request("PUT", key_path(key), params=params, data=data)
     if not response.json(bool) and cas is not None:
@@ -253,46 +261,40 @@ async def _set(
         await offer_undo(call, [response.index], key.__eq__)
 
 
-async def _delete_tree(call: Call, prefix: str, *, yes: bool) -> None:
-    """Delete the keys with a prefix, and name them if the caller may list them."""
-    names, amount = None, "all these keys"
+async def _delete_tree(call: Call, key: str) -> None:
+    """Delete a key and the keys below it, and name them if the caller may list them."""
+    prefix, own, names, amount = folder_of(key), list[str](), None, "all these keys"
+    with suppress(Forbidden):  # a token may cover only the keys below it
+        if key != prefix and await call.client.kv.get(key):
+            own = [key]
     with suppress(Forbidden, TooLarge):
-        names = await call.client.kv.keys(prefix, separator="/")
+        names = own + await call.client.kv.keys(prefix, separator="/")
         with suppress(RaftregError, TimeoutError):
             async with asyncio.timeout(_COUNT_S):
-                amount = counted(len(await call.client.kv.keys(prefix)), "key")
-    neighbours = [printable(name) for name in names or () if name not in (prefix, f"{prefix}/")]
-    if not prefix:
-        place = call.client.datacenter or "the registry"
-        confirm(f"KEY is empty: delete ALL keys of {place}?", yes=yes)
-    elif neighbours and not prefix.endswith("/"):
-        confirm(f"{prefix!r} also matches {listed(neighbours)}. Delete {amount}?", yes=yes)
-    response = await call.client.request("DELETE", key_path(prefix), params={"recurse": ""})
-    existed = names != []
-    text = f"{'Deleted all' if existed else 'There were no'} keys under {printable(prefix)!r}."
-    call.show({"key": prefix, "deleted": existed, "recurse": True}, text)
-    if names:
-        note(f"Deleted {amount}: {listed(names)}.")
-    await offer_undo(call, [response.index], lambda key: key.startswith(prefix))
+                amount = counted(len(own + await call.client.kv.keys(prefix)), "key")
+    if not key:
+        confirm(f"This would delete ALL keys of {call.client.datacenter or 'the registry'}.")
+    elif names == [] and key != prefix and not key[-1].isalnum():  # `job-` was meant as a pattern
+        raise NotFound(f"there are no keys under {prefix!r}, and --recurse takes only a folder")
+    indexes = [(await call.client.request("DELETE", key_path(each))).index for each in own]
+    try:
+        response = await call.client.request("DELETE", key_path(prefix), params={"recurse": ""})
+        indexes += [response.index] if names != own else []
+        existed = names != []
+        text = f"{'Deleted all' if existed else 'There were no'} keys under {printable(prefix)!r}."
+        call.show({"key": key, "deleted": existed, "recurse": True}, text)
+        if names:
+            note(f"Deleted {amount}: {listed(names)}.")
+    finally:
+        await offer_undo(call, indexes, lambda each: each == key or each.startswith(prefix))
 
 
 async def _folder(call: Call, key: str, read: Read) -> str:
     """Return a key with a slash at its end if the caller may list keys under it; or else ""."""
-    folder = f"{key.removesuffix('/')}/"
     with suppress(RaftregError):
-        if await has_keys(call.client, folder, read):
-            return folder
+        if await call.client.kv.keys(folder_of(key), separator="/", read=read):
+            return folder_of(key)
     return ""
-
-
-def _warn_of_slips(key: str) -> None:
-    """Warn of a write that is valid, but probably not meant."""
-    warn_of_slash(key)
-    source = click.get_current_context().get_parameter_source("value")
-    if source is ParameterSource.DEFAULT and _stdin_is_redirected():
-        click.echo(
-            "Warning: the value is empty. To read it from stdin, write - as VALUE.", err=True
-        )
 
 
 def _stdin_is_redirected() -> bool:

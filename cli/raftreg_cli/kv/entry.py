@@ -26,11 +26,6 @@ class BareKey(Entry, frozen=True):
     """An entry for which the file gives no value, not even an empty one."""
 
 
-def unknown_fields(row: dict[str, Any]) -> list[str]:
-    """Return the fields of a row that no export and no response of the API has."""
-    return [name for name in row if fold(name) not in _FIELDS]
-
-
 def entry_of(row: dict[str, Any]) -> Entry:
     """Read a row of an export or of `/v1/kv/?recurse`, with field names in any letter case.
 
@@ -41,11 +36,11 @@ def entry_of(row: dict[str, Any]) -> Entry:
     if len(given) < len(row):
         raise InvalidRequest("it has a field twice, in different spellings")
     fields = {name: value for name, value in given.items() if value is not None}
+    if unknown := [name for name, value in row.items() if value and fold(name) not in _FIELDS]:
+        raise InvalidRequest(f"it has the unknown field {unknown[0][:64]!r}")
     if fields.get("TTL"):
         fields.setdefault("ttl_ms", round(parse_duration(str(fields["TTL"])) * 1000))
     # The API writes null for an empty value. Elsewhere it may be what jq makes of a wrong name.
     if "value" in (given if "ModifyIndex" in given else fields):
         return msgspec.convert(fields, Entry)
-    if unknown := unknown_fields(row):
-        raise InvalidRequest(f"it has no field 'value', but the unknown field {unknown[0]!r}")
     return msgspec.convert(fields, BareKey)

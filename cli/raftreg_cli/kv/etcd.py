@@ -14,10 +14,13 @@ import msgspec
 from raftreg.client.api import RegistryClient
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
+from raftreg.wording import listed
+from raftreg_cli.harms import confirm
 from raftreg_cli.kv.entry import Entry
 from raftreg_cli.output import printable
 
 _PAGE_KEYS: Final = 200
+_LEASED: Final = "it has a lease"
 #: The gateway writes 64-bit numbers as strings, `etcdctl` as numbers.
 _Number = int | str
 
@@ -111,7 +114,7 @@ def text_of(key: bytes) -> str:
 def _obstacle(pair: _Pair, prefix: str, key: str, known: Mapping[str, Entry]) -> str:
     """Return why a key can't be imported; "" if it can."""
     if int(pair.lease):
-        return "it has a lease"
+        return _LEASED
     if key.encode() not in (pair.key, pair.key.removeprefix(b"/")):
         return "it is not UTF-8"
     if not key:
@@ -129,6 +132,12 @@ def report(left_out: Mapping[str, str]) -> None:
     """Print on stderr which keys are not imported."""
     for key, reason in left_out.items():
         click.echo(f"Not imported: {printable(key)}: {reason}", err=True)
+
+
+def confirm_losses(left_out: Mapping[str, str]) -> None:
+    """Confirm an import that lacks keys. A key with a lease is no loss: its program writes it."""
+    if lost := [f"{key} ({reason})" for key, reason in left_out.items() if reason != _LEASED]:
+        confirm(f"The import would leave out {listed(lost)}.")
 
 
 class Etcd:

@@ -3,7 +3,7 @@
 import asyncio
 import hashlib
 import itertools
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 import click
@@ -64,7 +64,13 @@ class Copier:
         etcd.report(found.left_out)
         return await kv_bulk.plan(self._target, found.entries)
 
-    async def copy(self, *, thorough: bool = False, tally: Tally | None = None) -> Imported | None:
+    async def copy(
+        self,
+        *,
+        thorough: bool = False,
+        tally: Tally | None = None,
+        check: Callable[[Mapping[str, str]], None] = lambda _: None,
+    ) -> Imported | None:
         """Write changed keys, and delete those that etcd no longer has; None: nothing has changed.
 
         Only keys that were imported by this object are deleted. If etcd's data went back, its
@@ -74,6 +80,7 @@ class Copier:
             thorough: Compare all values. After a restore, new writes may have reached the revisions
                 of the last copy, so that revisions show no change.
             tally: Counts the written keys.
+            check: Gets the keys that are left out, before the first write.
 
         Raises:
             RaftregError: etcd or the registry does not answer. The next call does the rest.
@@ -86,6 +93,7 @@ class Copier:
         since = int(self._header.revision) + 1 if goes_on and not thorough else 0
         pairs = self._source.pairs(int(header.revision), min_mod_revision=since)
         found = etcd.converted([pair async for pair in pairs], self._prefix)
+        check(found.left_out)
         hashes = {entry.key: hashlib.sha256(entry.value).digest() for entry in found.entries}
         entries = [e for e in found.entries if hashes[e.key] != self._copied.get(e.key)]
         # A failure leaves open which of them were written.
@@ -122,7 +130,7 @@ class Copier:
 async def run(call: Call, copier: Copier, *, follow: bool) -> None:
     """Copy all keys, and with `follow` later changes, until the process is stopped."""
     async with reported(call) as tally:
-        if (first := await copier.copy(tally=tally)) is not None:
+        if (first := await copier.copy(tally=tally, check=etcd.confirm_losses)) is not None:
             _show(call, first)
     for number in itertools.count(1) if follow else ():
         await asyncio.sleep(_FOLLOW_S)

@@ -15,24 +15,14 @@ from raftreg.runtime.clock import SystemClock
 from raftreg.schema.snapshots import CLUSTER_PATH, ClusterJson, token_choice
 from raftreg.wording import counted, listed
 from raftreg_cli.call import Call, reads, with_client, with_output
+from raftreg_cli.harms import confirm, harms
 from raftreg_cli.lazy import LazyGroup
-from raftreg_cli.output import (
-    Advance,
-    Output,
-    columns,
-    confirm,
-    plain_lines,
-    printable,
-    progress,
-    show,
-    yes_option,
-)
-from raftreg_cli.replacement import replacing
+from raftreg_cli.output import Advance, Output, columns, plain_lines, printable, progress, show
+from raftreg_cli.replacement import PRIVATE, has_content, replacing
 from raftreg_cli.snapshots import file as snapshot_file
 
 _CHUNK_BYTES = 64 * 1024
 _RESTORE_S_MAX = 3600.0
-_PRIVATE = 0o600
 _file = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 
 
@@ -43,6 +33,7 @@ def snapshot() -> None:
 
 @snapshot.command("save")
 @_file
+@harms("replaces something else than an earlier snapshot of this cluster")
 @reads
 @with_client
 async def save(call: Call, file: Path, read: Read) -> None:
@@ -51,16 +42,16 @@ async def save(call: Call, file: Path, read: Read) -> None:
     Only you can read FILE, because it holds all data, and the private keys of the CAs.
     """
     try:
-        with (
-            progress("saving", None, in_bytes=True) as advance,
-            replacing(file, _PRIVATE) as (target, partial),  # nothing else runs here
-        ):
-            async with call.client.snapshot.save(read=read) as stream:
-                async for chunk in stream:
-                    target.write(chunk)
-                    advance(len(chunk))
+        with replacing(file, PRIVATE) as (target, partial):  # nothing else runs here
+            with progress("saving", None, in_bytes=True) as advance:
+                async with call.client.snapshot.save(read=read) as stream:
+                    async for chunk in stream:
+                        target.write(chunk)
+                        advance(len(chunk))
             target.flush()
             label = await asyncio.to_thread(snapshot_file.verify, partial)
+            if has_content(file) and (loss := snapshot_file.loss_by(partial, file)):
+                confirm(f"This would replace {file}, which is {loss}.")
     except OSError as problem:
         raise click.FileError(str(file), problem.strerror) from None
     size = _size(file)
@@ -93,15 +84,17 @@ async def save(call: Call, file: Path, read: Read) -> None:
     help="Take the CA and the trust domain of the snapshot's mesh, also a root that was replaced. "
     "Sidecars here can then act as services of that cluster.",
 )
-@yes_option
+@click.option(
+    "--without-undo", is_flag=True, help="Go on even if the server can't save the present state."
+)
+@harms("takes the data of another cluster")
 @with_client
-async def restore(call: Call, /, file: Path, yes: bool, **choices: bool) -> None:
+async def restore(call: Call, /, file: Path, **choices: bool) -> None:
     """Replace ALL data with FILE. It is verified before anything is sent.
 
     Tokens and the CA of the mesh stay, unless an option says otherwise.
 
-    On a terminal the command shows the cluster and the age of FILE, and asks for confirmation. A
-    server first saves the present state, and the command prints how to go back to it.
+    A server first saves the present state, and the command prints how to go back to it.
     """
     if choices["keep_tokens"] and choices["replace_tokens"]:
         raise click.UsageError("--keep-tokens and --replace-tokens exclude each other")
@@ -114,11 +107,11 @@ async def restore(call: Call, /, file: Path, yes: bool, **choices: bool) -> None
             raise Conflict(token_choice(own, saved))
         choices["keep_tokens"] = True  # an empty cluster, or an older server, would take them
     whose = printable(_whose(own, saved))
-    confirm(
-        f"{file}: {description}, {counted(size, 'byte')}.\n{whose}\n"
-        "Replace all services, keys, sessions and settings of the registry with it?",
-        yes=yes,
-    )
+    if not (own and saved and own.is_same(saved)):
+        confirm(
+            f"{file}: {description}, {counted(size, 'byte')}.\n{whose}\n"
+            "It would replace all services, keys, sessions and settings of the registry."
+        )
     with progress("restoring", size, in_bytes=True) as advance:
         report = await call.client.snapshot.restore(
             _sent(file, advance), **choices, deadline_s=_RESTORE_S_MAX

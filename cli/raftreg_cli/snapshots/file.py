@@ -9,6 +9,7 @@ import click
 import msgspec
 
 from raftreg.core.snapshots import decoding
+from raftreg.core.snapshots.source import Source
 from raftreg.errors import InvalidRequest
 from raftreg.schema.snapshots import ClusterJson
 from raftreg.server.snapshots.archive import Backup, read_backup
@@ -93,6 +94,27 @@ def describe(path: Path) -> tuple[Label, ClusterJson | None, bool]:
     except InvalidRequest:
         return verify(path), None, True
     return found.label, found.cluster, bool(found.state.source.access.bootstrap_index)
+
+
+def loss_by(new: Path, former: Path) -> str:
+    """Describe a file that a new snapshot would replace; "" for an earlier one of its cluster."""
+    try:
+        old_label, old = _origin(former)
+    except InvalidRequest:
+        return "no snapshot of raftreg, or damaged"
+    label, own = _origin(new)
+    if not own.is_same(old):
+        return f"a snapshot of ANOTHER {old.text()}. This is {own.text()}"
+    # A recovery changes the id, and may lower the index.
+    if own.id and own.id == old.id and (label.index or 0) < (old_label.index or 0):
+        return f"a later snapshot: it has Raft index {old_label.index}, the server {label.index}"
+    return ""
+
+
+def _origin(path: Path) -> tuple[Label, ClusterJson]:
+    """Do as `describe`. If the state is unreadable, only its servers' ids name the cluster."""
+    label, cluster, _ = describe(path)
+    return label, cluster or saved_cluster(Source(), label.meta)
 
 
 def _read[T](path: Path, decode: Callable[[Iterator[bytes]], T]) -> Backup[T]:

@@ -11,7 +11,7 @@ from raftreg.runtime import stderr
 from raftreg_cli.call import Call, in_datacenter, with_patient_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.hidden_rows import warn_of_old_copy
-from raftreg_cli.kv.slash import warn_of_slash
+from raftreg_cli.kv.names import keep_slash_option, meant
 from raftreg_cli.processes import process
 from raftreg_cli.supervise.invoke import Ended, invoke
 from raftreg_cli.watch.plan import Kind, Pending, WatchOptions, blocking_read, check
@@ -27,6 +27,7 @@ from raftreg_cli.watch.plan import Kind, Pending, WatchOptions, blocking_read, c
 )
 @click.option("--key", default="", help="Key to watch (type key).")
 @click.option("--prefix", default="", help="Prefix of the keys to watch (type keyprefix).")
+@keep_slash_option
 @click.option("--service", default="", help="Service to watch (types service and checks).")
 @click.option(
     "--tag", "tags", multiple=True, help="Only instances with this tag (type service). Repeatable."
@@ -72,7 +73,8 @@ async def watch(
     """  # noqa: D301  # click reads the \b
     options = WatchOptions(kind=Kind(kind), **given)
     check(options)
-    warn_of_slash(options.key or options.prefix)
+    key, prefix = await meant(call, options.key), await meant(call, options.prefix)
+    options = msgspec.structs.replace(options, key=key, prefix=prefix)
     stderr.write_in_background()
     watcher = _Watcher(call, options, handler, handler_timeout_s)
     running = asyncio.current_task()

@@ -58,8 +58,8 @@ async def test_gone_has_a_local_time(run):
 async def test_an_old_server(run):
     ran = await run("kv get a --at=5", says([{"Key": "a", "Value": "b2xk"}]))
     assert (ran.code, ran.out, "upgrade" in ran.err) == (4, "", True)
-    ran = await run("kv delete --recurse a", *map(says, (["a"], ["a"], True)), fails(404, ""))
-    assert (ran.code, ran.err) == (0, "Deleted 1 key: a.\n")
+    ran = await run("kv delete --recurse a/", *map(says, (["a/1"], ["a/1"], True)), fails(404, ""))
+    assert (ran.code, ran.err) == (0, "Deleted 1 key: a/1.\n")
 
 
 async def test_why_adds_refused_registrations(run):

@@ -57,7 +57,7 @@ async def test_a_service_is_erased_by_its_name(shell, server):
     await server.register("n1", "web")
     ran = await shell.run("history", "erase", "--service", "web")
     assert ("'web' and 'web-sidecar-proxy'" in ran.out, "still registered" in ran.err) == (1, 1)
-    assert "Is the name right?" in (await shell.run("history", "erase", "--node", "n2")).err
+    assert (await shell.run("history", "erase", "--node", "n2")).code == 4
     for words in ("", "a --service web", "--service web --node n1", "--node n1 --recurse"):
         assert (await shell.run("history", "erase", *words.split())).code == 2
 
@@ -75,12 +75,14 @@ async def test_former_values_until_they_are_erased(shell, client):
     assert re.search("snapshots that you have saved.*\n.*still has a present value", ran.err)
     ran = await shell.run("kv", "get", "a/b", at)
     assert (ran.code, ran.out, "erased" in ran.err) == (4, "", True)
-    assert "present value" not in (await shell.run("history", "erase", "none")).err
+    await client.kv.delete("a/b")
+    ran = await shell.run("history", "erase", "a/b")
+    assert (ran.code, "present value" in ran.err) == (0, False)
 
 
 async def test_values(shell):
     for state in ("off", "on"):
-        await shell.row("history", "values", state)
+        await shell.row("history", "values", state, "--yes")
         assert await shell.row("history", "values") == {"keeps_values": state == "on"}
 
 

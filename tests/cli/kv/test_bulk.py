@@ -68,10 +68,10 @@ async def test_a_refused_group_reports_the_progress() -> None:
 
 
 def test_reads_exports_of_consul(tmp_path: Path) -> None:
-    """The format is that of `consul kv export`. Unknown fields are ignored."""
+    """The format is that of `consul kv export`."""
     file = tmp_path / "keys.json"
-    file.write_text(json.dumps([{"key": "a/b", "flags": 7, "value": "aGk=", "other": 1}]))
-    assert kv_bulk.read_entries(str(file), "p/") == [Entry("p/a/b", 7, b"hi")]
+    file.write_text(json.dumps([{"key": "a/b", "flags": 7, "value": "aGk="}]))
+    assert kv_bulk.read_entries(str(file), "p/").entries == (Entry("p/a/b", 7, b"hi"),)
 
 
 @pytest.mark.parametrize(
@@ -100,7 +100,8 @@ async def test_a_ttl_goes_with_its_key(tmp_path: Path) -> None:
     rows = [{"key": "a", "value": "eA==", "ttl_ms": 30_000}, {"key": "b", "value": "eA=="}]
     file.write_text(json.dumps(rows))
     txn = _FakeTxn()
-    await kv_bulk.import_entries(_client(txn), kv_bulk.read_entries(str(file), ""), lambda _: None)
+    entries = kv_bulk.read_entries(str(file), "").entries
+    await kv_bulk.import_entries(_client(txn), entries, lambda _: None)
     ((first, second),) = txn.groups
     assert first["TTL"] == "30s"
     assert "TTL" not in second
@@ -140,5 +141,5 @@ def test_a_file_is_read_as_windows_saves_it_and_consul_names_it(
 ) -> None:
     file = tmp_path / "keys.json"
     file.write_text('[{"key": "é", "value": "eA=="}]\r\n', encoding=encoding)
-    (entry,) = kv_bulk.read_entries(f"@{file}", "")
+    (entry,) = kv_bulk.read_entries(f"@{file}", "").entries
     assert (entry.key, entry.value) == ("é", b"x")

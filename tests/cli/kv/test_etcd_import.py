@@ -63,10 +63,13 @@ def test_a_prefix_counts_for_the_length_of_a_name() -> None:
     assert list(found.left_out.values()) == [f"its name is longer than {KV_KEY_BYTES_MAX} bytes"]
 
 
-def test_output_that_is_cut_or_has_no_values_is_named(raftreg_here: Callable[..., Ran]) -> None:
+def test_output_that_is_cut_or_has_no_values_is_refused(raftreg_here: Callable[..., Ran]) -> None:
     """`etcdctl get` with `--limit 1`, and with `--keys-only`."""
     whole = json.loads(output((b"/cut/a", b"1", 0)))
-    ran = raftreg_here("kv", "import", stdin=json.dumps({**whole, "more": True}).encode())
+    cut = json.dumps({**whole, "more": True}).encode()
+    assert raftreg_here("kv", "import", stdin=cut).code == 9
+    assert raftreg_here("kv", "get", "cut/a").code == 4
+    ran = raftreg_here("kv", "import", "--yes", stdin=cut)
     assert ran.err.startswith("Not imported: all further keys: the output is cut")
     del whole["kvs"][0]["value"]
     ran = raftreg_here("kv", "import", stdin=json.dumps(whole).encode())
@@ -174,6 +177,18 @@ async def test_an_import_from_etcd_is_planned_and_undone(
     assert (await run(*source, "--dry-run")).out.startswith("Would replace undone/a\n")
     await run(*(await run(*source)).err.partition("To undo: raftreg ")[2].split())
     assert (await run("kv", "get", "undone/a")).out == "old"
+
+
+async def test_an_import_from_etcd_that_would_lack_a_key_needs_yes(
+    members: RegistryClient, etcd_url: str, raftreg_here: Callable[..., Ran]
+) -> None:
+    await change(members, "put", "/lacking/a", value=text(b"1"))
+    await change(members, "put", "/lacking/b", value=text(b"x" * (KV_VALUE_BYTES_MAX + 1)))
+    source = ("kv", "import", "--etcd", etcd_url, "--etcd-prefix", "/lacking/")
+    run = partial(asyncio.to_thread, raftreg_here)
+    for options, codes in (((), (9, 4)), (("--yes",), (0, 0))):
+        ran = await run(*source, *options)
+        assert (ran.code, (await run("kv", "get", "lacking/a")).code) == codes
 
 
 def test_a_range_ends_after_the_last_key_with_the_prefix() -> None:

@@ -16,15 +16,14 @@ def test_a_missing_key_with_keys_under_it(raftreg_here: Raftreg) -> None:
     assert raftreg_here("kv", "get", "hinted/a").out == "1"
 
 
-def test_a_key_with_a_leading_slash_is_written_with_a_warning(raftreg_here: Raftreg) -> None:
-    ran = raftreg_here("kv", "put", "/slashed", "1")
-    assert (ran.code, raftreg_here("kv", "get", "/slashed").out) == (0, "1")
-    assert "the slash is part of the key" in ran.err
-    raftreg_here("kv", "delete", "/slashed")
-
-
-def test_a_pipe_without_a_value_is_not_read_but_named(raftreg: Raftreg) -> None:
+def test_a_pipe_without_a_value_is_refused(raftreg: Raftreg) -> None:
     ran = raftreg("kv", "put", "piped", stdin=b"x")
-    assert (ran.code, ran.out) == (0, "Wrote 0 bytes to piped.\n")
-    assert "write - as VALUE" in ran.err
-    assert raftreg("kv", "put", "piped", "", stdin=b"x").err == ""
+    assert (ran.code, "write - to read stdin" in ran.err) == (2, True)
+    assert raftreg("kv", "get", "piped").code == 4
+    assert raftreg("kv", "put", "piped", "", stdin=b"x").out == "Wrote 0 bytes to piped.\n"
+
+
+def test_a_watch_drops_a_leading_slash(raftreg: Raftreg) -> None:
+    raftreg("kv", "put", "watched/a", "1")
+    for words in ("key --key /watched/a", "keyprefix --prefix /watched/", "keyprefix --prefix /"):
+        assert '"watched/a"' in raftreg("watch", "--once", "--type", *words.split()).out

@@ -1,4 +1,4 @@
-"""Empty results, leading slashes, and import files that people write."""
+"""Empty results, and import files that people write."""
 
 import json
 
@@ -24,42 +24,12 @@ async def test_each_command_on_an_empty_result(shell, client, tmp_path):
         (f"list app/ --at {index} --json", 0, "[]"),
         ("history app/", 0, "No change is recorded"),
         (f"undo {index}", 4, "no key"),
-        ("export", 0, "Warning: the export is empty"),
-        (f"export /app/ --file {tmp_path}/out", 0, "Warning: the export is empty"),
+        ("export", 9, "would be empty"),
+        (f"export /app/ --file {tmp_path}/out --at {index}", 9, "would be empty"),
         (f"import {tmp_path}/none.json", 0, "Imported 0 keys"),
     ):
         ran = await shell.run("kv", *line.split())
         assert (ran.code, text in ran.out + ran.err) == (code, True), (line, ran)
-
-
-async def test_a_read_drops_a_leading_slash_that_no_key_has(shell, client):
-    async def exported(prefix):
-        return [row["key"] for row in json.loads((await shell.run("kv", "export", prefix)).out)]
-
-    await client.kv.put("config/a", "1")
-    for prefix in ("/", "/config/"):
-        assert await exported(prefix) == ["config/a"]
-        assert await shell.row("kv", "list", "--keys", prefix) == ["config/a"]
-    await client.kv.put("/config/b", "1")
-    assert await exported("/config/") == await exported("/") == ["/config/b", "config/a"]
-
-
-async def test_other_commands_keep_the_slash_and_warn(shell, client, tmp_path):
-    (tmp_path / "b.json").write_text('[{"key": "b", "value": ""}]')
-    await client.kv.put("config/a", "1")
-    for line in (
-        f"kv import --prefix /config/ {tmp_path}/b.json",
-        "kv list /config/",
-        "kv delete --recurse /config/",
-        "kv delete --recurse /",
-        "kv delete /config/a",
-        "kv get /config/a",
-        "kv history /config/",
-        "history --prefix /config/",
-        "history erase --recurse /",
-    ):
-        assert "the slash is part of the key" in (await shell.run(*line.split())).err, line
-    assert await client.kv.keys() == ["config/a"]
 
 
 @pytest.fixture
@@ -75,16 +45,9 @@ async def imports(shell, client, tmp_path):
 
 
 async def test_field_names_in_any_case(imports, client):
-    ran = await imports({"key": "a", "Value": "bmV3", "flag": 1}, {"KEY": "folder/"})
+    ran = await imports({"key": "a", "Value": "bmV3", "other": None}, {"KEY": "folder/"})
     assert [entry.value for entry in await client.kv.list("")] == [b"new", b""]
-    assert "ignored: 'flag'" in ran.err
-
-
-async def test_an_import_warns_of_unusual_keys(imports, shell, tmp_path):
-    rows = {"key": "b", "value": ""}, {"key": "/a", "value": ""}
-    assert "'/a' is not 'a'" in (await imports(*rows)).err
-    ran = await shell.run("kv", "import", "--prefix", "copy", str(tmp_path / "keys.json"))
-    assert "a key is 'copyb'" in ran.err
+    assert ran.code == 0
 
 
 async def test_the_response_of_the_api_is_imported(imports, client):
@@ -104,6 +67,7 @@ async def test_no_slip_empties_a_value(imports, client):
         ({"key": "a", "value": None}, "would empty"),
         ({"key": "b", "vaule": "bmV3"}, "'vaule'"),
         ({"key": "a", "value": "bmV3", "Value": ""}, "twice"),
+        ({"key": "a", "value": "bmV3", "flag": 1}, "'flag'"),
         ({"key": "a", "value": 0}, "entry 2"),
         ({"key": "a", "value": "plain text"}, "base64"),
         ({"key": "a", "value": "", "flags": -1}, "flags"),

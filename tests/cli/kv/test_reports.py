@@ -5,13 +5,12 @@ import json
 import shlex
 from base64 import b64encode
 
-import click
 import pytest
 
 from raftreg.client.cluster import TxnAPI
 from raftreg.client.kv import KVAPI
 from raftreg.errors import Forbidden, NoLeader, UnknownOutcome
-from raftreg_cli.kv import bulk, command
+from raftreg_cli.kv import bulk
 from raftreg_cli.kv.entry import Entry
 from tests.cli.history.conftest import client, server, shell
 
@@ -115,19 +114,6 @@ async def test_no_whole_undo_is_promised_without_former_values(shell, client, fi
     assert "519 unchanged.\nNo undo for k/000: its former value " in ran.err
 
 
-async def test_an_empty_export_asks_before_it_replaces_a_file(shell, tmp_path, monkeypatch):
-    def decline(question, *, yes):
-        raise click.Abort
-
-    monkeypatch.setattr(bulk, "confirm", decline)
-    target = tmp_path / "backup.json"
-    for _ in range(2):  # nothing is lost yet
-        assert (await shell.run("kv", "export", "typo/", f"--file={target}")).code == 0
-    target.write_text('[{"key": "a"}]')
-    assert (await shell.run("kv", "export", "typo/", f"--file={target}")).code
-    assert target.read_text() == '[{"key": "a"}]'
-
-
 async def test_an_export_of_the_past(shell, client, server):
     await client.kv.put("a", "old", flags=3)
     index, then = server.machine.state.index, await shell.run("kv", "export")
@@ -136,23 +122,12 @@ async def test_an_export_of_the_past(shell, client, server):
     assert (await shell.run("kv", "export", "--at", str(index))).out == then.out
 
 
-async def test_a_deletion_names_its_folders_and_asks_about_neighbours(shell, client, monkeypatch):
-    asked = []
-
-    def decline(question, *, yes):
-        if not yes:
-            asked.append(question)
-            raise click.Abort
-
-    monkeypatch.setattr(command, "confirm", decline)
-    for key in ("app/web/a", "app/web/b", "app/web-admin/a", "app/webhooks/a", "app/db/a"):
+async def test_a_deletion_names_its_folders(shell, client):
+    for key in ("app", "app/web/a", "app/web/b", "app/db/a", "apps/a"):
         await client.kv.put(key, "1")
-    assert (await shell.run("kv", "delete", "--recurse", "app/web")).code
-    assert asked == ["'app/web' also matches app/web-admin/, app/webhooks/. Delete 4 keys?"]
-    ran = await shell.run("kv", "delete", "--recurse", "app/web", "--yes")
-    assert ran.out == "Deleted all keys under 'app/web'.\n"
-    assert ran.err.startswith("Deleted 4 keys: app/web-admin/, app/web/, app/webhooks/.\nTo undo")
-    assert (await shell.run("kv", "delete", "--recurse", "app/db")).code == 0
+    ran = await shell.run("kv", "delete", "--recurse", "app")
+    assert ran.out == "Deleted all keys under 'app/'.\n"
+    assert ran.err.startswith("Deleted 4 keys: app, app/db/, app/web/.\nTo undo")
 
 
 async def test_a_deletion_needs_no_permission_to_list(shell, client, monkeypatch):
