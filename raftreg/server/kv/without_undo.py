@@ -21,7 +21,7 @@ async def refusals(
     reached = [
         (number, prefix)
         for number, op in enumerate(operations)
-        if op.verb is KVVerb.DELETE_TREE and isinstance(op, KVOp) and not op.key.startswith(skipped)
+        if isinstance(op, KVOp) and op.verb is KVVerb.DELETE_TREE and not op.key.startswith(skipped)
         for prefix in skipped
         if prefix.startswith(op.key)
     ]
