@@ -30,7 +30,7 @@ Exit codes:
   0    valid: no anomaly, and every required fault is proved to have taken effect
   1    an anomaly
   2    usage: unknown name, or this machine lacks a capability
-  3    unknown: the history decides nothing, or a fault never took effect
+  3    unknown: the history decides nothing, a fault never took effect, or runs were omitted
   130  interrupted (143 by SIGTERM); the folder holds the history up to that moment
 """
 

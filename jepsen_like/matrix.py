@@ -27,7 +27,7 @@ from rich.text import Text
 from jepsen_like import report
 from jepsen_like.checkers.verdict import Valid
 from jepsen_like.environment.api import Need
-from jepsen_like.execute import EXIT_ANOMALY, EXIT_SIGNAL, EXIT_VALID, Order
+from jepsen_like.execute import EXIT_ANOMALY, EXIT_SIGNAL, EXIT_UNKNOWN, EXIT_VALID, Order
 from jepsen_like.folder import Folder, NoRun
 from jepsen_like.matrix_table import Outcome, fill_in
 from jepsen_like.nemeses import FAULTS, datacenters, lasting
@@ -235,7 +235,7 @@ class Matrix(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def run(self, console: Console) -> int:
-        """Execute all runs; return the exit code: 0 only if every run is valid.
+        """Execute all runs; return the exit code: 0 only if every run is valid, and none omitted.
 
         Raises:
             NoRun: The folder is not empty and `resume` is not set.
@@ -318,7 +318,9 @@ class Matrix(msgspec.Struct, frozen=True, kw_only=True):
         self._warn(console)
         if number:
             return EXIT_SIGNAL + number
-        return EXIT_ANOMALY if bad else EXIT_VALID
+        if bad:
+            return EXIT_ANOMALY
+        return EXIT_UNKNOWN if self.omitted else EXIT_VALID
 
 
 def _outcome(cell: Cell, folder: Path, why: str) -> Outcome:

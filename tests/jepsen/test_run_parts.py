@@ -430,7 +430,9 @@ def test_a_matrix_without_root_counts_what_it_omits(tmp_path: Path, monkeypatch)
     def matrix(*options):
         return CliRunner().invoke(cli.matrix, ["--out", str(tmp_path / "matrix"), *options])
 
-    before, runs, after = matrix().output.split("INCOMPLETE: ")
+    incomplete = matrix()
+    assert incomplete.exit_code == 3
+    before, runs, after = incomplete.output.split("INCOMPLETE: ")
     wanted = len(choose({}, (), full=False))
     omitted = wanted - runs.count("kill-one  valid")
     partitions = sum(name.startswith("partition-") for name in FAULTS)
@@ -440,7 +442,8 @@ def test_a_matrix_without_root_counts_what_it_omits(tmp_path: Path, monkeypatch)
     for name in ("partition-leader", "bankxpartition-leader"):
         refused = matrix("--only", name)
         assert (refused.exit_code, sudo in refused.output) == (2, True)
-    assert "INCOMPLETE" not in matrix("--only", "kill-one").output
+    whole = matrix("--only", "kill-one")
+    assert (whole.exit_code, "INCOMPLETE" in whole.output) == (0, False)
 
 
 def test_the_seed_of_a_cell_depends_on_nothing_but_its_name(tmp_path: Path) -> None:
