@@ -1,7 +1,7 @@
 """Finds the calls that the state cuts off: by entries, instances, intentions and grants. Pure.
 
 The callers of a service are the running sidecars that have it as an upstream, the running edges
-that list it, and the services with recent calls. The list of problems and the warnings of writes
+that list it, and the services with recent calls. The list of problems and the trials of writes
 both use `Reach.cuts`.
 """
 
@@ -30,7 +30,7 @@ from raftreg.mesh.reach.route_changes import needs_sidecar, rules_of
 from raftreg.mesh.reach.supply import Cause, Supply, supply_of
 from raftreg.mesh.reach.upstreams import Upstream, registered_upstreams
 from raftreg.mesh.stats.callers import Called
-from raftreg.model import Check, ServiceInstance, Status
+from raftreg.model import SERF_HEALTH, Check, ServiceInstance, Status
 
 #: Results that are kept, of entries and of catalogs each. Then all are computed anew.
 KEPT_MAX: Final = 50_000
@@ -124,6 +124,8 @@ class Reach:
         of_entries: Results that depend only on the entries.
         leaking: Services that need TLS, and whose routing entries agents therefore ignore.
         departed: By the name of a service in lower case, the host with which it was removed.
+        counts_failing: A proxy on a live host is a caller even if its checks fail. It makes calls
+            while it starts, and while its program is not ready.
     """
 
     def __init__(
@@ -133,9 +135,11 @@ class Reach:
         others: Mapping[str, Other],
         kept: Kept,
         departed: Mapping[str, str] | None = None,
+        *,
+        counts_failing: bool = False,
     ) -> None:
         kept.use(state)
-        self.departed = departed or {}
+        self.departed, self.counts_failing = departed or {}, counts_failing
         self.state, self.datacenter, self.others = state, datacenter, others
         self.routing = Routing(state.config, datacenter)
         self.leaking = self._leaking(kept.of_entries)
@@ -157,8 +161,10 @@ class Reach:
 
     def runs(self, row: ServiceInstance) -> bool:
         """Return whether a proxy makes calls. Its service may fail because an upstream does."""
-        checks = self.state.catalog.health_checks(row)
-        return all(each.status is not Status.CRITICAL or each.type == "alias" for each in checks)
+        failing = (c for c in self.state.catalog.health_checks(row) if c.status is Status.CRITICAL)
+        if self.counts_failing:
+            return all(each.check_id != SERF_HEALTH for each in failing)
+        return all(each.type == "alias" for each in failing)
 
     def listeners(self, name: str) -> tuple[EdgeListener, ...]:
         """Return the open listeners in the entry of an edge."""
@@ -201,6 +207,26 @@ class Reach:
         for upstream in resolved:
             found += self._without_effect(upstream, reached)
             yield
+        return found
+
+    def served(
+        self, calls: Iterable[Called], cuts: Iterable[Cut]
+    ) -> Generator[None, None, set[tuple[str, str]]]:
+        """Return the pairs of service and caller with a path that works, given their `cuts`."""
+        failing: dict[tuple[Upstream, Path], set[str]] = {}
+        for cut in cuts:
+            names = () if cut.is_latent else (each.name for each in cut.callers)
+            failing.setdefault((cut.upstream, cut.path), set()).update(names)
+            yield
+        found: set[tuple[str, str]] = set()
+        for upstream, by_name in (yield from self._callers(calls)).items():
+            # Without its subset, `v2.api` would be the name of another service.
+            called = upstream.service, f"{upstream.subset}.{upstream.service}"
+            for path in self.of_entries[upstream]:
+                own = by_name.keys() - failing.get((upstream, path), ())
+                taken = [name for name in own if not path.sources or fold(name) in path.sources]
+                found.update(product(called, taken))
+                yield
         return found
 
     def _without_effect(self, upstream: Upstream, reached: Container[tuple[str, str]]) -> list[Cut]:
@@ -309,7 +335,7 @@ class Reach:
 
     def _declared(self, service: str, index: int) -> Generator[None, None, tuple[Upstream, ...]]:
         """Return the upstreams of a service's running sidecars, whose rows have this index."""
-        known = self._of_catalogs.get(service)
+        known = self._of_catalogs.get((service, self.counts_failing))
         if known is not None and known[0] == index:
             return tuple(known[1])
         catalog, read = self.state.catalog, None
@@ -320,7 +346,7 @@ class Reach:
                 read = given
                 found |= dict.fromkeys(registered_upstreams(row))
             yield
-        self._of_catalogs[service] = index, tuple(found)
+        self._of_catalogs[service, self.counts_failing] = index, tuple(found)
         return tuple(found)
 
     def _is_granted(self, place: Place) -> bool:

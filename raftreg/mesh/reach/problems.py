@@ -1,6 +1,6 @@
-"""Problems of calls that the state cuts off, and warnings of writes that would do so. Pure."""
+"""Problems of calls that the state cuts off. Pure."""
 
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator
 from copy import copy
 from functools import partial
 from typing import Final
@@ -28,9 +28,8 @@ from raftreg.mesh.reach.supply import Cause
 from raftreg.mesh.remedies import command
 from raftreg.mesh.stats.callers import Called
 from raftreg.model import ConfigEntry
-from raftreg.problems import SETTLE_S, Found, Problem, Read
+from raftreg.problems import SETTLE_S, Found, Problem
 
-WARNINGS_MAX: Final = 20
 #: Problems of one pass for which an undo is searched: each search copies the entries.
 _UNDOS_MAX: Final = 20
 #: A wrong name or filter in an entry has one of these causes.
@@ -51,53 +50,9 @@ def reach_problems(reach: Reach, calls: Iterable[Called]) -> Found:
             worst[key] = min(worst.get(key, cut), cut, key=partial(_may_be_unused, reach))
         yield None
     for at, cut in enumerate(worst.values()):
-        undo = (yield from _undo(reach, cut)) if at < _UNDOS_MAX else ""
+        undo = (yield from undo_command(reach, cut)) if at < _UNDOS_MAX else ""
         yield _problem(reach, cut, undo)
     yield from gateway_problems(reach)
-
-
-def write_warnings(
-    before: Reach,
-    after: Reach,
-    changed: Collection[Key],
-    calls: Sequence[Called],
-    shows: Callable[[Read], bool],
-    *,
-    is_trial: bool,
-) -> Generator[None, None, list[str]]:
-    """Describe the calls that a change of entries cuts off, as far as the writer may read.
-
-    Services whose routing it changes count without callers, too. A trial gets no remedies.
-    """
-    routed = [name for kind, name in changed if kind in CHAIN_KINDS]
-    old: dict[object, float] = {}
-    for cut in (yield from before.cuts(calls, routed)):
-        for name in ("", *(each.name for each in cut.callers)):
-            old[_key(cut, name)] = max(cut.path.percent, old.get(_key(cut, name), 0.0))
-        yield
-    chained = set(after.state.config.chained())
-    lines: dict[str, None] = {}
-    for found in (yield from after.cuts(calls, [name for name in routed if name in chained])):
-        yield
-        names = [each.name for each in found.callers] or [""]
-        new = [name for name in names if old.get(_key(found, name), 0.0) < found.path.percent]
-        if not new or not all(map(shows, texts.reads(found._replace(callers=())))):
-            continue
-        if len(lines) == WARNINGS_MAX:
-            return [*lines, "More calls are cut off."]
-        shown = tuple(Caller(name) for name in new if name and shows(("service", name)))
-        cut = found._replace(callers=shown)
-        line = texts.fact(after, cut, is_trial=is_trial)
-        if not is_trial and all(map(shows, texts.remedy_reads(after, cut))):
-            line += " " + texts.remedy(after, cut, (yield from _undo(after, cut)))
-        lines[line.rstrip()] = None
-    return list(lines)
-
-
-def _key(cut: Cut, caller: str) -> object:
-    """Return the identity of a cut in two states. A write may change its filter."""
-    gaps = tuple((gap.place[:3], gap.cause) for gap in cut.gaps)
-    return cut.upstream.service, cut.is_latent, gaps, caller
 
 
 def _harmful(reach: Reach, cut: Cut) -> Cut | None:
@@ -220,7 +175,7 @@ def _entries(state: State, cut: Cut) -> Iterator[Key]:
             yield kind, state.config.spelling(kind, service)
 
 
-def _undo(reach: Reach, cut: Cut) -> Generator[None, None, str]:
+def undo_command(reach: Reach, cut: Cut) -> Generator[None, None, str]:
     """Return the command that reverts the last change of an entry; "" if that ends no cut.
 
     An entry that is older than the last change of the instances may be right, and is kept.

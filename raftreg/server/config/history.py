@@ -87,11 +87,17 @@ class ChangeJson(TypedDict):
 
 
 class BatchJson(TypedDict):
-    """The changes of a batch, and their common revision."""
+    """The changes of a batch, and their common revision.
+
+    `Warnings` names the calls that would be cut off. `Harms` repeats those that work now. `Dropped`
+    names the allowed sources and the sites of running edges that the new entries leave out.
+    """
 
     Revision: int
     Changes: list[ChangeJson]
     Warnings: NotRequired[list[str]]
+    Harms: NotRequired[list[str]]
+    Dropped: NotRequired[list[str]]
 
 
 class WriteWarningsJson(TypedDict):
@@ -365,7 +371,8 @@ class ConfigHistory(Endpoints):
             if "warnings" in query_of(request):
                 keys = [(each["Kind"], each["Name"]) for each in found["Changes"]]
                 rights = authorization_of(request).rights
-                found["Warnings"] = await self._reach.of_trial(trial.config, keys, rights)
+                effects = await self._reach.of_trial(trial.config, keys, rights)
+                found["Warnings"], found["Harms"], found["Dropped"] = effects
             return found, b""
         # Older servers do not know batches, so a single operation is written without one.
         outcome = await self._run(request, batch[0] if len(batch) == 1 else command)

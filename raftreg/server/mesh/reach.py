@@ -13,7 +13,8 @@ from raftreg.errors import RaftregError
 from raftreg.mesh.reach.cuts import Kept, Other, Reach
 from raftreg.mesh.reach.gateways import outside_warnings
 from raftreg.mesh.reach.peers import unknown_peers
-from raftreg.mesh.reach.problems import before_revision, reach_problems, write_warnings
+from raftreg.mesh.reach.problems import before_revision, reach_problems
+from raftreg.mesh.reach.writes import Effects, write_effects
 from raftreg.mesh.stats.callers import Called
 from raftreg.problems import Found
 from raftreg.runtime.slices import finish, listed
@@ -56,22 +57,22 @@ class MeshReach:
             listed((row.kind, row.name) if row.revision == revision else None for row in rows)
         )
         before = await finish(before_revision(state, keys, revision))
-        return await self._warnings(before, state, keys, rights, is_trial=False)
+        return (await self._effects(before, state, keys, rights, is_trial=False)).warnings
 
     async def of_trial(
         self, entries: ConfigTable, changed: Collection[Key], rights: Rights
-    ) -> list[str]:
+    ) -> Effects:
         """Describe the calls that these entries would cut off, in place of the present ones."""
         before = frozen_state(self._context.reads.state)
         after = copy(before)
         after.config = entries
-        return await self._warnings(before, after, changed, rights, is_trial=True)
+        return await self._effects(before, after, changed, rights, is_trial=True)
 
-    async def _warnings(
+    async def _effects(
         self, before: State, after: State, keys: Collection[Key], rights: Rights, *, is_trial: bool
-    ) -> list[str]:
+    ) -> Effects:
         if not any(kind in OF_THE_MESH for kind, _ in keys):
-            return []
+            return Effects([], [], [])
         try:
             calls = await self._context.leader.send(_CALLERS, None, timeout_s=_CALLERS_S)
         except RaftregError:  # an older leader, or none: the declared upstreams remain
@@ -79,16 +80,19 @@ class MeshReach:
         shows = partial(may_read, rights)
         kept = Kept()
         kept.of_catalogs |= self._kept.of_catalogs
-        old, new = (self._reach(state, kept) for state in (before, after))
-        found = await finish(write_warnings(old, new, keys, calls, shows, is_trial=is_trial))
-        found += await finish(listed(unknown_peers(after.config, keys, shows)))
-        found += await finish(listed(outside_warnings(old, new, shows)))
+        old, new = (self._reach(state, kept, counts_failing=True) for state in (before, after))
+        found = await finish(write_effects(old, new, keys, calls, shows, is_trial=is_trial))
+        found.warnings.extend(await finish(listed(unknown_peers(after.config, keys, shows))))
+        found.warnings.extend(await finish(listed(outside_warnings(old, new, shows))))
         is_routed = any(kind in CHAIN_KINDS and shows(("service", name)) for kind, name in keys)
-        return [*found, _UNKNOWN] if is_routed and not rights.reads_nodes else found
+        if is_routed and not rights.reads_nodes:
+            found.warnings.append(_UNKNOWN)
+        return found
 
-    def _reach(self, state: State, kept: Kept) -> Reach:
+    def _reach(self, state: State, kept: Kept, *, counts_failing: bool = False) -> Reach:
         others = {
             name: Other(None if each.copy.age_s is None else each.copy.catalog, each.copy.granted)
             for name, each in self._remotes.by_name.items()
         }
-        return Reach(state, self._context.settings.datacenter, others, kept, self._departures.hosts)
+        datacenter, departed = self._context.settings.datacenter, self._departures.hosts
+        return Reach(state, datacenter, others, kept, departed, counts_failing=counts_failing)

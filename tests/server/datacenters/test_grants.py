@@ -25,7 +25,7 @@ async def test_a_failover_without_a_grant(pair, tmp_path):
     fact = "The failover of api can't work: east does not grant api to west."
     batch = {"Operations": [{"Write": RESOLVER}]}
     tried = await west.admin("PUT", "/v1/mesh/config?dry-run&warnings", batch)
-    assert tried["Warnings"] == [fact]
+    assert ([each[: len(fact)] for each in tried["Warnings"]], tried["Harms"]) == ([fact], [])
     await west.admin("PUT", "/v1/config", RESOLVER)
     assert [(each["Fact"], each["Warning"]) for each in await problems()] == [(fact, True)]
 
