@@ -4,8 +4,10 @@ A command that changes something declares `@harms(...)` or `@harmless`. When it 
 would do a declared harm, it calls `confirm` before its first write.
 """
 
+import signal
 import sys
 from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from typing import Any, Final
 
 import click
@@ -71,5 +73,10 @@ def confirm(harm: str) -> None:
     if not (sys.stdin.isatty() and sys.stderr.isatty()):
         raise NotConfirmed(f"{harm}\nNothing was changed. To go on, add --yes.")
     lines = "\n".join(map(printable, harm.splitlines()))
-    if not click.confirm(f"{lines}\nGo on?", err=True):
-        raise NotConfirmed("nothing was changed")
+    with ExitStack() as stack:
+        # asyncio's handler of Ctrl-C only cancels the task, which the question blocks.
+        with suppress(ValueError):  # only the main thread has handlers
+            former = signal.signal(signal.SIGINT, signal.default_int_handler)
+            stack.callback(signal.signal, signal.SIGINT, former)
+        if not click.confirm(f"{lines}\nGo on?", err=True):
+            raise NotConfirmed("nothing was changed")

@@ -221,7 +221,7 @@ class Commands(LazyGroup):
                 raise
             _forget_stdout()
             raise click.ClickException(f"the output can't be written: {error.strerror}") from error
-        except KeyboardInterrupt:
+        except KeyboardInterrupt, click.Abort:
             ctx.exit(_INTERRUPTED)  # click would make it 1
         return result
 

@@ -91,8 +91,8 @@ class ChangingSite(sites.Site):
         """Return the problems of `raftreg status` that have a code."""
         return [it for it in (await self("GET problems"))["Problems"] if it["Code"] == code]
 
-    async def command(self, line):
-        """Run a command of raftreg that must succeed, and return its output."""
+    async def command(self, line, code=0):
+        """Run a command of raftreg that must have an exit code, and return its output."""
         address = self.servers[0].settings.local_http
         runner = CliRunner(env={"RAFTREG_HTTP_ADDR": address, "RAFTREG_HTTP_TOKEN": MANAGEMENT})
         with ThreadPoolExecutor(1) as thread:
@@ -100,7 +100,7 @@ class ChangingSite(sites.Site):
             while not wait([job], 0.005).done:  # noqa: ASYNC110 - virtual time must not run ahead
                 await asyncio.sleep(0.002)
         result = job.result()
-        assert result.exit_code == 0, (line, result.output, result.exception)
+        assert result.exit_code == code, (line, result.output, result.exception)
         return result.output
 
     async def follow_remedy(self, problem):

@@ -56,6 +56,17 @@ async def test_hosts_return_after_an_outage_and_after_a_year(new_site):
 
 
 @pytest.mark.system
+async def test_a_script_forgets_only_hosts_that_have_long_been_absent(new_site):
+    async with new_site() as site:
+        await site.join("off")
+        await site.wait_days(1)
+        assert "less than a week ago" in await site.command("forget --absent-for 30m", 9)
+        assert accessors_of("off")[0] in site.state.acl.tokens
+        await site.wait_days(30)
+        assert "Removed 1 host" in await site.command("forget --absent-for 30d")
+
+
+@pytest.mark.system
 async def test_the_token_of_a_former_server_is_named(new_site, monkeypatch):
     monkeypatch.setattr(problems, "START_S", 0)
     async with new_site() as site:
@@ -70,7 +81,8 @@ async def test_the_token_of_a_former_server_is_named(new_site, monkeypatch):
         await site.follow_remedy(problem)
         assert accessors_of("former")[0] not in site.state.acl.tokens
         assert await site.problems("server_token_left") == []
-        assert f"operator raft remove {name}" in await site.command(f"forget {name}")
+        assert f"operator raft remove {name}" in await site.command(f"forget {name}", 9)
+        await site.command(f"forget {name} --yes")
 
 
 async def replace_server(site, old):

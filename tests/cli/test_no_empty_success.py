@@ -75,7 +75,7 @@ config restore service-defaults ghost 1
 config write ghost
 datacenter join rr1-x
 datacenter list
-datacenter remove ghost
+datacenter remove ghost --yes
 datacenter resume
 datacenter update ghost --no-services
 doctor

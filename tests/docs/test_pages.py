@@ -51,6 +51,7 @@ def test_only_the_installation_of_a_first_page_is_not_run(name):
     [
         ("$ echo critical\npassing\n", "printed:\ncritical"),
         ("$ false | cat\n", "exit code 1"),
+        ("$ test -t 0 || test -t 2\n", "exit code 1"),  # as in a script, no command can ask
         ("$ true  # exit code 4\n", "exit code 0"),
         ("$ unshare --no-such-option bash\n", "bash failed"),
         ("$ unshare --net bash\n$ false | cat\n", "exit code 1"),

@@ -213,7 +213,7 @@ async def test_intentions_hold_after_the_called_sidecar_has_stopped(
         said = " ".join((ran.stdout + ran.stderr).split())
         return "vault needs a sidecar" in said and "remove PrefixRewrite" in said
 
-    assert await explains("config", "write", "-")
+    assert await explains("config", "write", "-", "--yes")
     await until("status names cause and remedy", lambda: explains("status"))
     assert await explains("why", "vault")
     await hosts.answers(clerk, 503)

@@ -121,6 +121,6 @@ async def refresh_staging(cluster):
 
 
 async def calls_outlast_a_new_trust_domain(cluster):
-    await cluster["west-1"].run("sudo raftreg mesh rotate-root --new-trust-domain")
+    await cluster["west-1"].run("sudo raftreg mesh rotate-root --new-trust-domain --yes")
     await cluster["east-3"].until("sudo raftreg history", "CAs of datacenter west")
     await cluster["west-2"].until("curl -s 127.0.0.1:9191", "east")

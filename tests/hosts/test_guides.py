@@ -106,7 +106,7 @@ async def test_the_mesh_with_a_rollout_and_an_experiment(pair):
             "raftreg services register --name api --id api-3 --port 8083 --meta version=v2"
         )
         await host.run("raftreg mesh split api v2=0")
-        await host.until("raftreg chaos start api delay 1ms --yes", "begins")
+        await host.until("raftreg chaos start api delay 1ms", "begins")
         await host.run("raftreg chaos stop")
 
 

@@ -13,6 +13,7 @@ from raftreg.server.access.bootstrap_reset import LAST, NAME
 from raftreg.wording import counted
 from raftreg_cli.access.rows import Row, token_text
 from raftreg_cli.call import Call, with_client, with_output
+from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import Output, show
 
@@ -35,6 +36,7 @@ def acl() -> None:
 
 @acl.command("bootstrap")
 @click.option("--revoke", is_flag=True, help="Revoke all other management tokens.")
+@harmless
 @with_client
 async def bootstrap(call: Call, revoke: bool) -> None:
     """Create the first management token, which has all permissions.
@@ -113,6 +115,7 @@ def _without_links(row: Row, ids: set[str]) -> Row:
     metavar="DIR",
     help="Data directory of the server on this host.",
 )
+@harmless
 @with_output
 def reset(data_dir: Path, output: Output) -> None:
     """Allow one more `raftreg acl bootstrap`, after the loss of all management tokens.

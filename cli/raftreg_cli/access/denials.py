@@ -14,7 +14,8 @@ from raftreg.errors import NotFound
 from raftreg.wording import counted, duration_text
 from raftreg_cli.access.rows import Row
 from raftreg_cli.call import Call, with_client
-from raftreg_cli.output import columns, confirm, yes_option
+from raftreg_cli.harms import confirm, harmless, harms
+from raftreg_cli.output import columns
 
 _HEADERS = ("TOKEN", "FROM", "NEEDS", "ON", "TIMES", "LAST", "NODE")
 _PATH = "/v1/acl/denials"
@@ -36,6 +37,7 @@ _ID_SHOWN_CHARS = 8
     is_flag=True,
     help="Clear the list. Denials that recur are listed again.",
 )
+@harmless
 @with_client
 async def denials(call: Call, accessor: str | None, since: str | None, clear: bool) -> None:
     """List the requests that lacked a permission, the newest first.
@@ -73,23 +75,19 @@ async def denials(call: Call, accessor: str | None, since: str | None, clear: bo
 @click.command()
 @click.option("--off", is_flag=True, help="Return to audit mode, which denies nothing.")
 @click.option("--force", is_flag=True, help="Enforce although agents would lose registrations.")
-@yes_option
+@harms("refuses requests that were made in the last day")
 @with_client
-async def enforce(call: Call, off: bool, force: bool, yes: bool) -> None:
+async def enforce(call: Call, off: bool, force: bool) -> None:
     """Deny requests without permission, on all servers and agents at once.
 
     This fails while an agent is too old to check permissions, since it would allow all requests,
     and while an agent lacks a permission for its host or for one of its services.
     """
-    if not off:
-        found = [row for row in await call.get(_PATH) if not row.get("Lasting")]
-        if found:
-            kinds = counted(len(found), "kind")
-            question = (
-                f"In the last day {kinds} of requests lacked a permission, see `raftreg acl "
-                "denials`. Refuse them from now on?"
-            )
-            confirm(question, yes=yes)
+    if not off and (found := [row for row in await call.get(_PATH) if not row.get("Lasting")]):
+        confirm(
+            f"In the last day {counted(len(found), 'kind')} of requests lacked a permission, and "
+            "would be refused from now on. `raftreg acl denials` lists them."
+        )
     mode = "audit" if off else "enforce"
     await call.client.request(
         "PUT", "/v1/acl/mode", params={"force": flag(force)}, json={"Mode": mode}

@@ -6,6 +6,7 @@ from raftreg.client.options import Read
 from raftreg_cli import output
 from raftreg_cli.access.rows import find, holders, not_blank, policy_text, rules_of
 from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
 
@@ -31,6 +32,7 @@ def policy() -> None:
 @click.option("--rules", type=not_blank, metavar="RULES", help=_RULES)
 @click.option("--description", default="", help="Purpose of the policy.")
 @_datacenters
+@harmless
 @with_client
 async def create(
     call: Call, name: str, rules: str | None, description: str, datacenters: tuple[str, ...]
@@ -72,6 +74,7 @@ async def read(call: Call, policy: str) -> None:
 @click.option("--rules", type=not_blank, metavar="RULES", help=_RULES)
 @click.option("--description", help="New description.")
 @_datacenters
+@harmless
 @with_client
 async def update(
     call: Call,
@@ -101,6 +104,7 @@ async def update(
 
 @policy.command("delete")
 @click.argument("policy")
+@harmless
 @with_client
 async def delete(call: Call, policy: str) -> None:
     """Delete a policy. Tokens and roles lose its permissions."""

@@ -6,6 +6,7 @@ from raftreg.client.options import Read
 from raftreg_cli.access.grants import change_options, changed, completed, with_grants
 from raftreg_cli.access.rows import Row, find, holders, report_removed, role_text, summary
 from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
 
@@ -19,6 +20,7 @@ def role() -> None:
 @click.argument("name")
 @click.option("--description", default="", help="Purpose of the role.")
 @with_grants
+@harmless
 @with_client
 async def create(call: Call, name: str, description: str, grants: Row) -> None:
     """Create a role."""
@@ -52,6 +54,7 @@ async def read(call: Call, role: str) -> None:
 @click.option("--description", help="New description.")
 @with_grants
 @change_options
+@harmless
 @with_client
 async def update(
     call: Call,
@@ -78,6 +81,7 @@ async def update(
 
 @role.command("delete")
 @click.argument("role")
+@harmless
 @with_client
 async def delete(call: Call, role: str) -> None:
     """Delete a role. Tokens lose its permissions."""

@@ -19,6 +19,7 @@ from raftreg_cli.access.rows import (
 )
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.durations import DURATION
+from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
 
@@ -54,6 +55,7 @@ def token() -> None:
 @click.option("--accessor", default="", metavar="UUID", help="AccessorID; default: a random one.")
 @click.option("--lookups", is_flag=True, help="Also allow reading all services, nodes and queries.")
 @click.option("--secret-only", is_flag=True, help="Print only the SecretID, as for a token file.")
+@harmless
 @with_client
 async def create(  # noqa: PLR0913 (options of the command)
     call: Call,
@@ -93,6 +95,7 @@ async def create(  # noqa: PLR0913 (options of the command)
 @token.command("clone")
 @_id
 @click.option("--description", default="", help="Purpose of the new token.")
+@harmless
 @with_client
 async def clone(call: Call, accessor: str, description: str) -> None:
     """Create a token with the permissions of another one."""
@@ -148,6 +151,7 @@ async def read(call: Call, accessor: str) -> None:
 @with_grants
 @_roles
 @change_options
+@harmless
 @with_client
 async def update(
     call: Call,
@@ -174,6 +178,7 @@ async def update(
 
 @token.command("delete")
 @click.argument("accessors", metavar="ID...", nargs=-1, required=True)
+@harmless
 @with_client
 async def delete(call: Call, accessors: tuple[str, ...]) -> None:
     """Delete tokens. Requests with them are refused at once."""

@@ -17,8 +17,9 @@ from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.chaos.text import headline, plan_lines, report_lines, verdict
 from raftreg_cli.durations import Duration
+from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
-from raftreg_cli.output import columns, confirm, printable, yes_option
+from raftreg_cli.output import columns, printable
 
 PATH: Final = "/v1/mesh/chaos"
 #: Number of an experiment; scheduled ones have more than that.
@@ -67,7 +68,8 @@ def chaos() -> None:
     help="With kill: kill one instance after another, at this interval.",
 )
 @click.option("--dry-run", is_flag=True, help="Only show the plan.")
-@yes_option
+@click.option("--yes", "-y", is_flag=True, hidden=True, expose_value=False)  # scripts pass it
+@harmless
 @with_author
 @with_client
 async def start(
@@ -76,11 +78,10 @@ async def start(
     service: str,
     fault: str,
     dry_run: bool,
-    yes: bool,
     author_headers: Mapping[str, str],
     **wanted: Any,
 ) -> None:
-    """Inject FAULT into an instance of SERVICE, after showing the plan and asking to confirm.
+    """Inject FAULT into an instance of SERVICE, and show the plan.
 
     FAULT is kill, pause, delay, errors, reset, exhaust or maintenance. VALUE is the time of a delay
     (300ms), or the status of errors (503). For reset and exhaust it is the service whose calls from
@@ -95,7 +96,6 @@ async def start(
         call.show(plan, _text(plan_lines(plan)))
         return
     click.echo(_text(plan_lines(plan)), err=True)
-    confirm("Start?", yes=yes)
     body["Instance"] = f"{plan['Node']}/{plan['Instance']}"
     response = await call.client.request(
         "PUT", PATH, json=body, headers=author_headers, repeat_s=0.0
@@ -119,6 +119,7 @@ def _fields(options: Mapping[str, Any]) -> dict[str, Any]:
 
 @chaos.command("stop")
 @click.argument("which", metavar="[ID|SERVICE]", required=False)
+@harmless
 @with_author
 @with_client
 async def stop(call: Call, which: str | None, author_headers: Mapping[str, str]) -> None:
@@ -141,6 +142,7 @@ async def stop(call: Call, which: str | None, author_headers: Mapping[str, str])
 
 @chaos.command("allow")
 @click.argument("service")
+@harmless
 @with_author
 @with_client
 async def allow(call: Call, service: str, author_headers: Mapping[str, str]) -> None:
@@ -175,6 +177,7 @@ async def allow(call: Call, service: str, author_headers: Mapping[str, str]) -> 
     "--hours", metavar="SPAN", help='Times at which faults may begin: "Mon-Fri 09:00-15:00".'
 )
 @click.option("--time-zone", metavar="ZONE", help="Time zone of --hours, such as Europe/Berlin.")
+@harmless
 @with_author
 @with_client
 async def on(
@@ -193,6 +196,7 @@ async def on(
 
 
 @chaos.command("off")
+@harmless
 @with_author
 @with_client
 async def off(call: Call, author_headers: Mapping[str, str]) -> None:

@@ -22,12 +22,15 @@ from raftreg.schema.access.joining import (
 from raftreg.wording import counted, duration_text
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.durations import Duration
+from raftreg_cli.harms import confirm, harms
 from raftreg_cli.kubernetes.names import LOCKS, NODE_PREFIX
-from raftreg_cli.output import columns, confirm, yes_option
+from raftreg_cli.output import columns
 
 #: Consul's codes for the status of a member.
 _MEMBER_STATUS = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 _PREVIEW_HOSTS = 10
+#: Absence after which the servers, too, no longer expect a host: its tokens become dormant.
+_MAY_RETURN_S = 7 * 86_400
 
 
 @click.command()
@@ -85,10 +88,10 @@ def _meta(node: dict[str, Any]) -> str:
     help="Instead of HOST: all joined hosts that have been dead or stopped this long, such as 30d.",
 )
 @click.option("--dry-run", is_flag=True, help="With --absent-for: only list the hosts.")
-@yes_option
+@harms("shuts out a server, or hosts that have been absent for less than a week")
 @with_client
 async def forget(
-    call: Call, host: str | None, force: bool, absent_s: float | None, dry_run: bool, yes: bool
+    call: Call, host: str | None, force: bool, absent_s: float | None, dry_run: bool
 ) -> None:
     """Remove a dead HOST and its services from the registry now, not after 72 hours.
 
@@ -97,14 +100,14 @@ async def forget(
     registrar, such as k8s-prod, uninstall the registrar first.
     """
     if host is not None and absent_s is None and not dry_run:
-        await _forget_host(call, host, force=force, yes=yes)
+        await _forget_host(call, host, force=force)
     elif host is None and absent_s is not None and not force:
-        await _forget_absent(call, int(absent_s), dry_run=dry_run, yes=yes)
+        await _forget_absent(call, int(absent_s), dry_run=dry_run)
     else:
         raise click.UsageError("give either HOST [--force] or --absent-for DURATION [--dry-run]")
 
 
-async def _forget_absent(call: Call, absent_s: int, *, dry_run: bool, yes: bool) -> None:
+async def _forget_absent(call: Call, absent_s: int, *, dry_run: bool) -> None:
     """Forget the hosts of a preview. The servers keep each one that has returned since."""
     listed = (await call.client.request("GET", ABSENT_PATH)).json(list[AbsentHostJson])
     listed.sort(key=lambda host: (host.absent_s, host.node))
@@ -124,7 +127,11 @@ async def _forget_absent(call: Call, absent_s: int, *, dry_run: bool, yes: bool)
         click.echo("\n".join(lines[:_PREVIEW_HOSTS]), err=True)
         if more := len(lines[_PREVIEW_HOSTS:]):
             click.echo(f"and {more} more, absent as long or longer; --dry-run lists all", err=True)
-        confirm(f"Forget {counted(len(hosts), 'host')}? Each would have to join again", yes=yes)
+        if recent := sum(host.absent_s < _MAY_RETURN_S for host in hosts):
+            confirm(
+                f"This would shut out {counted(recent, 'host')} that left less than a week ago, "
+                "perhaps by an outage. Each would have to join again."
+            )
         kept: set[str] = set()
         for at in range(0, len(names), ABSENT_TOGETHER_MAX):
             body = ForgetBody(tuple(names[at : at + ABSENT_TOGETHER_MAX]), absent_s)
@@ -136,7 +143,7 @@ async def _forget_absent(call: Call, absent_s: int, *, dry_run: bool, yes: bool)
     call.show({"nodes": names, "forgotten": not dry_run}, text)
 
 
-async def _forget_host(call: Call, host: str, *, force: bool, yes: bool) -> None:
+async def _forget_host(call: Call, host: str, *, force: bool) -> None:
     if await _forget_registrar(call, host):
         call.show({"node": host, "forgotten": True}, f"Removed {host} from the registry.")
         return
@@ -145,7 +152,7 @@ async def _forget_host(call: Call, host: str, *, force: bool, yes: bool) -> None
     is_alive = lease is not None and lease["Status"] != "critical"
     if is_alive and not force:
         raise Conflict(f"{host} is alive: run `raftreg leave` there, or stop it first")
-    await _warn_of_member(call, host, yes=yes)
+    await _confirm_member(call, host)
     if lease is not None and not is_alive:
         await call.client.agent.force_leave(host)
     # 401: access control is off. 404: the server is of version 0.2.
@@ -166,17 +173,15 @@ async def _forget_host(call: Call, host: str, *, force: bool, yes: bool) -> None
     call.show({"node": host, "forgotten": True}, text)
 
 
-async def _warn_of_member(call: Call, host: str, *, yes: bool) -> None:
-    """Warn, and ask on a terminal, if a host is a member of Raft."""
+async def _confirm_member(call: Call, host: str) -> None:
+    """Raise `NotConfirmed` if a host is a member of Raft, unless the user accepts that."""
     with suppress(Forbidden):
         members = await call.client.operator.raft_configuration(stale=True)
         if fold(host) in {fold(member.node) for member in members}:
-            click.echo(
-                f"Warning: {host} is still a server of the cluster, and can't work without its "
-                f"tokens. Run `raftreg operator raft remove {shlex.quote(host)}`.",
-                err=True,
+            confirm(
+                f"{host} is still a server of the cluster, and can't work without its tokens. "
+                f"Run `raftreg operator raft remove {shlex.quote(host)}` first."
             )
-            confirm(f"Forget {host} anyway?", yes=yes)
 
 
 async def _forget_registrar(call: Call, host: str) -> bool:

@@ -1,19 +1,24 @@
 """`raftreg intention`: rules that allow or deny calls between services."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
 import click
 
 from raftreg.client.options import Read, segment
+from raftreg.core.changes import fold
+from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.core.config.intentions import caller_text, split_caller
 from raftreg.core.datacenters.directory import LOCAL
-from raftreg.errors import Conflict, Forbidden, NotFound
+from raftreg.errors import Conflict, Forbidden, InvalidRequest, NotFound
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.config.batch import offer_restore
-from raftreg_cli.config.cut_calls import warn_of_write
+from raftreg_cli.config.cut_calls import cuts_calls, try_write, warn
+from raftreg_cli.config.editing import entry_of
+from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
 
@@ -36,6 +41,7 @@ def intention() -> None:
 @click.option("--allow/--deny", default=True, help="Allow or deny the calls (default: allow).")
 @click.option("--description", default="", help="Description, shown in lists.")
 @click.option("--replace", is_flag=True, help="Replace an existing intention.")
+@harmless
 @with_author
 @with_client
 async def create(
@@ -49,20 +55,39 @@ async def create(
 ) -> None:
     """Allow or deny calls from SOURCE to DESTINATION."""
     pair = {"source": source, "destination": destination}
-    if not replace:
-        known = await call.client.request("GET", f"{_PATH}/exact", params=pair, accept=(200, 404))
-        if known.status == 200:
-            raise Conflict(f"there is an intention {source} => {destination}: use --replace")
+    known = await call.client.request("GET", f"{_PATH}/exact", params=pair, accept=(200, 404))
+    if known.status == 200 and not replace:
+        raise Conflict(f"there is an intention {source} => {destination}: use --replace")
     action = "allow" if allow else "deny"
     body = {"Action": action, "Description": description}
-    if peer := split_caller(source)[1]:
+    name, peer = split_caller(source)
+    if peer:
         body["SourcePeer"] = peer  # a server of 0.4 refuses this, but ignores `peer:`
+    cuts = await _try(call, name, peer, destination, action)
     response = await call.client.request(
         "PUT", f"{_PATH}/exact", params=pair, json=body, headers=author_headers
     )
-    call.show({**pair, "action": action}, f"Created: {source} => {destination} ({action})")
-    await offer_restore(call, "service-intentions", destination, response)
-    await warn_of_write(call, response)
+    done = "Replaced" if known.status == 200 else "Created"
+    call.show({**pair, "action": action}, f"{done}: {source} => {destination} ({action})")
+    await offer_restore(call, SERVICE_INTENTIONS, destination, response)
+    warn(cuts)
+
+
+async def _try(call: Call, source: str, peer: str, destination: str, action: str = "") -> list[str]:
+    """Run `try_write` for the entry with this intention; without an action, for its deletion."""
+    entry: dict[str, Any] = {"Kind": SERVICE_INTENTIONS, "Name": destination}
+    with suppress(InvalidRequest):  # the write names the invalid argument
+        entry |= await entry_of(call, SERVICE_INTENTIONS, destination)
+    sources = [
+        each
+        for each in entry.get("Sources", ())
+        if (fold(each["Name"]), fold(each.get("Peer", ""))) != (fold(source), peer)
+    ]
+    if action:
+        sources.append({"Name": source, "Peer": peer, "Action": action})
+    key = {"Kind": SERVICE_INTENTIONS, "Name": entry["Name"]}
+    operation = {"Write": entry | {"Sources": sources}} if sources else {"Delete": key}
+    return await try_write(call, [operation])
 
 
 @intention.command("check")
@@ -128,6 +153,7 @@ async def match(call: Call, service: str, by: str, read: Read) -> None:
 @intention.command("delete")
 @click.argument("source_or_id", metavar="SOURCE|ID")
 @click.argument("destination", required=False)
+@cuts_calls
 @with_author
 @with_client
 async def delete(
@@ -145,10 +171,12 @@ async def delete(
     # A server of 0.4 ignores `peer:`, and finds the intention for all datacenters.
     if known.status == 404 or known.json().get("SourcePeer", "") != split_caller(source_or_id)[1]:
         raise NotFound(f"there is no intention {what}")
+    row = known.json()
+    cuts = await _try(call, row["SourceName"], row.get("SourcePeer", ""), row["DestinationName"])
     response = await call.client.request("DELETE", path, params=pair, headers=author_headers)
     call.show({"Deleted": what}, f"Deleted intention {what}.")
-    await offer_restore(call, "service-intentions", known.json()["DestinationName"], response)
-    await warn_of_write(call, response)
+    await offer_restore(call, SERVICE_INTENTIONS, row["DestinationName"], response)
+    warn(cuts)
 
 
 def _is_id(text: str) -> bool:

@@ -10,6 +10,7 @@ from raftreg.config import RAFT_PORT_DEFAULT, join_host_port, split_host_port
 from raftreg.errors import Conflict, NotFound
 from raftreg.server.cluster.members import Member, state
 from raftreg_cli.call import Call, with_client
+from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
 from raftreg_cli.status.command import servers
@@ -66,6 +67,7 @@ async def peers(call: Call, stale: bool) -> None:
     help="ID of the server: the file `raft/server-id` in its data directory.",
 )
 @click.option("--name", required=True, help="Node name of the server.")
+@harmless
 @with_client
 async def add(call: Call, address: str, server_id: str, name: str) -> None:
     """Add a running server by hand. It becomes a voter when it has caught up.
@@ -80,6 +82,7 @@ async def add(call: Call, address: str, server_id: str, name: str) -> None:
 
 @raft.command("remove")
 @click.argument("server", metavar="NAME|ID|ADDRESS")
+@harmless
 @with_client
 async def remove(call: Call, server: str) -> None:
     """Remove a server from the cluster, dead or alive. Its data can't be used again.
@@ -97,6 +100,7 @@ async def remove(call: Call, server: str) -> None:
 
 @raft.command("transfer-leader")
 @click.argument("server", metavar="[NAME|ID|ADDRESS]", required=False)
+@harmless
 @with_client
 async def transfer_leader(call: Call, server: str | None) -> None:
     """Make a server the leader (default: the server with the newest data)."""

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,14 +10,15 @@ import click
 from raftreg import config
 from raftreg.client.access.client_file import DIRECTORY, DIRECTORY_VARIABLE
 from raftreg.config import ServerSettings
-from raftreg.errors import ConfigurationError, InvalidRequest
+from raftreg.errors import ConfigurationError
 from raftreg.raft import offline
 from raftreg.raft.errors import DirectoryInUse
 from raftreg.runtime.clock import SystemClock
 from raftreg.tls.own_certificates import OwnCertificates
 from raftreg.wording import counted
 from raftreg_cli.call import with_output
-from raftreg_cli.output import Output, confirm, show, yes_option
+from raftreg_cli.harms import confirm, harms
+from raftreg_cli.output import Output, show
 from raftreg_cli.processes import process
 from raftreg_cli.processes.founding import has_cluster, paused_joins, raft_directory
 from raftreg_cli.processes.recovery import check_cluster_is_lost
@@ -41,11 +41,9 @@ from raftreg_cli.processes.survivor import Survivor
     is_flag=True,
     help="Undo a mistaken recovery: outrank that cluster, also as a former cluster of one.",
 )
-@yes_option
+@harms("loses writes, ends all sessions and shuts the other servers out")
 @with_output
-def recover(
-    config_file: Path | None, data_dir: str | None, force: bool, yes: bool, output: Output
-) -> None:
+def recover(config_file: Path | None, data_dir: str | None, force: bool, output: Output) -> None:
     """Make this stopped server a cluster of one, after the quorum is permanently lost.
 
     The server keeps everything in its log. Writes that only the lost servers had are lost, and all
@@ -73,9 +71,7 @@ def recover(
         state, own_id = survivor.become_successor(is_forced=force), survivor.id_if_usable
         process.run(check_cluster_is_lost(settings, state, survivor=own_id))
         click.echo(_plan(survivor), err=True)
-        if not yes and not sys.stdin.isatty():
-            raise InvalidRequest("nothing was changed: without a terminal, confirm with --yes")
-        confirm(f"Make {survivor.server.name} a cluster of one?", yes=yes)
+        confirm(f"This would make {survivor.server.name} a cluster of one.")
         with _as_owner(directory):
             survivor.write()
     text = f"{survivor.server.name} is now a cluster of one. Start it, then let other servers join."

@@ -9,6 +9,7 @@ from raftreg.errors import NotFound
 from raftreg.model import SessionBehavior
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.durations import Duration
+from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns, printable
 
@@ -46,6 +47,7 @@ def session() -> None:
 )
 @click.option("--node", default="", help="Host of the session (default: the agent's).")
 @in_datacenter
+@harmless
 @with_client
 async def create(
     call: Call, name: str, ttl_s: float | None, behavior: str, lock_delay_s: float, node: str
@@ -92,6 +94,7 @@ async def info(call: Call, session_id: str, read: Read) -> None:
 @session.command("renew")
 @click.argument("session_id", metavar="ID")
 @in_datacenter
+@harmless
 @with_client
 async def renew(call: Call, session_id: str) -> None:
     """Restart the TTL of a session; exit code 4 when the session has ended."""
@@ -105,6 +108,7 @@ async def renew(call: Call, session_id: str) -> None:
 @session.command("destroy")
 @click.argument("session_id", metavar="ID")
 @in_datacenter
+@harmless
 @with_client
 async def destroy(call: Call, session_id: str) -> None:
     """End a session and release its locks. It is no error if the session has ended already."""

@@ -9,6 +9,7 @@ from click.core import ParameterSource
 from raftreg.errors import ConfigurationError, InvalidRequest, NotFound
 from raftreg.model import NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX
 from raftreg_cli.call import Call, with_client
+from raftreg_cli.harms import harmless
 from raftreg_cli.output import columns, printable
 from raftreg_cli.status.host import host_report
 
@@ -23,6 +24,7 @@ _NO_REASON: Final = "Maintenance mode is enabled for this "
 @click.option("--disable", is_flag=True, help="End maintenance.")
 @click.option("--service", metavar="ID", default="", help="One instance, not the whole host.")
 @click.option("--reason", default="", help="With --enable: the text that `health` shows.")
+@harmless
 @with_client
 async def maint(call: Call, enable: bool, disable: bool, service: str, reason: str) -> None:
     """Start or end maintenance, which takes this host or one of its instances out of discovery.
@@ -110,6 +112,7 @@ def _maintenance_text(
 
 
 @click.command()
+@harmless
 @with_client
 async def reload(call: Call) -> int:
     """Reload the settings, definitions and certificates of this host's agent or server.

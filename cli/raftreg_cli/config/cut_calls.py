@@ -1,48 +1,58 @@
-"""Warnings about the calls that a change of entries cuts off. They never fail a command."""
+"""The trial before each write of entries: it stops a command that would cut live calls off."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import click
 
-from raftreg.client.http import Response
-from raftreg.errors import RaftregError
 from raftreg_cli.call import Call
+from raftreg_cli.harms import confirm, harms, harms_of
 from raftreg_cli.output import printable
 
-_ANSWER_S: Final = 5.0
+#: Declares the harm of a command that calls `try_write`.
+cuts_calls: Final = harms("cuts off calls that work now")
+#: A write that the trial refuses gets the same refusal, in its own words. Consul has no trial.
+_NO_VERDICT: Final = (400, 403, 404, 405, 409, 413)
 
 
-async def warn_of_write(call: Call, response: Response) -> None:
-    """Print the warnings about the write that has this response."""
-    warn(await warnings_of_write(call, response))
+async def try_write(
+    call: Call,
+    operations: Sequence[Mapping[str, Any]],
+    *,
+    replaces: bool = False,
+    only_warns: bool = False,
+) -> list[str]:
+    """Try operations of `PUT /v1/mesh/config`, and return the warnings to print after the write.
+
+    A harmless command names its victim itself, and only gets the warnings.
+
+    Args:
+        call: The running command.
+        operations: The write, or one with the same effect.
+        replaces: Whole entries are replaced, so the user may not see which sources and sites end.
+        only_warns: No write follows.
+
+    Raises:
+        NotConfirmed: Calls that work now would fail.
+    """
+    if not operations:
+        return []
+    response = await call.client.request(
+        "PUT",
+        "/v1/mesh/config",
+        params={"dry-run": "", "warnings": ""},
+        json={"Operations": operations},
+        accept=(200, *_NO_VERDICT),
+    )
+    found = response.json() if response.status == 200 else {}
+    dropped = found.get("Dropped", []) if replaces else []
+    harmed = [*found.get("Harms", ()), *dropped]
+    if harmed and not only_warns and harms_of(click.get_current_context().command):
+        confirm("\n".join(harmed))
+    return [*found.get("Warnings", ()), *dropped]
 
 
-async def warnings_of_write(call: Call, response: Response) -> list[str]:
-    """Return the sentences of `warn_of_write`."""
-    params = {"revision": response.headers.get("X-Consul-Index", "0")}
-    return await _asked(call, "GET", "/v1/mesh/config/warnings", params=params)
-
-
-async def warn_of_trial(call: Call, operations: Sequence[Mapping[str, Any]]) -> None:
-    """Print the warnings about a batch that is not written."""
-    params = {"dry-run": "", "warnings": ""}
-    body = {"Operations": operations}
-    warn(await _asked(call, "PUT", "/v1/mesh/config", params=params, json=body))
-
-
-def warn(lines: Sequence[str]) -> None:
+def warn(lines: Iterable[str]) -> None:
     """Print sentences as warnings."""
     for line in lines:
         click.echo(printable(f"Warning: {line}"), err=True)
-
-
-async def _asked(call: Call, method: str, path: str, **options: Any) -> list[str]:
-    try:
-        response = await call.client.request(
-            method, path, accept=(200, 404), deadline_s=_ANSWER_S, repeat_s=0.0, **options
-        )
-        # Servers of 0.4 know neither the route nor the field.
-        return list(response.json().get("Warnings", ())) if response.status == 200 else []
-    except RaftregError as error:
-        return [f"It is unknown whether this change cuts off calls: {error.message}"]

@@ -14,7 +14,7 @@ from raftreg.errors import Conflict
 from raftreg.schema.config.versions import VERSIONS_PATH, Versions
 from raftreg_cli.call import Call
 from raftreg_cli.config.batch import send
-from raftreg_cli.config.cut_calls import warn, warnings_of_write
+from raftreg_cli.config.cut_calls import try_write, warn
 from raftreg_cli.config.draft import Draft, Json
 from raftreg_cli.output import printable
 
@@ -62,25 +62,19 @@ async def write_draft(
     call: Call,
     plan: Callable[[], Awaitable[Draft]],
     author_headers: Mapping[str, str],
-    then: Callable[[], Awaitable[None]] | None = None,
 ) -> Draft:
-    """Write the draft that `plan` makes of the present entries, and return it.
-
-    `then` completes the change, before the servers are asked which calls it has cut off.
-    """
+    """Write the draft that `plan` makes of the present entries, after a trial; return it."""
     for attempt in range(1, _ATTEMPTS_MAX + 1):
         draft = await plan()
         operations = draft.operations()
+        draft.warnings += await try_write(call, operations)
         try:
-            response = await send(call, operations, author_headers) if operations else None
+            if operations:
+                await send(call, operations, author_headers)
         except Conflict:
             await asyncio.sleep(SystemRandom().uniform(0, attempt * _PAUSE_S))
-            continue
-        if then is not None:
-            await then()
-        if response is not None:
-            draft.warnings += await warnings_of_write(call, response)
-        return draft
+        else:
+            return draft
     raise Conflict("other writers keep changing the entries: repeat the command")
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from raftreg.client.options import Read, segment
-from raftreg.errors import Conflict, InvalidRequest, RaftregError
+from raftreg.errors import Conflict, Forbidden, InvalidRequest, RaftregError
 from raftreg.schema.config.body import config_entry
 from raftreg.schema.config.files import FILE_BYTES_MAX, FiledEntry, entries_in, read_entries
 from raftreg.schema.config.unapplied import named, warnings
@@ -17,7 +17,8 @@ from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.config import by_call
 from raftreg_cli.config.batch import change_lines, offer_restore, send
-from raftreg_cli.config.cut_calls import warn, warn_of_trial, warn_of_write
+from raftreg_cli.config.cut_calls import cuts_calls, try_write, warn
+from raftreg_cli.config.editing import entry_of
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns, json_text, printable
 
@@ -44,7 +45,8 @@ def config() -> None:
     type=click.IntRange(min=0),
     help="Write only if the entry's ModifyIndex is this; 0: only if it does not exist.",
 )
-@click.option("--check", is_flag=True, help="Validate only.")
+@click.option("--check", is_flag=True, help="Only validate, and name calls that would fail.")
+@cuts_calls
 @with_author
 @with_client
 async def write(
@@ -58,8 +60,8 @@ async def write(
 
     A file holds an entry as JSON, HCL (as Consul's files) or TOML, or a JSON list of entries. All
     entries take effect or none; their order does not matter. Entries that would break a discovery
-    chain are refused, and the error names file and field. A warning names the calls that the
-    entries cut off, also with --check.
+    chain are refused, and the error names file and field. So are entries that cut off calls which
+    work now, or that drop an allowed source or a site.
     """
     entries = _entries(paths)
     if cas is not None and len(entries) > 1:
@@ -84,20 +86,25 @@ async def _write_all(
     check: bool,
 ) -> None:
     """Write entries in one request, or only validate them."""
-    only = {} if cas is None else {"Cas": cas}
-    operations = [{"Write": entry.body, **only} for entry in entries]
+    operations = [{"Write": entry.body, **_only(cas)} for entry in entries]
     places = [entry.place for entry in entries]
+    cuts = await try_write(call, operations, replaces=True, only_warns=check)
     response = await send(call, operations, author_headers, places=places, dry_run=check)
     result = response.json()
     done = "Nothing was written." if check else f"Written as revision {result['Revision']}."
     call.show({**result, "Written": not check}, "\n".join([*change_lines(result), done]))
-    await (warn_of_trial(call, operations) if check else warn_of_write(call, response))
+    warn(cuts)
 
 
 async def _write_one(
     call: Call, entry: FiledEntry, cas: int | None, author_headers: Mapping[str, str]
 ) -> None:
     """Write an entry by Consul's API, which servers of every version support."""
+    fields = {name.lower(): value for name, value in entry.body.items()}
+    kind, name = fields.get("kind"), fields.get("name") or ""
+    spelled = await _stored_name(call, str(kind), str(name))
+    body = {key: spelled if key.lower() == "name" else each for key, each in entry.body.items()}
+    cuts = await try_write(call, [{"Write": body, **_only(cas)}], replaces=True)
     params = {} if cas is None else {"cas": cas}
     try:
         response = await call.client.request(
@@ -107,11 +114,20 @@ async def _write_one(
         raise type(error)(f"{entry.place}: {error.message}") from error
     if response.json() is not True:
         raise Conflict(f"{entry.place}: the entry's index is not {cas}: read it again")
-    fields = {name.lower(): value for name, value in entry.body.items()}
-    kind, name = fields.get("kind"), fields.get("name") or ""
     call.show({"Kind": kind, "Name": name, "Written": True}, f"Wrote {kind} {name}".rstrip() + ".")
     await offer_restore(call, str(kind), name, response)
-    await warn_of_write(call, response)
+    warn(cuts)
+
+
+def _only(cas: int | None) -> dict[str, int]:
+    return {} if cas is None else {"Cas": cas}
+
+
+async def _stored_name(call: Call, kind: str, name: str) -> str:
+    """Return a name as its entry has it. Consul's routes ignore letter case; a trial does not."""
+    with suppress(Forbidden, InvalidRequest):
+        return str((await entry_of(call, kind, name)).get("Name", name))
+    return name
 
 
 @config.command("read")
@@ -144,7 +160,7 @@ async def list_(call: Call, kind: str, read: Read) -> None:
 @click.option(
     "--cas", type=click.IntRange(min=0), help="Delete only if the entry's ModifyIndex is this."
 )
-@click.option("--yes", "-y", is_flag=True, hidden=True, expose_value=False)  # scripts pass it
+@cuts_calls
 @with_author
 @with_client
 async def delete(
@@ -152,6 +168,8 @@ async def delete(
 ) -> None:
     """Delete an entry. Fails if other entries need it, or if calls would lose their TLS."""
     await call.warn_if_missing(_path(kind, name), f"{kind} {name!r} to delete")
+    key = {"Kind": kind, "Name": await _stored_name(call, kind, name)}
+    cuts = await try_write(call, [{"Delete": key, **_only(cas)}], replaces=True)
     params = {} if cas is None else {"cas": cas}
     response = await call.client.request(
         "DELETE", _path(kind, name), params=params, headers=author_headers
@@ -160,7 +178,7 @@ async def delete(
         raise Conflict(f"the index of {kind} {name} is not {cas}: read it again")
     call.show({"Kind": kind, "Name": name, "Deleted": True}, f"Deleted {kind} {name}.")
     await offer_restore(call, kind, name, response)
-    await warn_of_write(call, response)
+    warn(cuts)
 
 
 def _path(kind: str, name: str) -> str:

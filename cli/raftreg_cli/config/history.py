@@ -11,7 +11,7 @@ from raftreg.errors import Conflict, NotFound
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.config.batch import summary
-from raftreg_cli.config.cut_calls import warn_of_write
+from raftreg_cli.config.cut_calls import cuts_calls, try_write, warn
 from raftreg_cli.output import columns, json_text, printable
 
 #: Fields that differ between any two versions.
@@ -92,6 +92,7 @@ async def diff(call: Call, kind: str, name: str, old: int | None, new: int | Non
     type=click.IntRange(min=0),
     help="Write only if the entry's ModifyIndex is this; 0: only if it does not exist.",
 )
+@cuts_calls
 @with_author
 @with_client
 async def restore(
@@ -106,6 +107,9 @@ async def restore(
 
     The restored entry must pass the current validation.
     """
+    version = {"Kind": kind, "Name": name, "Revision": revision}
+    only = {} if cas is None else {"Cas": cas}
+    cuts = await try_write(call, [{"Restore": version, **only}], replaces=True)
     path = f"{_path(kind, name)}/restore"
     params = {"revision": revision, "cas": cas}
     response = await call.client.request("PUT", path, params=params, headers=author_headers)
@@ -113,7 +117,7 @@ async def restore(
         raise Conflict(f"the index of {kind} {name} is not {cas}: read it again")
     shape = {"Kind": kind, "Name": name, "Restored": revision}
     call.show(shape, f"Restored {kind} {name} to revision {revision}.")
-    await warn_of_write(call, response)
+    warn(cuts)
 
 
 async def versions_of(call: Call, kind: str, name: str, read: Read) -> list[dict[str, Any]]:

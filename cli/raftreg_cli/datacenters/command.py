@@ -30,8 +30,9 @@ from raftreg.wording import listed
 from raftreg_cli.access.rows import not_blank
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.datacenters import text
+from raftreg_cli.harms import confirm, harmless, harms
 from raftreg_cli.lazy import LazyGroup
-from raftreg_cli.output import Output, confirm, printable, yes_option
+from raftreg_cli.output import Output, printable
 
 #: Time that a server may need for the handshake with the other datacenter.
 _JOIN_S: Final = 20.0
@@ -122,6 +123,7 @@ def _fields(options: dict[str, Any]) -> dict[str, Any]:
     metavar="NAME",
     help="As --replace, but only for this datacenter.  [default: the only one that is joined]",
 )
+@harmless
 @with_client
 async def invite(call: Call, /, **terms: Any) -> None:
     """Print an invitation, with which another cluster runs `raftreg datacenter join`.
@@ -163,6 +165,7 @@ async def invite(call: Call, /, **terms: Any) -> None:
 @datacenter.command()
 @click.argument("invitation")
 @_terms
+@harmless
 @with_client
 async def join(call: Call, /, invitation: str, **terms: Any) -> None:
     """Join this cluster with the datacenter that has printed INVITATION.
@@ -202,9 +205,9 @@ async def list_(call: Call) -> None:
 
 
 @datacenter.command()
-@yes_option
+@harms("makes other datacenters stop calling hosts that have not returned")
 @with_client
-async def resume(call: Call, yes: bool) -> None:
+async def resume(call: Call) -> None:
     """Make this recovered cluster its datacenter again. Never run it in a drill.
 
     After a recovery a cluster neither calls nor answers other datacenters. With this command they
@@ -213,12 +216,10 @@ async def resume(call: Call, yes: bool) -> None:
     critical = await call.client.health.state(Status.CRITICAL)
     servers = {each.node.name for each in await call.client.catalog.service(SERVER_SERVICE)}
     if away := sorted({each.node for each in critical if each.check_id == SERF_HEALTH} - servers):
-        click.echo(
-            f"Warning: {printable(listed(away))} did not return. Other datacenters will stop "
-            "calling the instances there. At a new address, agents need a new `join`.",
-            err=True,
+        confirm(
+            f"{listed(away)} did not return. Other datacenters would stop calling the instances "
+            "there. At a new address, agents need a new `join`."
         )
-        confirm("Resume anyway?", yes=yes)
     found: DatacentersJson = (await call.client.request("PUT", RESUME_PATH)).json(DatacentersJson)
     until_s = call.client.clock.monotonic() + _RESUME_S
     while any(each.state == "down" for each in found.datacenters):
@@ -241,6 +242,7 @@ def _show_list(call: Call, found: DatacentersJson) -> None:
 @_grants
 @click.option("--no-services", is_flag=True, help="Its sidecars may call no service here.")
 @click.option("--no-policies", is_flag=True, help="It may do nothing here beyond lookups.")
+@harmless
 @with_client
 async def update(
     call: Call,
@@ -273,15 +275,15 @@ async def update(
 
 @datacenter.command()
 @click.argument("name")
-@yes_option
+@harms("ends all lookups and calls between the two datacenters")
 @with_client
-async def remove(call: Call, name: str, yes: bool) -> None:
+async def remove(call: Call, name: str) -> None:
     """Remove the datacenter NAME, which need not be reachable.
 
     Lookups and calls end in both directions. The other side lists this datacenter as down until
     the command is run there too.
     """
-    confirm(f"End all lookups and calls between this datacenter and {name}?", yes=yes)
+    confirm(f"All lookups and calls between this datacenter and {name} would end.")
     await call.client.request("DELETE", f"{DATACENTER_PATH}/{segment(name)}")
     line = f"Removed {name}. If it still runs, use `raftreg datacenter remove` there too."
     call.show({"datacenter": name, "removed": True}, line)

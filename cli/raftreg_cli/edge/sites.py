@@ -20,9 +20,11 @@ from raftreg.wording import listed
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.config import editing
+from raftreg_cli.config.cut_calls import cuts_calls
 from raftreg_cli.config.draft import Draft
 from raftreg_cli.config.names import service_name
 from raftreg_cli.edge import plan
+from raftreg_cli.harms import harmless
 from raftreg_cli.output import columns
 
 _EXAMPLES = """\b
@@ -42,6 +44,7 @@ _tcp = click.option("--tcp", is_flag=True, help="A TCP listener: it has --port, 
 @click.option("--port", type=_PORT, help=f"Port of the edge's listener.  [default: {EDGE_PORT}]")
 @_tcp
 @click.option("--replace", is_flag=True, help="Move a host that goes to another service.")
+@cuts_calls
 @with_author
 @with_client
 async def add(
@@ -90,6 +93,7 @@ async def add(
 @_name
 @click.option("--port", type=_PORT, help="Only at this port.  [default: all]")
 @_tcp
+@harmless
 @with_author
 @with_client
 async def remove(

@@ -20,9 +20,11 @@ from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.config import editing
 from raftreg_cli.config.batch import send
+from raftreg_cli.config.cut_calls import cuts_calls
 from raftreg_cli.config.draft import Draft, Json
 from raftreg_cli.config.names import service_name
 from raftreg_cli.external import plan, trust
+from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
 
@@ -53,6 +55,7 @@ def external() -> None:
 )
 @click.option("--check-http", metavar="URL", help="Check with a GET request, not a TCP connection.")
 @click.option("--no-check", is_flag=True, help="Do not check the service.")
+@cuts_calls
 @with_author
 @with_client
 async def add(
@@ -95,14 +98,12 @@ async def add(
         plan.add(draft, wanted, await _rows(call, name))
         return draft
 
-    async def register() -> None:
-        try:
-            await _register(call, wanted)
-        except RaftregError as error:
-            error.message += f". {name} is listed, but may lack its instance: repeat the command"
-            raise
-
-    draft = await editing.write_draft(call, planned, author_headers, register)
+    draft = await editing.write_draft(call, planned, author_headers)
+    try:
+        await _register(call, wanted)
+    except RaftregError as error:
+        error.message += f". {name} is listed, but may lack its instance: repeat the command"
+        raise
     draft.warnings += warnings
     data = {"Name": name, "URL": str(wanted.target), "Callers": plan.callers_of(draft, name)}
     editing.show_draft(call, draft, data, f"{name} goes to {wanted.target}.")
@@ -110,6 +111,7 @@ async def add(
 
 @external.command()
 @click.argument("name")
+@harmless
 @with_author
 @with_client
 async def remove(call: Call, name: str, author_headers: Mapping[str, str]) -> None:

@@ -14,6 +14,7 @@ from raftreg.runtime.clock import new_id
 from raftreg.runtime.durable import exists, write_durably
 from raftreg.tls.own_certificates import new_authority
 from raftreg_cli.call import Call, with_output, with_patient_client
+from raftreg_cli.harms import harmless
 from raftreg_cli.kubernetes.rules import node_of, registrar_rules
 from raftreg_cli.output import Output, columns, show
 
@@ -28,6 +29,7 @@ _FILE: Final = click.Path(path_type=Path, dir_okay=False)
     show_default=True,
     help="Name of the Secret, as in the chart's value `secret`.",
 )
+@harmless
 @with_output
 def secret(name: str, output: Output) -> None:
     """Print a Secret with new CAs and tokens for the Helm chart.
@@ -58,6 +60,7 @@ def secret(name: str, output: Output) -> None:
 )
 @click.option("--registrar-token-file", type=_FILE, help="File with the registrar's token.")
 @click.option("--dns-token-file", type=_FILE, help="File with the token of the servers' DNS.")
+@harmless
 @with_patient_client
 async def setup(
     call: Call, cluster: str, registrar_token_file: Path | None, dns_token_file: Path | None

@@ -9,6 +9,7 @@ import click
 from raftreg.client.access.tokens import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
 from raftreg.errors import ConfigurationError, Forbidden
 from raftreg_cli.call import Call, with_client, with_patient_client
+from raftreg_cli.harms import harmless
 from raftreg_cli.login.jwt_source import COMMAND_S, jwt_source
 from raftreg_cli.login.token_file import TokenKeeper
 from raftreg_cli.output import printable
@@ -42,6 +43,7 @@ from raftreg_cli.supervise import child
 )
 @click.option("--dry-run", is_flag=True, help="Show claims and matching rules; needs acl:read.")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
+@harmless
 @with_patient_client
 async def login(
     call: Call,
@@ -90,6 +92,7 @@ async def login(
 
 
 @click.command()
+@harmless
 @with_client
 async def logout(call: Call) -> None:
     """Delete the token of a login, which --token-file names."""

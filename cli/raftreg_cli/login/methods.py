@@ -15,6 +15,7 @@ from raftreg.errors import InvalidRequest
 from raftreg_cli.access.rows import Row, fields_text, given_text
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.durations import DURATION
+from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns, printable
 
@@ -71,6 +72,7 @@ def auth_method() -> None:
     help="Verify JWTs by their issuer's keys, or by the API server of Kubernetes.",
 )
 @_with_fields
+@harmless
 @with_client
 async def create(call: Call, /, name: str, **given: Any) -> None:
     """Create or replace an auth method. Its logins need a binding rule."""
@@ -80,6 +82,7 @@ async def create(call: Call, /, name: str, **given: Any) -> None:
 @auth_method.command("update")
 @click.argument("name")
 @_with_fields
+@harmless
 @with_client
 async def update(call: Call, /, name: str, **given: Any) -> None:
     """Change an auth method. Its existing tokens stay unchanged."""
@@ -108,6 +111,7 @@ async def read(call: Call, name: str) -> None:
 
 @auth_method.command("delete")
 @click.argument("name")
+@harmless
 @with_client
 async def delete(call: Call, name: str) -> None:
     """Delete an auth method, with its binding rules and all its tokens."""

@@ -8,6 +8,7 @@ import click
 from raftreg.client.options import Read
 from raftreg_cli.access.rows import Row, fields_text, find, not_blank, templated_policies
 from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
 
@@ -51,6 +52,7 @@ def binding_rule() -> None:
 @binding_rule.command("create")
 @click.option("--method", "AuthMethod", required=True, help="Name of the auth method.")
 @_with_fields(required=True)
+@harmless
 @with_client
 async def create(call: Call, /, **given: Any) -> None:
     """Create a binding rule. A login gets the rights of all rules that match."""
@@ -65,6 +67,7 @@ async def create(call: Call, /, **given: Any) -> None:
 @binding_rule.command("update")
 @click.argument("rule", metavar="ID")
 @_with_fields(required=False)
+@harmless
 @with_client
 async def update(call: Call, /, rule: str, **given: Any) -> None:
     """Change a binding rule. Existing tokens keep their rights."""
@@ -93,6 +96,7 @@ async def read(call: Call, rule: str) -> None:
 
 @binding_rule.command("delete")
 @click.argument("rule", metavar="ID")
+@harmless
 @with_client
 async def delete(call: Call, rule: str) -> None:
     """Delete a binding rule. Existing tokens keep their rights."""

@@ -12,7 +12,8 @@ from raftreg.mesh.rollout.split_plan import plan
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.config.batch import send
-from raftreg_cli.config.cut_calls import warn_of_write
+from raftreg_cli.config.cut_calls import cuts_calls, try_write, warn
+from raftreg_cli.config.editing import entry_of
 from raftreg_cli.output import printable
 
 _HTTP = frozenset({"http", "http2", "grpc"})
@@ -37,6 +38,7 @@ Examples:
     metavar="NAME=FILTER",
     help="Define a subset by a filter over health entries. Repeatable.",
 )
+@cuts_calls
 @with_author
 @with_client
 async def split(
@@ -68,13 +70,13 @@ async def split(
     operations = [_write("splitter", service, splitter, Splits=found.splits)]
     if found.subsets is not None:
         operations.append(_write("resolver", service, resolver, Subsets=found.subsets))
-    response = await send(call, operations, author_headers)
-    result = response.json()
+    cuts = await try_write(call, operations)
+    result = (await send(call, operations, author_headers)).json()
     shown = f"{service}: {shares_text(service, found.splits)} (revision {result['Revision']})"
     if await _can_roll_back(call, service):
         shown += f"\nTo undo: raftreg mesh rollback {service}"
     call.show({"Revision": result["Revision"], "Splits": found.splits}, shown)
-    await warn_of_write(call, response)
+    warn(cuts)
 
 
 async def _can_roll_back(call: Call, service: str) -> bool:
@@ -82,14 +84,6 @@ async def _can_roll_back(call: Call, service: str) -> bool:
     path = f"/v1/mesh/rollback/{segment(service)}"
     response = await call.client.request("PUT", path, params={"dry-run": ""}, accept=ANY_STATUS)
     return response.status == 200
-
-
-async def entry_of(call: Call, kind: str, name: str) -> Entry:
-    """Return a configuration entry; empty when it does not exist."""
-    path = f"/v1/config/{kind}/{segment(name)}"
-    response = await call.client.request("GET", path, accept=(200, 404))
-    found: Entry = response.json() if response.status == 200 else {}
-    return found
 
 
 async def _require_http(call: Call, service: str) -> None:

@@ -21,6 +21,7 @@ from raftreg.errors import Conflict, Forbidden, NotFound
 from raftreg.wording import counted
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
+from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.migration.held import missing, returning
 from raftreg_cli.migration.hosts import Host, copies, original
@@ -309,6 +310,7 @@ async def wait(sides: Sides, /, host: str, wait_s: float, no_keys: bool) -> None
 @bridge.command("return")
 @click.argument("host")
 @with_both
+@harmless
 async def return_(sides: Sides, /, host: str) -> None:
     """Keep the services of HOST in both registries while it is rolled back to Consul.
 
@@ -368,6 +370,7 @@ async def _write(registry: Registry, copy: Host) -> None:
 
 @bridge.command()
 @with_both
+@harmless
 async def end(sides: Sides, /) -> None:
     """Delete all copies in both registries. Stop every `raftreg bridge run` first."""
     registries = await sides.checked("write")

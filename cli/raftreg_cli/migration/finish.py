@@ -8,6 +8,7 @@ import click
 from raftreg.client.api import RegistryClient
 from raftreg.errors import Conflict
 from raftreg.wording import counted
+from raftreg_cli.harms import harmless
 from raftreg_cli.migration.command import Sides, with_both
 from raftreg_cli.migration.hosts import (
     HOST_CHECK,
@@ -31,6 +32,7 @@ _NAMES_MAX: Final = 10
 
 @click.command()
 @with_both
+@harmless
 async def finish(sides: Sides, /) -> None:
     """Make raftreg independent of Consul, once all hosts are migrated.
 

@@ -4,6 +4,7 @@ import click
 
 from raftreg.errors import Conflict
 from raftreg.wording import counted
+from raftreg_cli.harms import harmless
 from raftreg_cli.migration.command import Sides, with_both
 from raftreg_cli.migration.plan import Side
 from raftreg_cli.migration.report import Report
@@ -13,6 +14,7 @@ from raftreg_cli.output import printable
 
 @click.command("share-keys")
 @with_both
+@harmless
 async def share_keys(sides: Sides, /) -> None:
     """Let programs use Consul's keys, sessions and locks through raftreg.
 
@@ -40,6 +42,7 @@ async def share_keys(sides: Sides, /) -> None:
     help="Registry that becomes the owner.",
 )
 @with_both
+@harmless
 async def switch(sides: Sides, /, prefix: str | None, locks: bool, owner: str) -> None:
     """Make raftreg the owner of all keys with PREFIX.
 

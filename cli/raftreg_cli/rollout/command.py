@@ -12,9 +12,11 @@ from raftreg.durations import format_duration
 from raftreg.errors import Forbidden
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, with_client
+from raftreg_cli.config.cut_calls import cuts_calls, try_write, warn
+from raftreg_cli.config.editing import entry_of
 from raftreg_cli.durations import Duration
+from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
-from raftreg_cli.mesh.split import entry_of
 from raftreg_cli.output import columns
 from raftreg_cli.rollout.text import (
     forecast_lines,
@@ -106,6 +108,7 @@ class _Share(click.ParamType):  # type: ignore[type-arg]
     help="Pause if the result of a step is still inconclusive after this time.  [default: 1h]",
 )
 @click.option("--dry-run", is_flag=True, help="Only estimate how long the steps will take.")
+@harmless
 @with_author
 @with_client
 async def start(
@@ -224,6 +227,7 @@ async def history(call: Call, service: str) -> None:
 
 @rollout.command("pause")
 @click.argument("service")
+@harmless
 @with_author
 @with_client
 async def pause(call: Call, service: str, author_headers: Mapping[str, str]) -> None:
@@ -233,6 +237,7 @@ async def pause(call: Call, service: str, author_headers: Mapping[str, str]) -> 
 
 @rollout.command("resume")
 @click.argument("service")
+@harmless
 @with_author
 @with_client
 async def resume(call: Call, service: str, author_headers: Mapping[str, str]) -> None:
@@ -243,6 +248,7 @@ async def resume(call: Call, service: str, author_headers: Mapping[str, str]) ->
 @rollout.command("promote")
 @click.argument("service")
 @click.option("--full", is_flag=True, help="Go to 100 %, and end all automatic decisions.")
+@harmless
 @with_author
 @with_client
 async def promote(call: Call, service: str, full: bool, author_headers: Mapping[str, str]) -> None:
@@ -259,6 +265,7 @@ async def promote(call: Call, service: str, full: bool, author_headers: Mapping[
     metavar="N",
     help="Restore splitter and resolver as of a revision in `rollout history`.",
 )
+@cuts_calls
 @with_author
 @with_client
 async def undo(
@@ -270,7 +277,21 @@ async def undo(
     the same command.
     """
     params = {} if revision is None else {"revision": str(revision)}
+    # The routing of a rollout fails over between the versions; an earlier one need not.
+    cuts = await try_write(call, await _routing_at(call, service, revision) if revision else ())
     await _command(call, service, "undo", author_headers, **params)
+    warn(cuts)
+
+
+async def _routing_at(call: Call, service: str, revision: int) -> list[dict[str, Any]]:
+    """Return the operations that restore splitter and resolver as of a revision."""
+    found = []
+    for kind in ("service-splitter", "service-resolver"):
+        path = f"/v1/mesh/config/{kind}/{segment(service)}/versions/{revision}"
+        known = await call.client.request("GET", path, accept=(200, 404))
+        at = revision if known.status == 200 else 0  # 0: the entry did not exist
+        found.append({"Restore": {"Kind": kind, "Name": service, "Revision": at}})
+    return found
 
 
 rollout.add_command(undo, "abort")
@@ -278,6 +299,7 @@ rollout.add_command(undo, "abort")
 
 @rollout.command()
 @click.argument("service")
+@harmless
 @with_author
 @with_client
 async def delete(call: Call, service: str, author_headers: Mapping[str, str]) -> None:

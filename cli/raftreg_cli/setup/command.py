@@ -16,6 +16,7 @@ from raftreg.schema.access.joining import Word, parse_word
 from raftreg.wording import counted
 from raftreg_cli.call import with_output
 from raftreg_cli.durations import Duration
+from raftreg_cli.harms import harmless
 from raftreg_cli.output import Output, printable, show
 from raftreg_cli.processes import logs, process
 from raftreg_cli.setup import join as joining
@@ -102,6 +103,7 @@ def _host(layout: Layout, role: Role, chosen: Values) -> Host:
     help="Rehearse --restore. The original cluster and its peers notice nothing.",
 )
 @_host_options
+@harmless
 def init(
     directory: Path | None,
     chosen: Values,
@@ -158,6 +160,7 @@ def init(
     help="Timeout for reaching a server.",
 )
 @_host_options
+@harmless
 def join(
     directory: Path | None,
     chosen: Values,
@@ -219,6 +222,7 @@ def _join_person(
     help="Do not contact the servers: only stop the process, and clean up this host.",
 )
 @directory_option
+@harmless
 @with_output
 def leave(force: bool, directory: Path | None, output: Output) -> None:
     """Remove this host from its cluster, and revoke its tokens.

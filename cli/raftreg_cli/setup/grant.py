@@ -26,6 +26,7 @@ from raftreg.schema.access.joining import (
     GrantJson,
 )
 from raftreg_cli.call import with_output
+from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import CreatingGroup
 from raftreg_cli.output import Output, columns, show
 from raftreg_cli.processes import process
@@ -166,6 +167,7 @@ def grant() -> None:
 @click.argument("services", metavar="SERVICE...", type=_service, nargs=-1, required=True)
 @_user_option
 @_with_grants
+@harmless
 async def create(grants: Grants, services: tuple[str, ...], user: str, output: Output) -> None:
     """Let a user of this host act as some services, besides those granted before.
 
@@ -193,6 +195,7 @@ async def list_grants(grants: Grants, output: Output) -> None:
 @click.argument("services", metavar="[SERVICE]...", type=_service, nargs=-1)
 @_user_option
 @_with_grants
+@harmless
 async def revoke(grants: Grants, services: tuple[str, ...], user: str, output: Output) -> None:
     """Take some services from a user; without any, revoke the user's token.
 

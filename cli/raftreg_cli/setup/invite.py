@@ -18,6 +18,7 @@ from raftreg.schema.access.joining import (
 from raftreg.wording import counted, duration_text
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
+from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import CreatingGroup
 from raftreg_cli.output import Output, columns
 
@@ -76,6 +77,7 @@ def _uses(ctx: click.Context, param: click.Parameter, text: str | None) -> int |
     metavar="HOST[:PORT]",
     help="Name or address at which hosts reach a server. Repeatable.  [default: all servers]",
 )
+@harmless
 @with_client
 async def create(
     call: Call, /, no_keys: bool, addresses_in_word: tuple[str, ...], **terms: Any
@@ -145,6 +147,7 @@ async def list_invitations(call: Call, with_ended: bool) -> None:
 
 @invite.command()
 @click.argument("invitation_id", metavar="ID")
+@harmless
 @with_client
 async def revoke(call: Call, invitation_id: str) -> None:
     """Revoke an invitation, given by its ID or its full text.

@@ -17,6 +17,7 @@ from raftreg.tls.rotation import rotation_of
 from raftreg.tls.succession import followed
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
+from raftreg_cli.harms import harmless
 from raftreg_cli.tls import rotation
 
 _NAMES_SHOWN_MAX: Final = 20
@@ -31,6 +32,7 @@ _NAMES_SHOWN_MAX: Final = 20
     show_default=True,
     help="Longest wait for running agents to follow.",
 )
+@harmless
 @with_client
 async def rotate(call: Call, wait_s: float) -> None:
     """Replace the CAs of HTTPS and Raft on all servers. Run it with sudo on one of them.
@@ -59,6 +61,7 @@ async def status(call: Call) -> int:
 
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path), required=False)
+@harmless
 @with_client
 async def update(call: Call, file: Path | None) -> None:
     """Replace a former CA of the servers in FILE by the present one.

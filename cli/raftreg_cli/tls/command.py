@@ -15,6 +15,7 @@ from raftreg.errors import ConfigurationError
 from raftreg.runtime.clock import SystemClock
 from raftreg.tls.authority import Pair, Role, Validity, make_authority, make_certificate
 from raftreg_cli.call import with_output
+from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import Output, show
 
@@ -85,6 +86,7 @@ def cert() -> None:
     metavar="DOMAIN",
     help="With --name-constraint, allow names in this domain too. Repeatable.",
 )
+@harmless
 @with_output
 def create_authority(
     output: Output, domain: str, days: int, name_constraint: bool, further: tuple[str, ...]
@@ -141,6 +143,7 @@ def create_authority(
     type=click.Path(path_type=Path),
     help="Private key of the CA.  [default: DOMAIN-agent-ca-key.pem]",
 )
+@harmless
 @with_output
 def create_certificate(  # noqa: PLR0913 (options of the command)
     *,

@@ -26,6 +26,9 @@ async def test_suggested_rules_end_the_denials_of_a_token(shell: Shell) -> None:
 
     await shell.row("acl", "policy", "create", "job", "--rules=-", stdin=rules)
     await shell.row("acl", "token", "update", short, "--policy", "job")
+    assert await read_keys(shell, "") == [0, 0]
+    assert (await shell.run("acl", "enforce")).code == 9
+    assert await read_keys(shell, "") == [0, 0]
     assert (await shell.row("acl", "enforce", "--yes")) == {"Mode": "enforce"}
     assert await read_keys(shell, token["SecretID"]) == [0, 0]
     assert await read_keys(shell, "") == [3, 3]

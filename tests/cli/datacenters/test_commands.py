@@ -111,11 +111,12 @@ async def test_join_update_and_remove(apart: tuple[Side, Side], tmp_path: Path) 
     await east(update, 2)
     assert "'a,b' is no name of a service" in await east(f"{update} --service a,b", 2)
     await east(f"{update} --service a --no-services", 2)
-    await east("datacenter remove west")
-    await east("datacenter remove west", 4)
+    await east("datacenter remove west", 9)
+    await east("datacenter remove west --yes")
+    await east("datacenter remove west --yes", 4)
 
 
-async def test_resume_warns_of_missing_hosts_but_not_of_former_servers(
+async def test_resume_waits_for_missing_hosts(
     joined: tuple[Side, Side],
 ) -> None:
     _, east = joined
@@ -124,7 +125,8 @@ async def test_resume_warns_of_missing_hosts_but_not_of_former_servers(
             check = {"CheckID": "serfHealth", "Name": "Serf", "Status": "critical"}
             body = {"Node": node, "Address": "10.0.0.9", "Service": {"Service": service}}
             await client.request("PUT", "/v1/catalog/register", json={**body, "Check": check})
-    assert "Warning: lost-agent did not return" in await east("datacenter resume")
+    assert "Error: lost-agent did not return" in await east("datacenter resume", 9)
+    await east("datacenter resume --yes")
 
 
 async def test_commands_act_on_the_named_datacenter(

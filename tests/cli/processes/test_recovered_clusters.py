@@ -150,7 +150,7 @@ async def test_what_recover_refuses(servers: Servers) -> None:
     assert "start this server as it is" in (await _recover(servers, "a", "--yes")).output
     await servers.kill("c")
     unconfirmed = await _recover(servers, "a")
-    assert unconfirmed.exit_code == 2
+    assert unconfirmed.exit_code == 9
     assert "The other members are: b, c." in unconfirmed.output
     assert "--yes" in unconfirmed.output
     servers.wipe("c")

@@ -4,6 +4,7 @@ import click
 import msgspec
 
 from raftreg.errors import ConfigurationError, Conflict
+from raftreg_cli.harms import harmless
 from raftreg_cli.migration.command import Sides, with_both
 from raftreg_cli.migration.importing.objects import Kind
 from raftreg_cli.migration.importing.plan import plan
@@ -31,6 +32,7 @@ from raftreg_cli.migration.plan import Side
     "--delete", "deletes", is_flag=True, help="Delete the objects that were deleted in Consul."
 )
 @with_both
+@harmless
 async def import_(sides: Sides, /, writes: bool, replaced: tuple[str, ...], deletes: bool) -> int:
     """Copy tokens, policies, roles, auth methods, configuration, intentions and queries.
 
