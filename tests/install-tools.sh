@@ -108,6 +108,7 @@ from_conda() {
   fi
 }
 
+from_conda mysql mysqld mysql-server=9
 from_conda kubernetes kube-apiserver kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm etcd coredns
 from_conda nomad nomad nomad=1.11
 

@@ -11,9 +11,10 @@ import pytest
 NOT_INSTALLED = "not installed: "
 #: And that of a test that was skipped for another lack of the machine.
 UNABLE = "not possible on this machine: "
-#: Where `make test-tools` puts Kubernetes' programs and Helm, and Nomad.
+#: Where `make test-tools` puts Kubernetes' programs and Helm, Nomad, and MySQL.
 KUBERNETES = Path("/usr/local/lib/raftreg-kubernetes/bin")
 NOMAD = Path("/usr/local/lib/raftreg-nomad/bin")
+MYSQL = Path("/usr/local/lib/raftreg-mysql/bin")
 #: An installation of raftreg 0.5, whose Python and libraries run all earlier releases.
 RELEASED = Path("/usr/local/lib/raftreg-released/bin")
 
