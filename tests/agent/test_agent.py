@@ -340,6 +340,7 @@ async def test_a_check_that_moved_stays_where_it_is(session: Any, tmp_path: Path
                 "gone": ("web", "api", ""),
             }.items():
                 for owner in owners:
+                    await http("PUT", f"/v1/agent/check/deregister/{check}")
                     body = {"Name": check, "TTL": "30s", "ServiceID": owner}
                     assert (await http("PUT", "/v1/agent/check/register", body))[0] == 200
             await http("PUT", "/v1/agent/check/deregister/gone")

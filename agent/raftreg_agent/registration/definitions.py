@@ -1,6 +1,6 @@
 """Definitions in `--config-dir`: services and checks in Consul's JSON or HCL."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -13,12 +13,19 @@ from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.schema.catalog.checks import CheckDefinition, check_definition
 from raftreg.schema.catalog.node_sync import check_key, service_key
 from raftreg.schema.catalog.registration_warnings import check_warnings, service_warnings
-from raftreg.schema.catalog.service_definition import ServiceDefinition, service_definition
+from raftreg.schema.catalog.service_definition import (
+    ServiceDefinition,
+    service_definition,
+    with_port,
+)
 from raftreg.schema.coerce import suggestion
 from raftreg.schema.definition_files import Defined, DefinitionFile, definitions_in
 from raftreg.schema.fields import Fields
 
 log = structlog.get_logger("raftreg_agent.definitions")
+
+#: The first definition of each instance and check, and its place.
+type _Places = dict[str, tuple[object, str]]
 
 
 class Definitions(msgspec.Struct, frozen=True):
@@ -34,10 +41,16 @@ class Definitions(msgspec.Struct, frozen=True):
     tokens: dict[str, str] = {}
 
     def all_checks(self) -> Iterator[CheckDefinition]:
-        """Yield the checks of the host and those within services."""
+        """Yield the checks of the host and those within services and their sidecars."""
         yield from self.checks.values()
         for service in self.services.values():
-            yield from service.checks
+            yield from _checks_of(service)
+
+
+def _checks_of(service: ServiceDefinition) -> Iterable[CheckDefinition]:
+    """Return the checks of an instance and of its sidecar, also those that it gets by default."""
+    sidecar = service.sidecar
+    return service.checks + (with_port(sidecar, sidecar.service.port).checks if sidecar else ())
 
 
 def load(directory: Path, node: str) -> Definitions:
@@ -48,22 +61,24 @@ def load(directory: Path, node: str) -> Definitions:
         node: Name of this host.
 
     Raises:
-        ConfigurationError: A file can't be used; the text names file and field.
+        ConfigurationError: A file can't be used, or defines an id a second time; the text names
+            file and field.
     """
     files = definition_files(directory)
     if files.passed_over:
         names = ", ".join(path.name for path in files.passed_over)
         log.warning("definition_files_ignored", files=names, folder=str(directory))
     found = Definitions(services={}, checks={}, tokens={})
+    places: _Places = {}
     for path in files.read:
         try:
-            _add_file(found, path, node)
+            _add_file(found, places, path, node)
         except InvalidRequest as error:
             raise ConfigurationError(f"{path}: {error.message}") from error
     return found
 
 
-def _add_file(found: Definitions, path: Path, node: str) -> None:
+def _add_file(found: Definitions, places: _Places, path: Path, node: str) -> None:
     """Add the definitions of a file. Settings of Consul's agent in it are skipped.
 
     Raises:
@@ -76,12 +91,17 @@ def _add_file(found: Definitions, path: Path, node: str) -> None:
             raise InvalidRequest(f"unknown field {name!r}{hint}")
     for each in file.services:
         service = _read(each, partial(service_definition, node=node))
-        _add(found.services, service.service.id, service, path, f"{each.place}: service")
+        for part in filter(None, (service, service.sidecar)):
+            _claim(places, f"instance {part.service.id!r}", part, path, each)
+        for check in _checks_of(service):
+            _claim(places, f"check {check.check_id!r}", check, path, each)
+        found.services[service.service.id] = service
         found.tokens[service_key(service.service.id)] = _token_of(each)
     for each in file.checks:
         name = Fields(each.body).text("CheckID", "ID")
         check = _read(each, partial(check_definition, default_name=name))
-        _add(found.checks, check.check_id, check, path, f"{each.place}: check")
+        _claim(places, f"check {check.check_id!r}", check, path, each)
+        found.checks[check.check_id] = check
         found.tokens[check_key(check.check_id)] = _token_of(each)
     for remark in _remarks(file):
         log.warning("definition_remark", file=str(path), reason=remark)
@@ -108,14 +128,10 @@ def _read[T](defined: Defined, convert: Callable[[object], T]) -> T:
         raise InvalidRequest(f"{defined.place}: {error.message}") from error
 
 
-def _add[T](table: dict[str, T], key: str, value: T, path: Path, what: str) -> None:
-    """Add a definition. As in Consul, the last one of an id counts."""
-    if key in table:
-        log.warning(
-            "defined_twice",
-            file=str(path),
-            definition=f"{what} {key!r}",
-            consequence="this definition replaces the former one",
-            remedy="give each its own id",
+def _claim(places: _Places, what: str, value: object, path: Path, defined: Defined) -> None:
+    """Record the definition of an id. Raise `InvalidRequest` if an earlier one differs."""
+    first, place = places.setdefault(what, (value, f"{path.name}, {defined.place}"))
+    if first != value:
+        raise InvalidRequest(
+            f"{defined.place}: the {what} is also in {place}: give each its own id"
         )
-    table[key] = value

@@ -5,13 +5,15 @@ for disk or network. `RegistrationRequests` starts the sync and waits if the cal
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
 
 import structlog
+from msgspec.structs import replace
 
 from raftreg.client.liveness.program_check import owner_of_proxy
 from raftreg.config import AgentSettings
+from raftreg.core.results import quoted
 from raftreg.dns.labels import NameWarnings
 from raftreg.errors import ConfigurationError, InvalidRequest, Rejected, TooLarge
 from raftreg.model import ServiceInstance, Status
@@ -216,6 +218,25 @@ class Registrations:
         if check.kind is CheckKind.GRPC:
             require_grpc()
 
+    def refuse_taken(self, check: CheckDefinition, leaving: Collection[str] = ()) -> None:
+        """Refuse a check whose id another instance has, or the host: that would lose its check.
+
+        Args:
+            check: The new check.
+            leaving: Ids of instances that are about to be removed.
+
+        Raises:
+            InvalidRequest: The id is taken.
+        """
+        present = self._state.checks.get(check.check_id)
+        owner = present.definition.service_id if present else check.service_id
+        if owner != check.service_id and owner not in leaving:
+            raise InvalidRequest(
+                f"the check ID {quoted(check.check_id)} belongs to "
+                f"{f'the instance {quoted(owner)}' if owner else 'this host'}: give each check its "
+                "own ID, or deregister the other one first"
+            )
+
     def refuse_builtin(self, service_id: str) -> None:
         """Refuse a change of the instance that represents this server.
 
@@ -250,7 +271,7 @@ class Registrations:
             ConfigurationError: A file can't be used. Nothing was changed.
         """
         fresh = await self._load_files()
-        self._refuse_large(fresh)
+        self._refuse_unfit(fresh)
         before, self._from_files = self._from_files, fresh
         with self._state.causes.by(DEFINITION_FILE):
             for service_id in before.services.keys() - fresh.services.keys():
@@ -260,9 +281,9 @@ class Registrations:
             self._adopt_files(fresh)
         log.info("definitions_reloaded", services=len(fresh.services), checks=len(fresh.checks))
 
-    def _refuse_large(self, loaded: definitions.Definitions) -> None:
-        """Raise `ConfigurationError` if a definition exceeds a limit."""
-        what = ""
+    def _refuse_unfit(self, loaded: definitions.Definitions) -> None:
+        """Raise `ConfigurationError` if a definition exceeds a limit, or takes an API's check."""
+        what, leaving = "", self._from_files.services.keys() - loaded.services.keys()
         try:
             for service_id, service in loaded.services.items():
                 what = f"service {service_id!r}"
@@ -270,7 +291,11 @@ class Registrations:
             for check_id, check in loaded.checks.items():
                 what = f"check {check_id!r}"
                 refuse_large_check(self._state, check)
-        except TooLarge as error:
+            for check in loaded.all_checks():
+                what, present = f"check {check.check_id!r}", self._state.checks.get(check.check_id)
+                if present is not None and present.source is not Source.CONFIG:
+                    self.refuse_taken(check, leaving)
+        except (TooLarge, InvalidRequest) as error:
             text = f"{self._settings.config_dir}: {what}: {error.message}"
             raise ConfigurationError(text) from error
 
@@ -324,17 +349,18 @@ class Registrations:
         """Register what API clients had registered, except for ids that the files define.
 
         The records of these ids are deleted, as in Consul. Checks that this host may not run now
-        keep their last status.
+        keep their last status. A check whose id a file gives to another instance gets a new id.
         """
+        defined = {check.check_id: check.service_id for check in files.all_checks()}
         self._persistence.recall(stored, self._clock, self._settings.restart_lease_s)
         self._persistence.recall_tokens({row.key: row.secret for row in stored.tokens})
         for service in stored.services:
             if service.service.id in files.services:
                 self._persistence.drop_service(service.service.id)
             else:
-                kept = ServiceDefinition(service.service, service.checks, service.sidecar_of)
+                checks = tuple(_apart_from(defined, check) for check in service.checks)
+                kept = ServiceDefinition(service.service, checks, service.sidecar_of)
                 self._put_service(kept, Source.API, replace_checks=False)
-        defined = {check.check_id for check in files.all_checks()}
         for check in stored.checks:
             if check.check_id in defined:
                 self._persistence.drop_check(check.check_id)
@@ -356,6 +382,13 @@ class Registrations:
             names = listed(sorted(name for name, why in self._not_run.items() if why == reason))
             fact = f"These checks are not run, and keep their last status: {names}."
             yield Problem("check_not_run", fact, f"{reason}.", part=reason)
+
+
+def _apart_from(owners: Mapping[str, str], check: CheckDefinition) -> CheckDefinition:
+    """Return a check, with a new id if `owners` names another instance for its id."""
+    if owners.get(check.check_id, check.service_id) == check.service_id:
+        return check
+    return replace(check, check_id=f"service:{check.service_id}:{check.check_id}")
 
 
 def with_free_port(

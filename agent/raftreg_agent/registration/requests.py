@@ -102,7 +102,7 @@ class RegistrationRequests:
             by: The caller.
 
         Raises:
-            InvalidRequest: A check can't run on this host.
+            InvalidRequest: A check can't run on this host, or another instance has its id.
             Rejected: The registry refuses it, or it could not be written to disk.
         """
         await self.start_registration(definition, replace_checks=replace_checks, token=token, by=by)
@@ -125,6 +125,7 @@ class RegistrationRequests:
         sidecar = self._registrations.sidecar_with_port(definition)
         for check in (*definition.checks, *(sidecar.checks if sidecar else ())):
             self._registrations.admit(check)
+            self._registrations.refuse_taken(check)
         self._registrations.refuse_builtin(service_id)
         with self._state.causes.by(by):
             self.programs.make_room(definition)
@@ -176,6 +177,7 @@ class RegistrationRequests:
         """Register a check for an API client; see `register_service`."""
         self._require_running()
         self._registrations.admit(check)
+        self._registrations.refuse_taken(check)
         with self._state.causes.by(by):
             self._registrations.put_check(check, Source.API)
         self._persistence.put_check(check.check_id)

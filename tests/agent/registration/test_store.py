@@ -335,19 +335,10 @@ def test_definitions_come_from_all_files(tmp_path: Path) -> None:
     assert sorted(found.checks) == ["disk", "ping"]
 
 
-def test_the_last_definition_of_an_id_counts(tmp_path: Path) -> None:
-    """As in Consul, which also takes a check without a name; the log tells the file."""
-    (tmp_path / "a.json").write_text('{"service": {"name": "a", "port": 1}}')
-    (tmp_path / "b.json").write_text(
-        '{"service": {"name": "a", "port": 2}, "check": {"id": "c", "ttl": "9s"}}'
-    )
-    with capture_logs() as logs:
-        found = load(tmp_path, "n")
-    assert found.services["a"].service.port == 2
-    assert found.checks["c"].name == "c"
-    assert [(row["definition"], row["file"]) for row in logs] == [
-        ("service: service 'a'", str(tmp_path / "b.json"))
-    ]
+def test_a_check_needs_no_name(tmp_path: Path) -> None:
+    """As in Consul."""
+    (tmp_path / "a.json").write_text('{"check": {"id": "c", "ttl": "9s"}}')
+    assert load(tmp_path, "n").checks["c"].name == "c"
 
 
 @pytest.mark.parametrize(
