@@ -49,12 +49,17 @@ async def test_an_instance_of_another_host_is_removed_there(raftreg_here, dev):
         for node, node_id in (("far", str(UUID(int=7))), ("bare", "")):
             service = {"Service": "far-api", "ID": "far-1"}
             body = {"Node": node, "ID": node_id, "Address": "127.0.0.1", "Service": service}
-            await own.catalog.register(body)
+            lease = {"CheckID": "serfHealth", "Name": "lease", "Status": "passing"}
+            await own.catalog.register(body | ({"Check": lease} if node_id else {}))
         run = partial(asyncio.to_thread, raftreg_here, "services", "deregister", "far-1")
         ran, there = await run(), "Run on far: raftreg services deregister far-1\n"
-        assert (ran.code, there in ran.err, "far-1 --node bare\n" in ran.err) == (0, True, True)
+        assert (ran.code, there in ran.err, "far-1 --node bare\n" in ran.err) == (9, True, True)
+        assert "Nothing to remove" in (await run("--yes")).out
         ran = await run("--node", "far")
-        assert (ran.out, ran.err.endswith(there)) == ("Deregistered far-1.\n", True)
+        assert (ran.code, there in ran.err) == (9, True)
+        assert len(await own.health.service("far-api")) == 2
+        assert (await run("--node", "far", "--yes")).out == "Deregistered far-1.\n"
+        assert "Nothing to remove" in (await run("--node", "far")).out
         assert (await run("--node", "bare")).err == ""
         for node in ("far", "bare"):
             await own.catalog.deregister(node)

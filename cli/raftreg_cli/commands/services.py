@@ -13,8 +13,9 @@ from raftreg.client.options import Read, segment
 from raftreg.client.records import HealthEntry
 from raftreg.config import join_host_port
 from raftreg.errors import Forbidden, NotFound, RaftregError
-from raftreg.wording import counted
+from raftreg.model import SERF_HEALTH, Status
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
+from raftreg_cli.harms import confirm, harms
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns, printable
 
@@ -119,13 +120,14 @@ async def show_(call: Call, name: str, read: Read) -> None:
 @services.command("deregister")
 @click.argument("service_id", metavar="ID")
 @click.option("--node", help="Remove it from the catalog of this host, not from an agent.")
+@harms("leaves the instance registered, as on another host")
 @in_datacenter
 @with_client
 async def deregister(call: Call, service_id: str, node: str | None) -> None:
-    """Remove an instance. It is no error if ID is not registered.
+    """Remove an instance. It is no error if ID is registered nowhere.
 
-    Run it on the instance's host; elsewhere the command names that host. With --node, an instance
-    returns if the agent of that host still has it: agents register their services again.
+    Run it on the instance's host; elsewhere the command refuses, and names that host. --node is for
+    a host without a running agent: agents register their services again.
     """
     if not service_id:  # the catalog would remove the host
         raise click.UsageError("ID is empty")
@@ -134,19 +136,26 @@ async def deregister(call: Call, service_id: str, node: str | None) -> None:
     entry = await call.client.catalog.node(node) if node else None
     if node:
         found = entry is not None and any(each.id == service_id for each in entry.services)
-        await call.client.catalog.deregister(node, service_id=service_id)
     else:
         found = await call.client.agent.service(service_id) is not None
+    text = f"{node or 'this agent'} has no instance with the ID {service_id!r}."
+    if not found and (lines := await _others(call, service_id, entry.node.name if entry else "")):
+        confirm("\n".join([f"This removes nothing: {text}", *lines]))
+    if node:
+        if found and entry and await _has_live_agent(call, entry.node.name):
+            fact = f"The agent on {node} registers {service_id} again if it still has it."
+            confirm(f"{fact} {_removal(service_id, entry.node.name)}")
+        await call.client.catalog.deregister(node, service_id=service_id)
+    else:
         await call.client.agent.deregister_service(service_id)
-    text = f"Deregistered {service_id}." if found else await _missing(call, service_id, node)
+    text = f"Deregistered {service_id}." if found else f"Nothing to remove: {text}"
     text += await _outside_advice(call, node) if found and node else ""
     call.show({"id": service_id, "deregistered": found}, text)
-    if found and entry and _has_agent(entry.node.id, entry.node.meta):
-        fact = f"the agent on {node} registers {service_id} again if it still has it"
-        click.echo(printable(f"Warning: {fact}. {_removal(service_id, entry.node.name)}"), err=True)
-    elif not found:
-        for line in await _elsewhere(call, service_id):
-            click.echo(printable(line), err=True)
+
+
+async def _has_live_agent(call: Call, node: str) -> bool:
+    checks = await call.client.health.node(node)
+    return any((each.check_id, each.status) == (SERF_HEALTH, Status.PASSING) for each in checks)
 
 
 def _has_agent(node_id: str, meta: Mapping[str, str] | None) -> bool:
@@ -159,24 +168,34 @@ def _removal(service_id: str, node: str) -> str:
     return f"Run on {node}: raftreg services deregister {shlex.quote(service_id)}"
 
 
-async def _elsewhere(call: Call, service_id: str) -> list[str]:
-    """Return the command that removes an instance with this ID, for each of the first hosts."""
+async def _others(call: Call, word: str, node: str) -> list[str]:
+    """Return the command that removes each of the first instances with this ID or service name.
+
+    With a `node`, only the instances of that host count.
+    """
     rows: list[_Entry] = []
-    query = {"filter": f"ServiceID == {json.dumps(service_id, ensure_ascii=False)}", "stale": ""}
-    with suppress(RaftregError):
+    text = json.dumps(word, ensure_ascii=False)
+    query = {"filter": f"ServiceID == {text} or ServiceName == {text}", "stale": ""}
+    with suppress(RaftregError, KeyError):
         for name in [*await call.get("/v1/catalog/services", **query)][:_NAMED_MAX]:
-            rows += await call.get(f"/v1/catalog/service/{segment(name)}", **query)
-    by_node = f"raftreg services deregister {shlex.quote(service_id)}{call.where} --node"
-    lines = [
-        f"{row['Node']} has {service_id}. "
-        + (
-            _removal(service_id, row["Node"])
-            if _has_agent(row["ID"], row["NodeMeta"])
-            else f"It has no agent: {by_node} {shlex.quote(row['Node'])}"
-        )
-        for row in rows[:_NAMED_MAX]
-    ]
-    return lines + [f"{len(rows)} hosts have it in all."] * (len(rows) > _NAMED_MAX)
+            found = await call.get(f"/v1/catalog/service/{segment(name)}", **query)
+            rows += [row for row in found if node in {"", row["Node"]}]
+        if rows and not call.client.datacenter:  # the catalog may lag behind this agent
+            own = (await call.client.agent.self())["Config"]["NodeName"]
+            rows = [row for row in rows if (row["Node"], row["ServiceID"]) != (own, word)]
+    lines = [await _advice(call, row) for row in rows[:_NAMED_MAX]]
+    return lines + [f"There are {len(rows)} in all."] * (len(rows) > _NAMED_MAX)
+
+
+async def _advice(call: Call, row: _Entry) -> str:
+    """Say how to remove the instance of a catalog row."""
+    id_, node = row["ServiceID"], row["Node"]
+    if _has_agent(row["ID"], row["NodeMeta"]):
+        return f"{node} has {id_}. {_removal(id_, node)}"
+    command = (
+        f"raftreg services deregister {shlex.quote(id_)}{call.where} --node {shlex.quote(node)}"
+    )
+    return f"{node} has {id_}.{await _outside_advice(call, node) or f' It has no agent: {command}'}"
 
 
 async def _outside_advice(call: Call, node: str) -> str:
@@ -185,27 +204,6 @@ async def _outside_advice(call: Call, node: str) -> str:
 
     advice = await removal(call, node)
     return advice and f"\n{printable(advice)}"
-
-
-async def _missing(call: Call, service_id: str, node: str | None) -> str:
-    """Say that there is no such instance, and name the instances of a service with this name."""
-    text = f"Nothing to remove: {node or 'this agent'} has no instance with the ID {service_id!r}."
-    try:
-        rows = await call.get(f"/v1/catalog/service/{segment(service_id)}", stale="")
-    except RaftregError:
-        return text
-    if not rows:
-        return text
-    if advice := await _outside_advice(call, rows[0]["Node"]):
-        return text + advice
-    if all(row["ServiceID"] == service_id for row in rows):  # see `_elsewhere`
-        return text
-    ids = ", ".join(f"{row['ServiceID']} on {row['Node']}" for row in rows[:_NAMED_MAX])
-    return (
-        f"{text}\nThe service {service_id!r} has {counted(len(rows), 'instance')}: {printable(ids)}"
-        f"{', …' if len(rows) > _NAMED_MAX else ''}\nRemove one by its ID, on its host: "
-        f"raftreg services deregister {shlex.quote(printable(rows[0]['ServiceID']))}"
-    )
 
 
 @services.command("watch")

@@ -30,6 +30,6 @@ def test_an_instance_with_a_dead_sidecar_is_critical(raftreg_here: Raftreg, tmp_
     shown = " ".join(raftreg_here("services", "show", "till").out.split())
     assert "v7 sidecar: at work critical" in shown
     ran = raftreg_here("services", "deregister", "till")
-    assert (ran.code, "raftreg services deregister till-1" in ran.out) == (0, True)
+    assert (ran.code, "raftreg services deregister till-1" in ran.err) == (9, True)
     for each in services:
         raftreg_here("services", "deregister", str(each.get("id", each["name"])))

@@ -360,4 +360,4 @@ async def test_the_status_follows_the_service(dev, tmp_path):
         await eventually(is_critical)
         await shell.row(*add)
         assert await status() == "critical"
-    assert "external remove db" in (await shell.run("services", "deregister", "db")).out
+    assert "external remove db" in (await shell.run("services", "deregister", "db")).err
