@@ -38,7 +38,7 @@ def register[App](  # noqa: PLR0913 (settings with defaults, by name)
         meta: Metadata of the instance, such as its "version".
         port: Port that callers use; 0: that on which this process serves the application.
         address: Address that callers and the agent use; "": that on which the application listens,
-            or the host's if it listens on all.
+            or the host's if it listens on all or on loopback.
         interval_s: Seconds between two checks of `health`.
         registry: Client of the agent; None: one with the settings of the environment.
 

@@ -23,7 +23,7 @@ import msgspec
 import psutil
 
 from raftreg.client.access.defaults import ADDRESS_VARIABLES, find_target
-from raftreg.client.liveness.port_check import port_check
+from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE, address_check_id, port_check
 from raftreg.client.records import duration_text
 from raftreg.client.registration import CONFIRM_EVERY_S
 from raftreg.client.sync import RegistryClient
@@ -257,8 +257,8 @@ class Registrar:
             )
         elif is_loopback(listener.address) and not is_loopback(host_address):
             yield (
-                f"other hosts can't reach {listener.address}; {bind}, or give "
-                f'address="{listener.address}" if only a sidecar or this host calls it'
+                f"other hosts can't reach {listener.address}; {bind}, run a sidecar, or give "
+                f'address="{listener.address}" if only this host calls it'
             )
 
     def _confirm_port(self, client: RegistryClient) -> None:
@@ -308,6 +308,13 @@ class Registrar:
             "Interval": duration_text(service.interval_s),
             "FailuresBeforeCritical": _FAILURES_BEFORE_CRITICAL,
         }
+        checks = [health_check, port_check(service_id, target)]
+        # A server on loopback, or another one at `port=`, may be out of the reach of other hosts.
+        may_be_hidden = is_loopback(address) if address else service.port
+        if may_be_hidden and not service.address and host_address and not is_loopback(host_address):
+            address = ""
+            names = {"CheckID": address_check_id(service_id), "Name": "Address"}
+            checks.insert(1, names | {"TCP": target, "Notes": FOLLOWS_INSTANCE, "Interval": "1s"})
         return {
             "ID": service_id,
             "Name": service.name,
@@ -315,7 +322,7 @@ class Registrar:
             "Port": port,
             "Tags": service.tags,
             "Meta": service.meta,
-            "Checks": [health_check, port_check(service_id, target)],
+            "Checks": checks,
         }
 
     def _warn(self, cause: str) -> None:

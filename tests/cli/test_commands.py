@@ -95,7 +95,7 @@ def test_kv_value_over_the_limit_is_refused_locally(raftreg: Raftreg) -> None:
 def test_service_from_registration_to_lookup(raftreg: Raftreg) -> None:
     """Registered, found by name and tag, shown, gone; each as JSON of a stable shape."""
     options = ("--name", "shop", "--id", "shop-1", "--port", "99", "--tag", "a", "--meta", "k=v=w")
-    made = _json(raftreg("services", "register", *options, "-o", "json"))
+    made = _json(raftreg("services", "register", *options, "--no-check", "-o", "json"))
     assert made == [{"name": "shop", "id": "shop-1", "registered": True}]
     (found,) = _json(raftreg("lookup", "shop", "--tag", "a", "-o", "json"))
     assert set(found) == {"service", "id", "node", "address", "port", "tags", "meta", "status"}

@@ -102,9 +102,8 @@ async def test_the_mesh_with_a_rollout_and_an_experiment(pair):
         assert "1 % of the calls go to v2" in await host.run("raftreg rollout start api v2")
         await host.run("raftreg rollout undo api && raftreg mesh split api v2=50")
         await pair.follow(on_hosts("docs/guides/chaos.md"))
-        await host.run(
-            "raftreg services register --name api --id api-3 --port 8083 --meta version=v2"
-        )
+        third = "--name api --id api-3 --port 8083 --no-check --meta version=v2"
+        await host.run(f"raftreg services register {third}")
         await host.run("raftreg mesh split api v2=0")
         await host.until("raftreg chaos start api delay 1ms --yes", "begins")
         await host.run("raftreg chaos stop")
@@ -115,7 +114,7 @@ async def test_grpc(pair):
     host = pair["host-1"]
     async with following(pair, host, guide("grpc")) as terminal:
         assert "as TCP" not in (await host.attempt("raftreg doctor")).output
-        await host.run("raftreg services register --name shop --id other --port 8090")
+        await host.run("raftreg services register --name shop --id other --port 8090 --no-check")
         own = "raftreg proxy --service shop --service-id other --upstream prices:9192"
         await terminal.follow(Step(0, f"{own} {KEEPS_RUNNING}"))
         said = "other-sidecar-proxy on host-1 carries prices as TCP"
@@ -123,7 +122,7 @@ async def test_grpc(pair):
         assert said in await host.run("raftreg doctor --services prices")
         again = "raftreg config read service-splitter prices | raftreg config write -"
         assert "divides connections" in await host.run(again)
-        await host.run("sudo raftreg services register --name bare --port 8082")
+        await host.run("sudo raftreg services register --name bare --port 8082 --no-check")
         assert "but listens on 127.0.0.1" in (await host.attempt("raftreg doctor")).output
 
 

@@ -13,10 +13,10 @@ async def test_the_history_explains_an_incident_and_undoes_a_deletion(cluster):
     await cluster.set_up()
     first, host = cluster["server-1"], cluster["host-1"]
     await host.run("sudo systemd-run --unit app python3 -m http.server 8002")
-    await host.run(f"{REGISTER} --id web-1 --port 8001")
+    await host.run(f"{REGISTER} --id web-1 --port 8001 --no-check")
     await host.run(f"{REGISTER} --id web-2 --port 8002 --check-tcp --interval 1s")
-    await host.run(f"{REGISTER} --id web-3 --port 8003")
-    await cluster["host-2"].run(f"{REGISTER} --id web-4 --port 8004")
+    await host.run(f"{REGISTER} --id web-3 --port 8003 --no-check")
+    await cluster["host-2"].run(f"{REGISTER} --id web-4 --port 8004 --no-check")
     keys = [{"key": f"config/{n}", "flags": n, "value": "dg=="} for n in range(KEYS)]
     (host.home / "keys.json").write_text(json.dumps(keys))
     create = "sudo raftreg acl token create --description deploy --policy global-management"

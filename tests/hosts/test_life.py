@@ -25,7 +25,7 @@ async def test_from_the_installation_to_the_removal(cluster):
     refused = await cluster.attempt("host-1", f"{JOIN} --set dns_port=8600")
     assert (refused.code, "another dns_port" in refused.output) == (5, True)
 
-    await host.run("sudo raftreg services register --name db --port 5432")
+    await host.run("sudo raftreg services register --name db --port 5432 --no-check")
     await host.run("sudo raftreg grant web --user www-data")
     leaked = await host.run("cd /etc/raftreg; sudo cat host-token lookup-token tokens/www-data")
     for heading in ("The token of a host", "The token of a program", "An invitation"):
@@ -58,7 +58,7 @@ async def test_a_copy_spares_the_original_and_a_name_recurs(cluster):
         await copy.attempt("sudo systemctl daemon-reload; sudo systemctl start raftreg-agent")
         refused = await cluster.attempt("host-2", JOIN)
         assert "a copy of host-1" in await copy.run(refused.remedy)
-        await host.run("sudo raftreg services register --name web --port 80")
+        await host.run("sudo raftreg services register --name web --port 80 --no-check")
     await server.until("raftreg lookup web", "10.0.0.21")
 
     await cluster.run("host-2", f"{JOIN} --set forget_after_s=5")

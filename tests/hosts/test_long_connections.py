@@ -39,7 +39,9 @@ async def test_they_end_after_maintenance_deregistration_and_a_cut(cluster, host
     await caller.run(f"echo '{json.dumps(entries)}' | sudo raftreg config write -")
     await caller.run("sudo raftreg grant web0 web1")
     await host.run("sudo raftreg grant db0 db1")
-    register = "for n in 0 1; do raftreg services register --name db$n --port 700$n; done"
+    register = (
+        "for n in 0 1; do raftreg services register --name db$n --port 700$n --no-check; done"
+    )
     await host.run(register)
     for n, kind in enumerate(KINDS):
         await host.start(f"python3 connections.py serve 700{n} >>ends")

@@ -10,11 +10,11 @@ REGISTER = """curl -fs -H @<(raftreg token --header) -X PUT -d '{"Name": "curl"}
 
 async def test_refusals_and_problems(cluster, host):
     server = cluster["server-1"]
-    await host.run("sudo raftreg services register --name old --id old-1 --port 80")
+    await host.run("sudo raftreg services register --name old --id old-1 --port 80 --no-check")
     (host.home / "t.j2").write_text("{{ kv_tree('app/edge/') }}")
     for command in (
         "raftreg lock app/jobs/a -- true",
-        "raftreg services register --name web --port 80",
+        "raftreg services register --name web --port 80 --no-check",
         "raftreg maint --enable --service old-1",
         "raftreg run --name shop --port 81 -- true",
         "raftreg proxy --service api --local-port 82 --drain-s 1 -- true",

@@ -14,6 +14,7 @@ __all__ = ["dev"]
 RELEASES = sorted(Path(__file__).parent.glob("surface-*.json"))
 #: Parts that the changelog takes away.
 REMOVED = {
+    "routes /v1/agent/service/{id} get: check-address",
     "loggers: raftreg.http.exposure",
     "loggers: raftreg_cli.processes.run_server",
 }

@@ -26,6 +26,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.model import Status
 from raftreg.service import register, registrar
 from raftreg.service.listeners import Listener
+from raftreg_agent.registration import addresses
 from tests.agent.servers_rig import running, servers, settings_for
 from tests.support.tools import unable
 from tests.support.waiting import until
@@ -193,14 +194,15 @@ def test_tests_register_only_with_a_registry_that_they_name(monkeypatch):
         ("::1", "::", "", "passing", ""),
         ("127.0.0.2", "::", "", "critical", "bind the server to 0.0.0.0"),
         ("::1", "0.0.0.0", "", "critical", "bind the server to ::"),
-        ("203.0.113.1", "127.0.0.1", "", "passing", "other hosts can't reach 127.0.0.1"),
+        ("203.0.113.1", "127.0.0.1", "", "critical passing", "other hosts can't reach 127.0.0.1"),
         ("203.0.113.1", "127.0.0.1", "127.0.0.1", "passing", ""),
         ("127.0.0.1", "127.0.0.1", "127.0.0.2", "critical", "address= and port="),
     ],
 )
 async def test_an_address_that_callers_cannot_reach_is_reported(
-    host, bind, address, status, remedy, registrars, caplog
+    host, bind, address, status, remedy, registrars, caplog, monkeypatch
 ):
+    monkeypatch.setattr(addresses, "source_address", lambda _: "127.0.0.2")  # behind NAT
     if ":" in host + bind and not HAS_IPV6:
         unable("IPv6")
     async with (
@@ -220,7 +222,7 @@ async def test_an_address_that_callers_cannot_reach_is_reported(
 
         async with TestServer(app, socket_factory=lambda *_: listener):
             await until("the port", lambda: asyncio.to_thread(registrars[0]._keep_registered, 0))
-            assert await until("results of the checks", statuses) == {status}
+            assert await until("results of the checks", statuses) == {*status.split()}
             await asyncio.to_thread(registrars[0]._keep_registered, 0)
         await asyncio.to_thread(blocking.close)
     warnings = [each.message for each in caplog.records if "calls may fail" in each.message]

@@ -27,15 +27,6 @@ def listening_ports() -> dict[int, set[str]]:
     return found
 
 
-def has_udp_port(port: int) -> bool:
-    """Return whether a UDP socket has this port; False on a system other than Linux. It blocks."""
-    for name in ("udp", "udp6"):
-        with suppress(OSError), Path("/proc/net", name).open(encoding="ascii") as table:
-            if any(line.split()[1].endswith(f":{port:04X}") for line in table):
-                return True
-    return False
-
-
 def _address(text: str) -> str:
     """Convert hexadecimal words of 32 bits, which are in the machine's byte order."""
     words = [int(text[at : at + 8], 16) for at in range(0, len(text), 8)]

@@ -45,3 +45,14 @@ def is_assigned(address: str) -> bool | None:
     except ValueError:
         return None
     return True
+
+
+def source_address(address: str) -> str:
+    """Return the address from which this host sends to an IP address; "" if there is none."""
+    try:
+        family = socket.AF_INET if ip_address(address).version == 4 else socket.AF_INET6
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect((address, 9))  # chooses a route, and sends nothing
+            return str(probe.getsockname()[0])
+    except OSError, ValueError:
+        return ""

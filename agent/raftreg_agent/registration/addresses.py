@@ -21,7 +21,7 @@ from raftreg.problems.thresholds import LASTING_S
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg.schema.catalog.proxies import LOCAL_ADDRESS
 from raftreg_agent.process.listening_ports import listening_ports
-from raftreg_agent.process.own_address import is_assigned
+from raftreg_agent.process.own_address import is_assigned, source_address
 from raftreg_agent.registration.state import LocalState, Source
 
 #: Instances that are listed; more of them would hide the host's other problems.
@@ -76,21 +76,25 @@ class InstanceAddresses:
     def aimed(self, check: CheckDefinition) -> CheckDefinition:
         """Return a check that follows its instance with its present target; others unchanged.
 
-        An address behind NAT may not be reachable from this host, so the written target stays.
+        The address of a host behind NAT may not be reachable from that host, so its interface
+        stands in. The sidecar of an instance elsewhere has another loopback than this agent.
         """
         service = self._state.services.get(check.service_id)
         if service is None or check.notes != FOLLOWS_INSTANCE:
             return check
         row = service.row
-        if sidecar := self._sidecar_of(row):
+        host, port = row.address or self._state.node.address, row.port
+        is_here = is_assigned(host)
+        if (sidecar := self._sidecar_of(row)) and (is_here or not row.address):
             host = sidecar.proxy.get("LocalServiceAddress") or LOCAL_ADDRESS
-        elif not is_assigned(host := row.address or self._state.node.address):
-            host = ""
-        target = join_host_port(host, row.port) if host else check.tcp
+            port = sidecar.proxy.get("LocalServicePort") or port
+        elif not (is_here or row.address):
+            host = source_address(host)
+        target = join_host_port(host, port) if host else check.tcp
         self._state.note_target(check.check_id, target)
         return replace(check, tcp=target)
 
-    async def examine(self, rows: Collection[ServiceInstance]) -> list[Problem]:
+    async def _examine(self, rows: Collection[ServiceInstance]) -> list[Problem]:
         """Return the problems that instances have at this moment."""
         direct = [row for row in rows if row.port and not row.kind and not self._sidecar_of(row)]
         ports = await asyncio.to_thread(listening_ports) if direct else {}
@@ -101,7 +105,7 @@ class InstanceAddresses:
     async def look(self) -> None:
         """Examine all instances once."""
         services = self._state.services.values()
-        found = await self.examine([it.row for it in services if it.source is not Source.BUILTIN])
+        found = await self._examine([it.row for it in services if it.source is not Source.BUILTIN])
         found.sort(key=lambda each: each.warning)
         self._found = {each: self._found.get(each, self._now()) for each in found[:SHOWN_MAX]}
 

@@ -5,6 +5,7 @@ from difflib import get_close_matches
 from itertools import islice
 from typing import Any
 
+from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE
 from raftreg.core.results import quoted
 from raftreg.errors import NotFound, NotProposed, Rejected
 from raftreg.model import SIDECAR_CHECK_PREFIX, Status
@@ -141,6 +142,8 @@ class RegistrationRequests:
                 keys += (check_key(check.check_id) for check in each.checks)
         for check in definition.checks:
             self.programs.heard(check.check_id)
+            if check.notes == FOLLOWS_INSTANCE:  # `services register` waits for the result
+                self._scheduler.hurry(check.check_id)
         return self._settle(*keys)
 
     async def deregister_service(

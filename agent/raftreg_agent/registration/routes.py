@@ -101,7 +101,6 @@ class ServiceRoutes:
             _DATACENTER,
             Param("hash", "wait until the hash of the content differs from this"),
             Param("wait", "maximum time to wait for a change", Duration),
-            Param("check-address", "add `AddressProblem` if callers can't use the address", Flag),
         ],
         answer=AgentServiceHashJson,
         also={404: "there is no such instance"},
@@ -120,9 +119,6 @@ class ServiceRoutes:
                     break
                 caller.check()
                 body, content_hash = self._hashed(request, service_id)
-        if "check-address" in request.query and (it := self._local.state.services.get(service_id)):
-            for problem in await self._local.watch.addresses.examine([it.row]):
-                body["AddressProblem"] = str(problem)
         return json_response(request, body, headers={"X-Consul-ContentHash": content_hash})
 
     @route(

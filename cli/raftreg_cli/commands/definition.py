@@ -1,15 +1,18 @@
 """Service definitions of `raftreg services register` and `run`: from options, or from a file."""
 
 import functools
+import re
 from collections.abc import Callable
 from typing import Any, Final
 
 import click
 import msgspec
 
-from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE
-from raftreg.config import is_setting, join_host_port, reachable, split_host_port
+from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE, address_check_id
+from raftreg.config import is_setting, join_host_port, split_host_port
+from raftreg.config.addresses import is_address, is_wildcard
 from raftreg.config.files import decoded
+from raftreg.config.url_secrets import shown_url
 from raftreg.durations import format_duration
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.schema.coerce import suggestion
@@ -18,6 +21,8 @@ from raftreg_cli.durations import DURATION, Duration
 
 _FILE_BYTES_MAX: Final = 1 << 20
 _FILE_FIELDS: Final = ("service", "services", "check", "checks")
+#: The last label is no number: 10.0.0.256 is a mistyped IP address.
+_HOST_NAME: Final = re.compile(r"([\w-]+\.)*(?!\d+\.?$)[\w-]+\.?")
 
 
 class ServiceOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -28,6 +33,7 @@ class ServiceOptions(msgspec.Struct, frozen=True, kw_only=True):
         meta: "key=value" texts.
         check_http: URL that answers 2xx while the service is healthy.
         check_tcp: "host:port" that accepts connections; "": the service's own address and port.
+        no_check: The port alone implies no TCP check.
         interval_s, check_timeout_s: Interval and time limit of the check, in seconds.
         deregister_after_s: Seconds after which a critical instance is removed; 0: never.
     """
@@ -40,6 +46,7 @@ class ServiceOptions(msgspec.Struct, frozen=True, kw_only=True):
     meta: tuple[str, ...] = ()
     check_http: str | None = None
     check_tcp: str | None = None
+    no_check: bool = False
     interval_s: float = 5.0
     check_timeout_s: float = 2.0
     deregister_after_s: float = 0.0
@@ -59,8 +66,8 @@ def service_options[F: Callable[..., Any]](command: F) -> F:
     @functools.wraps(command)
     def run(*args: Any, **options: Any) -> Any:
         fields = {name: options.pop(name) for name in ServiceOptions.__struct_fields__}
-        if fields["check_http"] and fields["check_tcp"] is not None:
-            raise click.UsageError("--check-http and --check-tcp exclude each other")
+        if fields["no_check"] and fields["check_tcp"] is not None:
+            raise click.UsageError("--no-check and --check-tcp exclude each other")
         service = ServiceOptions(**fields) if fields["name"] else None
         return command(*args, service=service, **options)
 
@@ -75,6 +82,7 @@ def definition(service: ServiceOptions) -> dict[str, Any]:
     Raises:
         click.UsageError: A TCP check has no port.
         click.BadParameter: An option is malformed.
+        InvalidRequest: The address is invalid.
     """
     found: dict[str, Any] = {
         "Name": service.name,
@@ -84,29 +92,36 @@ def definition(service: ServiceOptions) -> dict[str, Any]:
         "Port": service.port,
     }
     if service.address:
-        found["Address"] = service.address
-    if check := _check(service):
-        found["Check"] = check
-    return found
+        found["Address"] = checked_address(service.address, "--address")
+    return found | {"Checks": _checks(service)}
 
 
-def _check(service: ServiceOptions) -> dict[str, Any] | None:
-    """Return the check that the options describe; None without one."""
+def checked_address(text: str, place: str) -> str:
+    """Return an address to which callers can connect; raise `InvalidRequest` for another text."""
+    if is_wildcard(text) or not (is_address(text) or _HOST_NAME.fullmatch(text)):
+        raise InvalidRequest(
+            f"{place}: {shown_url(text)!r} is no address for callers: write one IP address or "
+            "host name, without scheme or port"
+        )
+    return text
+
+
+def _checks(service: ServiceOptions) -> list[dict[str, Any]]:
+    """Return the checks that the options describe or imply."""
+    checks, names = [], {"CheckID": f"service:{service.id}"}
     if service.check_http:
-        target = {"HTTP": service.check_http}
-    elif service.check_tcp is not None:
-        target = {"TCP": _tcp_target(service)}
-        if not service.check_tcp and not service.address:
-            target["Notes"] = FOLLOWS_INSTANCE
-    else:
-        return None
+        checks.append(names | {"HTTP": service.check_http})
+        names = {"CheckID": address_check_id(service.id), "Name": "Address"}
+    if service.check_tcp is not None or (service.port and not service.no_check):
+        notes = "" if service.check_tcp else FOLLOWS_INSTANCE
+        checks.append(names | {"TCP": _tcp_target(service), "Notes": notes})
     timing = {
         "Interval": format_duration(service.interval_s),
         "Timeout": format_duration(service.check_timeout_s),
     }
     if service.deregister_after_s:
         timing["DeregisterCriticalServiceAfter"] = format_duration(service.deregister_after_s)
-    return {**target, **timing}
+    return [each | timing for each in checks]
 
 
 def _tcp_target(service: ServiceOptions) -> str:
@@ -119,7 +134,7 @@ def _tcp_target(service: ServiceOptions) -> str:
         return join_host_port(host, port)
     if not service.port:
         raise click.UsageError("--check-tcp needs --port, or an address: --check-tcp HOST:PORT")
-    return join_host_port(reachable(service.address or "127.0.0.1"), service.port)
+    return join_host_port(service.address or "127.0.0.1", service.port)
 
 
 def _pair(text: str) -> tuple[str, str]:
@@ -165,7 +180,12 @@ _OPTIONS = (
     click.option("--name", help="Name of the service."),
     click.option("--id", "service_id", help="Id of the instance (default: the name)."),
     click.option("--address", help="Address of the instance (default: the node's)."),
-    click.option("--port", type=click.IntRange(0, 65_535), default=0, help="Port of the instance."),
+    click.option(
+        "--port",
+        type=click.IntRange(0, 65_535),
+        default=0,
+        help="Port of the instance. Implies --check-tcp.",
+    ),
     click.option("--tag", "tags", multiple=True, help="Tag of the instance. Repeatable."),
     click.option("--meta", multiple=True, metavar="KEY=VALUE", help="Metadata. Repeatable."),
     click.option(
@@ -179,6 +199,7 @@ _OPTIONS = (
         metavar="[HOST:PORT]",
         help="Health check: passes while this address accepts connections (default: the instance).",
     ),
+    click.option("--no-check", is_flag=True, help="Make no TCP check of --port, as for UDP."),
     click.option(
         "--interval",
         "interval_s",

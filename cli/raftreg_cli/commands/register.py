@@ -1,28 +1,36 @@
 """`raftreg services register`."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 import click
 
+from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE
 from raftreg.config import join_host_port
 from raftreg.errors import InvalidRequest, RaftregError
+from raftreg.model import Check, Status
 from raftreg.schema.definition_files import Defined, DefinitionFile
+from raftreg.schema.fields import Fields
 from raftreg_cli import output
 from raftreg_cli.call import Call, with_client
-from raftreg_cli.commands.address_warning import warn_of_address
 from raftreg_cli.commands.definition import (
     ServiceOptions,
+    checked_address,
     definition,
     read_definitions,
     service_options,
 )
+from raftreg_cli.harms import harmless
+
+_POLL_S: Final = 0.05
 
 
 @click.command()
 @click.argument("file", type=click.File("rb"), required=False)
 @service_options
+@harmless
 @with_client
 async def register(call: Call, file: Any, service: ServiceOptions | None) -> None:
     """Register services and checks with the agent: from a FILE (JSON or HCL), or by options."""
@@ -30,6 +38,7 @@ async def register(call: Call, file: Any, service: ServiceOptions | None) -> Non
         raise click.UsageError("give a FILE, or --name with further options")
     if service is None:
         found = read_definitions(file)
+        _refuse_mistakes(found, file.name)
     else:
         found = DefinitionFile([Defined("", definition(service))], [], [], [])
     before = await _addresses(call) if output.is_watched() else {}
@@ -43,9 +52,47 @@ async def register(call: Call, file: Any, service: ServiceOptions | None) -> Non
             )
             click.echo(output.printable(f"Replaced: {text}"), err=True)
     _warn_of_names(str(_registered(item.body)["name"]) for item in found.services)
-    for item in found.services:
-        await warn_of_address(call.client, str(_registered(item.body)["id"]))
+    if service is not None:
+        await _settle_port_check(call, service, found.services[0].body["Checks"])
     await _warn_of_outage(call)
+
+
+def _refuse_mistakes(found: DefinitionFile, file: str) -> None:
+    """Raise `InvalidRequest` for an invalid address, and for two instances with one id."""
+    bodies: dict[str, object] = {}
+    for item in found.services:
+        id_, place = str(_registered(item.body)["id"]), f"{file}, {item.place}"
+        if bodies.setdefault(id_, item.body) != item.body:
+            raise InvalidRequest(f"{place}: the instance {id_!r} is defined twice")
+        if address := Fields(item.body, place).text("Address"):
+            checked_address(address, place)
+
+
+async def _settle_port_check(
+    call: Call, service: ServiceOptions, defined: Iterable[Mapping[str, Any]]
+) -> None:
+    """Wait for the first probe of the port, so that a lookup may follow; name a failure.
+
+    Remove the port's check of an earlier registration, if this one has none.
+    """
+    agent, ids = call.client.agent, {each["CheckID"] for each in defined}
+    own: list[Check] = []
+    with suppress(RaftregError, TimeoutError):
+        async with asyncio.timeout(service.check_timeout_s + 1):
+            while True:
+                checks = (await agent.checks()).values()
+                own = [
+                    c for c in checks if (c.service_id, c.notes) == (service.id, FOLLOWS_INSTANCE)
+                ]
+                if all(each.output for each in own):
+                    break
+                await asyncio.sleep(_POLL_S)
+    for each in own:
+        if each.check_id not in ids:
+            await agent.deregister_check(each.check_id)
+        elif each.status is Status.CRITICAL:
+            text = f"Lookups leave {service.id} out until its check passes. {each.output}"
+            click.echo(output.printable(text), err=True)
 
 
 async def _register_all(call: Call, found: DefinitionFile, file: str) -> None:

@@ -12,9 +12,9 @@ from raftreg.client.liveness import program_check
 from raftreg.mesh.chaos.orders import ORDERS_PATH
 from raftreg_agent.process.notify import STOPPING, sd_notify
 from raftreg_cli.call import Call, with_patient_client
-from raftreg_cli.commands.address_warning import warn_during_start
-from raftreg_cli.commands.definition import ServiceOptions, definition, service_options
+from raftreg_cli.commands.definition import ServiceOptions, service_options
 from raftreg_cli.durations import DURATION
+from raftreg_cli.harms import harmless
 from raftreg_cli.processes import logs
 from raftreg_cli.supervise import child, readiness
 from raftreg_cli.supervise.chaos_orders import OrderFollower, is_raftreg
@@ -43,6 +43,7 @@ _log = structlog.get_logger("raftreg_cli.run")
     help="Time between leaving discovery and signalling a program that has a --port.",
 )
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@harmless
 @with_patient_client
 async def run(
     call: Call,
@@ -57,7 +58,7 @@ async def run(
     raftreg run --name web --port 8080 --check-http http://127.0.0.1:8080/health -- ./web
 
     The program starts at once. If the agent can't be reached, registration is retried until it
-    succeeds. The instance enters discovery when its check passes, or else when its port is open.
+    succeeds. The instance enters discovery when its checks pass.
     If another `raftreg run` has its id, it gets the next of ID.2, ID.3 and so on.
 
     Signals are forwarded to the program; before one that ends it, the instance leaves discovery.
@@ -73,13 +74,10 @@ async def run(
     if service is None:
         raise click.UsageError("give the service a --name")
     logs.configure("text", "warning")
-    body = definition(service)
-    instance = Instance(call.client, body)
+    instance = Instance(call.client, service)
     await instance.register_first()
 
     async def announce() -> None:
-        if service.port and "Check" not in body:
-            await readiness.until_open(service.address or "", service.port)
         instance.report(program_check.RUNNING)
         is_called = bool(service.port) or "--local-port" in command
         has_sidecar = is_called and is_raftreg(command) and "proxy" in command[:4]
@@ -107,8 +105,7 @@ async def run(
     )
     async with asyncio.TaskGroup() as group:
         holding = group.create_task(instance.hold())
-        warning = warn_during_start(call.client, lambda: instance.id)
-        others = [group.create_task(each) for each in (instance.keep(), orders.run(), warning)]
+        others = [group.create_task(each) for each in (instance.keep(), orders.run())]
         code = await program.run()
         for task in others:
             task.cancel()

@@ -299,7 +299,7 @@ def sample_command(host: Host, sample: Sample) -> list[str]:
         *(part for tag in service["tags"] for part in ("--tag", tag)),
         *(part for key, value in service["meta"].items() for part in ("--meta", f"{key}={value}")),
         *("--check-http", check["http"], "--interval", check["interval"]),
-        *("--check-timeout", check["timeout"], "--", *program),
+        *("--check-timeout", check["timeout"], "--no-check", "--", *program),
     ]
 
 

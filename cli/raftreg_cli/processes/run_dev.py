@@ -62,6 +62,7 @@ def welcome(settings: ServerSettings) -> str:
     where = "" if default and not has_cluster else f" --http-addr {http}"
     ready = f"raftreg is ready. HTTP: {http}"
     commands = [
+        "python3 -m http.server 8080 -b 127.0.0.1 &",
         f"raftreg services register --name web --port 8080{where}",
         f"raftreg lookup web{where}",
         f"raftreg status{where}",
@@ -70,7 +71,7 @@ def welcome(settings: ServerSettings) -> str:
         host = local_host(settings.dns_hosts)
         ready += f"  DNS: {join_host_port(host, settings.dns_port)}"
         name = f"web.service.{settings.dns.domain}"
-        commands.insert(2, f"dig @{host} -p {settings.dns_port} {name} SRV")
+        commands.insert(3, f"dig @{host} -p {settings.dns_port} {name} SRV")
     steps = "\n".join(f"  {command}" for command in commands)
     page = f"{http if '://' in http else f'http://{http}'}/ui/"
     return f"\n{ready}\nOpen {page} in a browser. Now try, in another terminal:\n{steps}\n"

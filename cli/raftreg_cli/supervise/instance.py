@@ -3,8 +3,9 @@
 import asyncio
 from contextlib import suppress
 from itertools import count
-from typing import Any, Final
+from typing import Final
 
+import msgspec
 import structlog
 
 from raftreg.client.access.remedies import UNKNOWN_TOKEN
@@ -16,6 +17,7 @@ from raftreg.errors import NotFound, RaftregError, Rejected
 from raftreg.model import Status
 from raftreg.problems import installation
 from raftreg.runtime.clock import new_id
+from raftreg_cli.commands.definition import ServiceOptions, definition
 
 #: Longest wait for the agent before the program is started or signalled.
 WAIT_S: Final = 2.0
@@ -35,7 +37,7 @@ class Instance:
 
     Args:
         client: Client of the agent.
-        body: The registration, with the id that is wanted.
+        service: The instance, with the id that is wanted.
 
     Attributes:
         id: Id of the instance; "" before the first registration.
@@ -43,14 +45,15 @@ class Instance:
         output: State of the program, as the output of its check.
     """
 
-    def __init__(self, client: RegistryClient, body: dict[str, Any]) -> None:
+    def __init__(self, client: RegistryClient, service: ServiceOptions) -> None:
         self._client = client
-        self._body = body
+        self._service = service
+        self._body = definition(service)
         self._secret = new_id()
         self._token = client.present_token()  # that of the registration, which the agent keeps
         self._check_id = program_check.check_id_of(self._secret)
         self.id = ""
-        self.owner = program_check.Owner(body["Name"], body["ID"], self._check_id)
+        self.owner = program_check.Owner(service.name, service.id, self._check_id)
         self.output = program_check.STARTING
         self._due = asyncio.Event()
         self._reported = asyncio.Event()
@@ -191,10 +194,8 @@ class Instance:
 
     async def _claim(self, id_: str, *, replace_checks: bool) -> bool:
         """Register under an id; return False if another program has it."""
-        checks = [program_check.program_check(self._check_id)]
-        body: dict[str, Any] = self._body | {"ID": id_, "Checks": checks}
-        if "Check" in body:  # the agent would number it, as one of several
-            body["Check"] = body["Check"] | {"CheckID": f"service:{id_}"}
+        body = definition(msgspec.structs.replace(self._service, service_id=id_))
+        body["Checks"].append(program_check.program_check(self._check_id))
         try:
             await self._client.agent.register_service(body, replace_existing_checks=replace_checks)
         except Rejected as error:

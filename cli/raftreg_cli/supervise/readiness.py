@@ -1,4 +1,4 @@
-"""Waits until a program has opened its port, and until callers can use it."""
+"""Waits until callers can use a program."""
 
 import asyncio
 import os
@@ -10,19 +10,14 @@ import structlog
 from raftreg.client.http import Response
 from raftreg.client.options import Params, segment
 from raftreg.errors import RaftregError
-from raftreg.runtime import resolver
 from raftreg.schema.catalog.proxies import sidecar_id
-from raftreg_agent.process.listening_ports import has_udp_port, listening_ports
 from raftreg_agent.process.notify import READY, sd_notify
 
 POLL_S: Final = 0.2
-#: Longest wait for a port. It may be out of this process's sight, as behind NAT.
-PORT_S: Final = 30.0
 #: Longest wait for anything but the program: the agent, a leader, or a sidecar in another unit.
 OTHERS_S: Final = 10.0
 #: Time in which callers learn a change of the catalog.
 SPREAD_S: Final = 1.0
-_CONNECT_S: Final = 1.0
 
 _log = structlog.get_logger(__name__)
 
@@ -32,33 +27,6 @@ class Ask(Protocol):
 
     async def __call__(self, method: str, path: str, *, params: Params | None = None) -> Response:
         """Return the response, or raise `RaftregError`."""
-
-
-async def until_open(address: str, port: int) -> None:
-    """Wait until a TCP or UDP port is open, at most for `PORT_S`. The address may be empty."""
-    try:
-        async with asyncio.timeout(PORT_S):
-            while not await _is_open(address or "127.0.0.1", port):  # noqa: ASYNC110 - there is no event
-                await asyncio.sleep(POLL_S)
-    except TimeoutError:
-        _log.warning(
-            "port_not_seen",
-            port=port,
-            consequence="the instance is announced anyway",
-            remedy="use --check-tcp or --check-http",
-        )
-
-
-async def _is_open(address: str, port: int) -> bool:
-    if port in listening_ports() or has_udp_port(port):
-        return True
-    try:
-        async with asyncio.timeout(_CONNECT_S):
-            _, writer = await resolver.open_streams(address, port)
-    except OSError:
-        return False
-    writer.close()
-    return True
 
 
 async def notify_when_usable(ask: Ask, instance: Callable[[], str], *, has_sidecar: bool) -> None:

@@ -24,6 +24,11 @@ def port_check(service_id: str, address: str) -> dict[str, Any]:
     }
 
 
+def address_check_id(service_id: str) -> str:
+    """Return the id of a check with `FOLLOWS_INSTANCE`, if its instance also has an HTTP check."""
+    return f"service:{service_id}:address"
+
+
 def reports_closed_port(check_id: str, output: str) -> bool:
     """Tell whether the output of a check means that its instance has ended."""
     return check_id.startswith(_ID_PREFIX) and output.endswith("connection refused")

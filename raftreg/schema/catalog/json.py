@@ -158,7 +158,6 @@ class AgentServiceHashJson(AgentServiceJson):
     """An instance with the hash of its content. A blocking query waits for another hash."""
 
     ContentHash: str
-    AddressProblem: NotRequired[str]
 
 
 class AgentHealthJson(TypedDict):

@@ -7,13 +7,15 @@ from msgspec.structs import replace
 
 from raftreg.model import ServiceInstance, Status
 from raftreg_agent.process.listening_ports import listening_ports
+from raftreg_agent.process.own_address import source_address
 from raftreg_agent.registration import addresses
-from raftreg_cli.commands.address_warning import warn_of_address
 from raftreg_cli.commands.definition import ServiceOptions, definition
 from tests.agent.registry import registry
 from tests.support.waiting import eventually
 
 HOST = "127.0.0.77"
+#: Announced by a host behind NAT. Nothing connects to it.
+NAT = "192.0.2.77"
 
 
 @pytest.mark.parametrize(
@@ -48,24 +50,32 @@ def test_listeners_are_read_without_connections():
             assert HOST not in found.get(client.getsockname()[1], ())
 
 
+def test_the_source_address_is_that_of_the_route():
+    assert (source_address("127.0.0.1"), source_address("a-name")) == ("127.0.0.1", "")
+
+
+@pytest.mark.parametrize("address", ["", HOST])
 @pytest.mark.parametrize(
     ("announced", "bound", "sidecar", "is_usable"),
     [
         (HOST, HOST, False, True),
         (HOST, "127.0.0.1", False, False),
         (HOST, "127.0.0.1", True, True),
-        ("192.0.2.77", "127.0.0.1", False, True),  # behind NAT
+        (NAT, HOST, False, True),
+        (NAT, "127.0.0.1", False, False),
+        (NAT, "127.0.0.1", True, True),
     ],
 )
 async def test_the_check_follows_the_instance(
-    announced, bound, sidecar, is_usable, capsys, monkeypatch
+    address, announced, bound, sidecar, is_usable, monkeypatch
 ):
+    monkeypatch.setattr(addresses, "source_address", {NAT: HOST}.get)
     async with registry() as found:
         local, agent = found.local, found.local.client.agent
         local.state.node = replace(local.node, address=announced)
         with socket.create_server((bound, 0)) as program:
             port = program.getsockname()[1]
-            options = ServiceOptions(name="web", port=port, check_tcp="", interval_s=1)
+            options = ServiceOptions(name="web", address=address, port=port, interval_s=1)
             await agent.register_service(definition(options))
             if sidecar:
                 proxy = {"DestinationServiceName": "web", "DestinationServiceID": "web"}
@@ -76,11 +86,10 @@ async def test_the_check_follows_the_instance(
             await eventually(lambda: said in machine.output)
             assert (machine.status is Status.PASSING) == is_usable
 
-            await warn_of_address(local.client, "web")
-            assert ("listens only on 127.0.0.1" in capsys.readouterr().err) != is_usable
             await local.watch.addresses.look()
             assert not list(local.watch.addresses.problems())
             monkeypatch.setattr(addresses, "LASTING_S", 0)
-            assert ("address_unusable" in [it.code for it in local.problems.all()]) != is_usable
+            shown = [it for it in local.problems.all() if "listens only on" in it.fact]
+            assert bool(shown) == (not is_usable and HOST in {address, announced})
         await local.watch.addresses.look()
-        assert not list(local.watch.addresses.problems())
+        assert all(it.warning for it in local.watch.addresses.problems())

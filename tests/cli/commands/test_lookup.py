@@ -7,9 +7,9 @@ from tests.cli.conftest import Ran
 Raftreg = Callable[..., Ran]
 #: Id, port, version and further options. Nothing listens on port 1.
 _INSTANCES = (
-    ("found-1", "81", "v1", ()),
-    ("found-2", "82", "v2", ("--tag", "a")),
-    ("found-3", "1", "", ("--check-tcp",)),
+    ("found-1", "81", "v1", ("--no-check",)),
+    ("found-2", "82", "v2", ("--no-check", "--tag", "a")),
+    ("found-3", "1", "", ()),
 )
 
 

@@ -51,7 +51,7 @@ async def test_registered_while_it_runs(dev: Dev) -> None:
 
     SIGTERM reaches the program, and its exit code is returned.
     """
-    process = await _start(dev, "--name", "runner", "--port", "77", "--tag", "t")
+    process = await _start(dev, "--name", "runner", "--port", "77", "--no-check", "--tag", "t")
     await _running(process)
     await _until_instances(dev.http, "runner", 1)
     process.send_signal(signal.SIGTERM)
@@ -60,18 +60,9 @@ async def test_registered_while_it_runs(dev: Dev) -> None:
         assert await client.health.service("runner") == []
 
 
-async def test_it_warns_if_the_program_listens_elsewhere(dev: Dev) -> None:
-    with socket.create_server(("127.0.0.77", 0)) as listener:
-        process = await _start(dev, "--name", "aside", "--port", str(listener.getsockname()[1]))
-        async with asyncio.timeout(_WAIT_S_MAX):
-            assert b"listens only on 127.0.0.77" in await process.stderr.readline()
-    process.send_signal(signal.SIGTERM)
-    assert await process.wait() == 17
-
-
 async def test_its_check_decides_over_its_health(dev: Dev) -> None:
-    """With --check-tcp and no listener the service is registered, and critical."""
-    options = ("--name", "deaf", "--address", dev.address, "--port", "7", "--check-tcp")
+    """With --port and no listener the service is registered, and critical."""
+    options = ("--name", "deaf", "--address", dev.address, "--port", "7")
     process = await _start(dev, *options, "--interval", "1s")
     await _running(process)
     await _until_instances(dev.http, "deaf", 1)
@@ -122,19 +113,19 @@ async def test_a_program_that_can_not_start(dev: Dev) -> None:
 
 async def test_it_leaves_discovery_before_the_signal_and_is_gone_after_a_kill(dev: Dev) -> None:
     port = free_port()
-    program = f"import socket; s = socket.create_server(('127.0.0.1', {port})); {_PROGRAM}"
+    program = f"import socket; s = socket.create_server(('{dev.address}', {port})); {_PROGRAM}"
     options = ("--name", "leaver", "--port", str(port), "--drain", "1h")
     process = await _start(dev, *options, program=program)
     async with RegistryClient([dev.http]) as client:
 
         async def statuses_are(*expected: str) -> bool:
             checks = await client.health.checks("leaver")
-            return tuple(each.status.value for each in checks) == expected
+            return sorted(each.status.value for each in checks) == [*expected]
 
-        await eventually(lambda: statuses_are("passing"))
+        await eventually(lambda: statuses_are("passing", "passing"))
         process.terminate()
-        await eventually(lambda: statuses_are("critical"))
-        socket.create_connection(("127.0.0.1", port)).close()
+        await eventually(lambda: statuses_are("critical", "passing"))
+        socket.create_connection((dev.address, port)).close()
         process.kill()
         await process.communicate()
         await _until_instances(dev.http, "leaver", 0)

@@ -131,7 +131,7 @@ async def test_commands_act_on_the_named_datacenter(
     joined: tuple[Side, Side], tmp_path: Path
 ) -> None:
     west, east = joined
-    await east("services register --name api --port 81")
+    await east("services register --name api --port 81 --no-check")
     await west.shows("lookup api --datacenter east", "east-1")
     await west("lookup api", 4)
     for words in ("nodes", "health", "services show api"):

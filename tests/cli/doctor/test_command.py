@@ -66,7 +66,7 @@ def test_files_are_checked_while_nothing_runs(
 
 def test_findings_about_services_are_warnings(raftreg_here: Callable[..., Ran], dev: Dev) -> None:
     """They leave the exit code at 0, and each has the command or the step that ends it."""
-    assert raftreg_here("services", "register", "--name", "lonely", "--port", "80").code == 0
+    assert raftreg_here("services", "register", "--name", "lonely").code == 0
     ran = raftreg_here("doctor", "--services", "--json")
     found = _json(ran)
     assert ran.code == 0, ran.out

@@ -17,6 +17,7 @@ from raftreg.dataplane.sidecar.registration import Registration
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.errors import Forbidden
 from raftreg.model import Status
+from raftreg_cli.commands.definition import ServiceOptions
 from raftreg_cli.supervise.instance import Instance
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running
@@ -115,7 +116,7 @@ async def test_a_registration_gets_the_new_token(host, kind):
         AgentClient.of(host.target()) as agent,
         asyncio.TaskGroup() as tasks,
     ):
-        program = Instance(client, {"Name": "web", "ID": "web"})
+        program = Instance(client, ServiceOptions(name="web"))
         settings = SidecarSettings(service="web", local_port=80, port=1, bind="127.0.0.1")
         sidecar = Registration(agent, settings, lambda _: None)
         program.report(RUNNING)

@@ -14,6 +14,7 @@ from raftreg.problems.installation import Installation
 from raftreg.runtime.clock import ManualClock
 from raftreg_agent.checks.routes import CheckRoutes
 from raftreg_agent.registration import persistence
+from raftreg_cli.commands.definition import ServiceOptions
 from raftreg_cli.supervise.instance import Instance
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running, servers, settings_for
@@ -42,11 +43,12 @@ def any_agent(request, monkeypatch):
 
 
 @asynccontextmanager
-async def owner(settings, port=0, secret=None, **fields):
+async def owner(settings, port=0, secret=None, no_check=True):
     """Run the owner of a running program. It dies at the end of the block."""
     address = f"127.0.0.1:{settings.http_port}"
     async with RegistryClient([address], token=secret) as client, asyncio.TaskGroup() as tasks:
-        instance = Instance(client, {"Name": "web", "ID": "web", "Port": port, **fields})
+        service = ServiceOptions(name="web", port=port, no_check=no_check, interval_s=3600)
+        instance = Instance(client, service)
         instance.report(RUNNING)
         loops = tasks.create_task(instance.keep()), tasks.create_task(instance.hold())
         yield instance
@@ -160,8 +162,7 @@ async def test_a_reboot_does_not_bring_a_dead_program_back(settings, monkeypatch
 
 async def test_each_process_is_probed_anew_and_soon(settings):
     port = free_port()
-    check = {"TCP": f"127.0.0.1:{port}", "Interval": "1h"}
-    async with running(settings) as app, owner(settings, port, Check=check) as instance:
+    async with running(settings) as app, owner(settings, port, no_check=False) as instance:
         await asyncio.sleep(12)
         assert not passing(app)
         async with await asyncio.start_server(lambda _, out: out.close(), "127.0.0.1", port):

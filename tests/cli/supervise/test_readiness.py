@@ -1,36 +1,16 @@
 """When a program counts as started."""
 
 import asyncio
-import socket
-import sys
 from unittest.mock import Mock
 
 import pytest
 
 from raftreg.errors import NoLeader
 from raftreg_cli.supervise import readiness
-from tests.support.ports import free_port
-from tests.support.tools import unable
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 UP, DOWN = {"web": "passing"}, {"web": "critical"}
 SIDECAR_DOWN = UP | {"web-sidecar-proxy": "critical"}
-
-
-@pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
-async def test_the_wait_ends_when_the_port_opens(kind):
-    if sys.platform != "linux":
-        unable("it needs /proc")
-    port = free_port()
-    async with asyncio.TaskGroup() as tasks:
-        waiting = tasks.create_task(readiness.until_open("", port))
-        await asyncio.sleep(12)
-        assert not waiting.done()
-        with socket.socket(type=kind) as server:
-            server.bind(("127.0.0.1", port))
-            if kind == socket.SOCK_STREAM:
-                server.listen()
-            await asyncio.wait_for(waiting, 2)
 
 
 @pytest.mark.parametrize(
