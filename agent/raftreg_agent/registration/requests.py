@@ -5,6 +5,7 @@ from difflib import get_close_matches
 from itertools import islice
 from typing import Any
 
+from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE
 from raftreg.core.results import quoted
 from raftreg.errors import NotFound, NotProposed, Rejected
 from raftreg.model import SIDECAR_CHECK_PREFIX, Status
@@ -102,7 +103,7 @@ class RegistrationRequests:
             by: The caller.
 
         Raises:
-            InvalidRequest: A check can't run on this host.
+            InvalidRequest: A check can't run on this host, or another instance has its id.
             Rejected: The registry refuses it, or it could not be written to disk.
         """
         await self.start_registration(definition, replace_checks=replace_checks, token=token, by=by)
@@ -125,6 +126,7 @@ class RegistrationRequests:
         sidecar = self._registrations.sidecar_with_port(definition)
         for check in (*definition.checks, *(sidecar.checks if sidecar else ())):
             self._registrations.admit(check)
+            self._registrations.refuse_taken(check)
         self._registrations.refuse_builtin(service_id)
         with self._state.causes.by(by):
             self.programs.make_room(definition)
@@ -140,6 +142,8 @@ class RegistrationRequests:
                 keys += (check_key(check.check_id) for check in each.checks)
         for check in definition.checks:
             self.programs.heard(check.check_id)
+            if check.notes == FOLLOWS_INSTANCE:  # `services register` waits for the result
+                self._scheduler.hurry(check.check_id)
         return self._settle(*keys)
 
     async def deregister_service(
@@ -176,6 +180,7 @@ class RegistrationRequests:
         """Register a check for an API client; see `register_service`."""
         self._require_running()
         self._registrations.admit(check)
+        self._registrations.refuse_taken(check)
         with self._state.causes.by(by):
             self._registrations.put_check(check, Source.API)
         self._persistence.put_check(check.check_id)

@@ -66,6 +66,7 @@ def welcome(settings: ServerSettings) -> str:
     where = "" if has_cluster or http == _DEFAULT_HTTP else f" --http-addr {http}"
     ready = f"raftreg is ready. HTTP: {http}"
     commands = [
+        "python3 -m http.server 8080 -b 127.0.0.1 &",
         f"raftreg services register --name web --port 8080{where}",
         f"raftreg lookup web{where}",
         f"raftreg status{where}",
@@ -74,7 +75,7 @@ def welcome(settings: ServerSettings) -> str:
         host = local_host(settings.dns_hosts)
         ready += f"  DNS: {join_host_port(host, settings.dns_port)}"
         name = f"web.service.{settings.dns.domain}"
-        commands.insert(2, f"dig @{host} -p {settings.dns_port} {name} SRV")
+        commands.insert(3, f"dig @{host} -p {settings.dns_port} {name} SRV")
     if has_cluster:  # programs, too, must be told which of the two registries is meant
         commands.insert(0, f"export RAFTREG_HTTP_ADDR={http}")
     steps = "\n".join(f"  {command}" for command in commands)
