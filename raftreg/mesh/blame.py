@@ -9,8 +9,8 @@
 | CUSTOMER |                        |                 |                 | counts            |
 | REQUEST  |                        |                 |                 |                   |
 
-Outlier detection may count doubtful failures, as it never ejects all instances. Envoy's
-`breaker.lua` has the same rules. See docs/adr/0052-what-a-request-causes-by-itself.md.
+Outlier detection may count doubtful failures, as it compares instances. Envoy's `breaker.lua` has
+the same rules. See docs/adr/0052-what-a-request-causes-by-itself.md.
 """
 
 import math

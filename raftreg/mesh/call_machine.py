@@ -40,7 +40,7 @@ from raftreg.mesh.events import (
     Result,
     VersionCalled,
 )
-from raftreg.mesh.failover import gives_up_on, rest_of
+from raftreg.mesh.failover import gives_up_on, rest_of, usable
 from raftreg.mesh.resilience.adaptive import Sample
 from raftreg.mesh.resilience.bulkhead import Stage as PlaceStage
 from raftreg.mesh.resilience.bulkhead import Ticket
@@ -279,15 +279,20 @@ class CallMachine:
         if self._stage is not _SENT or state is None or assignment is None or tries is None:
             raise Misuse(f"finished: the call is {self._stage.value}")
         self._headers = headers
+        untried = False
         if outcome.status >= 400 or outcome.failure is not None:
             outcome = self._blamed(outcome, assignment, uploading=uploading)
-        state.learn(assignment, outcome, now_s)
+            untried = not state.has_only(tries.avoid)
+        verdict = tries.ended(
+            outcome, now_s, headers=headers, replayable=replayable, untried=untried
+        )
+        last = not isinstance(verdict, Again) or self._may_fail_over(state, outcome)
+        state.learn(assignment, outcome, now_s, last=last)
         self._report_attempt(state, assignment, outcome)
         if self._uncounted is not None:
             self._report_version(outcome)
         self._sent = self._sent or not (outcome.unbegun or outcome.failure in NOT_BEGUN)
         self._replayable = replayable
-        verdict = tries.ended(outcome, now_s, headers=headers, replayable=replayable)
         if isinstance(verdict, Settled):  # the most common case
             self.step = self._settle(outcome, now_s)
         elif gives_up_on(
@@ -305,6 +310,14 @@ class CallMachine:
         else:
             assert_never(verdict)
         return self.step
+
+    def _may_fail_over(self, state: TargetState, outcome: Outcome) -> bool:
+        """Return whether a retry is better off at another target: after a trial or in an outage.
+
+        The breaker then counts the failure at once, as only its opening sends the retry there.
+        """
+        has_others = self._leg is not None and self._leg.states[-1] is not state
+        return has_others and (state.is_on_trial or outcome.unbegun or outcome.failure in NOT_BEGUN)
 
     def _blamed(self, outcome: Outcome, assignment: Assignment, *, uploading: bool) -> Outcome:
         if outcome.status and assignment.instance.secure and not self._is_outside():
@@ -333,6 +346,8 @@ class CallMachine:
         if broke and not may_break_off(self._headers):
             reset = self._blamed(_RESET, assignment, uploading=False)
             state.response_broke(assignment, reset, now_s)
+        elif outcome.status < 400:
+            state.response_ended(assignment)
         self._release(outcome, now_s)
         self._end(
             _REFUSED if outcome.blocked else _ANSWERED, outcome.blocked, outcome.status, now_s
@@ -469,16 +484,18 @@ class CallMachine:
         """Ask for a place at the first target that can be called."""
         if now_s >= self.deadline_s:
             return self._fail(Reason.DEADLINE, now_s)
-        states = self._leg.states if self._leg is not None else ()
+        leg = self._leg
+        assert leg is not None
+        states = usable(leg, now_s) if leg.routed.destination.standby else leg.states
         for state in states:
-            if state.has_healthy and state.would_admit(now_s, self._short):
+            if state.has_healthy and state.would_admit(now_s, self._short, self._call):
                 break
         else:
             # Instances that are not healthy are better than none, once no target has others.
             found = (
                 each
                 for each in states
-                if each.has_instances and each.would_admit(now_s, self._short)
+                if each.has_instances and each.would_admit(now_s, self._short, self._call)
             )
             last = next(found, None)
             if last is None:
@@ -552,7 +569,9 @@ class CallMachine:
 
     def _leave(self, state: TargetState, now_s: float) -> bool:
         """Send further attempts to the other targets (`failover`); False if there are none."""
-        rest = self._leg and rest_of(self._leg, state, self.attempts, now_s, self._short)
+        rest = self._leg and rest_of(
+            self._leg, state, self._call, self.attempts, now_s, self._short
+        )
         if rest is not None:
             self._leg = rest
             self._report_version(None, refused=True)

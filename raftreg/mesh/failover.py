@@ -5,14 +5,14 @@ The calls of that time continue at the next target when their retries are of no 
 costs no retry budget: it adds no load to the failing target.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Final
 
 import msgspec
 
 from raftreg.mesh.resilience.retry import Again, GiveUp, Stop
 from raftreg.mesh.target import TargetState
-from raftreg.mesh.types import Failure, Outcome
+from raftreg.mesh.types import Call, Failure, Outcome
 from raftreg.mesh.upstream import Leg
 
 #: Attempts of a call in addition to its retries.
@@ -41,7 +41,16 @@ def gives_up_on(
     return is_gone and (left_s < 2 * outcome.duration_s or state.has_only(tried))
 
 
-def rest_of(leg: Leg, state: TargetState, attempts: int, now_s: float, short: int) -> Leg | None:
+def usable(leg: Leg, now_s: float) -> Sequence[TargetState]:
+    """Return the targets of a leg; those on standby only if no other one serves any page."""
+    standby = leg.routed.destination.standby
+    others = [each for each in leg.states if each.target.id not in standby]
+    return others if any(each.serves(now_s) for each in others) else leg.states
+
+
+def rest_of(
+    leg: Leg, state: TargetState, call: Call, attempts: int, now_s: float, short: int
+) -> Leg | None:
     """Return a leg with the other targets that can take a call now; None if the call stays.
 
     Datacenters that are down are left out, so that a local error does not wait for them. `short`
@@ -52,5 +61,6 @@ def rest_of(leg: Leg, state: TargetState, attempts: int, now_s: float, short: in
     if attempts >= attempts_max or not any(t.remote for t in leg.routed.destination.targets):
         return None
     others = (each for each in leg.states if each is not state and not each.target.down)
-    ready = tuple(each for each in others if each.has_healthy and each.would_admit(now_s, short))
-    return msgspec.structs.replace(leg, states=ready) if ready else None
+    ready = tuple(it for it in others if it.has_healthy and it.would_admit(now_s, short, call))
+    is_stuck = set(ready).isdisjoint(usable(leg, now_s))
+    return None if is_stuck else msgspec.structs.replace(leg, states=ready)

@@ -28,6 +28,8 @@ from raftreg.mesh.types import Call, Instance, Randomness
 
 #: Default time limit of a connection to an instance.
 CONNECT_S: Final = 5.0
+#: End of the subset of a remote target whose instances get no calls in their own datacenter.
+STANDBY: Final = "_standby"
 #: TCP and TLS take up to three round trips to another datacenter.
 REMOTE_CONNECT_S_MIN: Final = 2.0
 _GOLDEN: Final = 0x9E37_79B9_7F4A_7C15
@@ -95,11 +97,13 @@ class Destination(msgspec.Struct, frozen=True, kw_only=True):
             instance.
         load_balancer: Load balancing policy; None: as in the settings of the service.
         request_timeout_s: Time limit of a call; 0: no limit; None: not set.
+        standby: Ids of the targets to which a split gives no calls, as after a rollback.
     """
 
     targets: tuple[Target, ...]
     load_balancer: LoadBalancer | None = None
     request_timeout_s: float | None = None
+    standby: frozenset[str] = frozenset()
 
 
 class RouteRetry(msgspec.Struct, frozen=True, kw_only=True):
@@ -401,14 +405,31 @@ class _Compiler:
             resolver = node.get("Resolver")
             if resolver is None:
                 raise MeshConfigError(f"Nodes[{key[:256]!r}]: must be a resolver")
+            targets = tuple(self._target(each, key) for each in _target_ids(resolver))
             found = self._destinations[key] = Destination(
-                targets=tuple(self._target(each, key) for each in _target_ids(resolver)),
+                targets=targets,
+                standby=frozenset(each.id for each in targets[1:] if self._is_standby(each)),
                 load_balancer=node.get("LoadBalancer"),
                 request_timeout_s=_limit_s(
                     resolver.get("RequestTimeout"), f"Nodes[{key}].Resolver.RequestTimeout"
                 ),
             )
         return found
+
+    def _is_standby(self, target: Target) -> bool:
+        """Return whether splits give a target only the weight 0. In a rollout, none is standby."""
+        nodes = self._chain["Nodes"]
+        splits = [
+            split
+            for node in nodes.values()
+            for split in node.get("Splits", ())
+            if nodes.get(split["NextNode"], node).get("Resolver", {}).get("Target") == target.id
+        ]
+        if not splits:
+            return target.remote and target.subset.endswith(STANDBY)
+        return not any(
+            it["Weight"] or "Leg" in it["Definition"].get("Raftreg", {}) for it in splits
+        )
 
     def _target(self, key: str, node: str) -> Target:
         found = self._targets.get(key)

@@ -33,6 +33,8 @@ RING_MIN: Final = 1024
 RING_MAX: Final = 131_072
 #: Greatest `trials_max` of a breaker.
 _TRIALS_MAX: Final = 1000
+#: Its verdict is that no call succeeds. So one success refutes it, and a rate does not prove it.
+_DEFAULT_BREAKER: Final = BreakerSettings(error_rate_max=0.0, trial_successes_min=1, open_s_max=4.0)
 
 
 class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -47,8 +49,10 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True):
         breaker: Circuit breaker of each target; None: none.
         breaker_counts_500: Whether it counts errors of single pages: `Breaker` or `Fallback` is
             written.
+        breaker_by_page: Whether it refuses only pages that fail: `Breaker` is not written.
         instance_breaker: Circuit breaker of each instance; None: none.
         outlier: Ejection of failing instances; None: none.
+        outlier_is_written: Whether `Outlier` or `PassiveHealthCheck` is written, for Envoy.
         bulkhead: Limits on concurrent and waiting calls.
         limits_streams: Whether TCP connections and streamed bodies stay in the bulkhead: its limit
             is written.
@@ -65,10 +69,12 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True):
     tcp_idle_s: float = 3600.0
     pool: PoolSettings = PoolSettings()
     near_first: bool = False
-    breaker: BreakerSettings | None = BreakerSettings()
+    breaker: BreakerSettings | None = _DEFAULT_BREAKER
     breaker_counts_500: bool = False
+    breaker_by_page: bool = True
     instance_breaker: BreakerSettings | None = None
     outlier: OutlierSettings | None = OutlierSettings()
+    outlier_is_written: bool = False
     bulkhead: BulkheadSettings = BulkheadSettings()
     limits_streams: bool = False
     retry: RetrySettings = RetrySettings()

@@ -112,10 +112,10 @@ def with_upstream_config(settings: ServiceSettings, config: UpstreamConfig) -> S
     """
     settings = _with_limits(settings, config.get("Limits", {}))
     check = config.get("PassiveHealthCheck")
-    outlier = settings.outlier
-    if check:
-        outlier = _with_health_check(outlier or OutlierSettings(), check)
-    return msgspec.structs.replace(settings, outlier=outlier)
+    if not check:
+        return settings
+    outlier = _with_health_check(settings.outlier or OutlierSettings(), check)
+    return msgspec.structs.replace(settings, outlier=outlier, outlier_is_written=True)
 
 
 def _with_limits(settings: ServiceSettings, limits: UpstreamLimits) -> ServiceSettings:
@@ -164,8 +164,10 @@ def _settings(block: Block) -> ServiceSettings:
         near_first=block.get("Balance", {}).get("NearFirst", False),
         breaker=_group(BreakerSettings, block, "Breaker", DEFAULTS.breaker),
         breaker_counts_500=any(block.get(name) is not None for name in ("Breaker", "Fallback")),
+        breaker_by_page=block.get("Breaker") is None,
         instance_breaker=_group(BreakerSettings, block, "InstanceBreaker"),
         outlier=_group(OutlierSettings, block, "Outlier", DEFAULTS.outlier),
+        outlier_is_written=block.get("Outlier") is not None,
         bulkhead=_group(BulkheadSettings, block, "Bulkhead") or DEFAULTS.bulkhead,
         limits_streams=not {"ConcurrentMax", "Adaptive"}.isdisjoint(block.get("Bulkhead") or ()),
         retry=_group(RetrySettings, block, "Retry") or DEFAULTS.retry,

@@ -32,11 +32,14 @@ class Assignment(msgspec.Struct, frozen=True):
 
     Attributes:
         instance: The instance.
-        permits: Breakers of the target with their permits; None for a trial that was given back.
+        call: The call.
+        permits: Breakers of the target with their permits; None for a trial that was given back,
+            or for a page that an open breaker does not refuse.
         own: Breaker of the instance and its permit, likewise; None if it has no breaker.
     """
 
     instance: Instance
+    call: Call
     permits: Sequence[tuple[TargetBreaker, Permit | None]]
     own: tuple[Breaker, Permit | None] | None
 
@@ -108,7 +111,9 @@ class TargetState:
         if settings.breaker is not None:
             self._breaker = Breaker(target.id, settings.breaker, rng, self._on_breaker)
             counted = _OF_PROGRAM if settings.breaker_counts_500 else (Blame.SERVICE,)
-            self._of_all = (TargetBreaker(self._breaker, self._pool, counted),)
+            self._of_all = (
+                TargetBreaker(self._breaker, self._pool, counted, by_page=settings.breaker_by_page),
+            )
         self._breakers: InstanceBreakers | None = None
         if settings.instance_breaker is not None:
             self._breakers = InstanceBreakers(
@@ -220,15 +225,28 @@ class TargetState:
         if short not in self._by_deadline:
             breaker = Breaker(self.target.id, common.breaker.settings, self._rng)
             counted = (*common.counted, Blame.DEADLINE)
-            self._by_deadline[short] = TargetBreaker(breaker, self._pool, counted)
+            self._by_deadline[short] = TargetBreaker(
+                breaker, self._pool, counted, by_page=common.by_page
+            )
         return self._by_deadline[short], common
 
-    def would_admit(self, now_s: float, short: int = 0) -> bool:
-        """Return whether the target's breakers could admit a call of a `deadline_class`."""
-        if short:
-            return all(each.breaker.would_admit(now_s) for each in self._breakers_of(short))
+    def would_admit(self, now_s: float, short: int = 0, call: Call | None = None) -> bool:
+        """Return whether the breakers could admit a call of a `deadline_class`; None: any call."""
         breaker = self._breaker
-        return breaker is None or breaker.state is _CLOSED or breaker.would_admit(now_s)
+        if breaker is None or (breaker.state is _CLOSED and not short):
+            return True
+        breakers = self._breakers_of(short)
+        return all(each.breaker.would_admit(now_s) or not each.refuses(call) for each in breakers)
+
+    def serves(self, now_s: float) -> bool:
+        """Return whether the target can be called and reached, even if pages fail."""
+        is_gone = any(each.fails_everywhere(None) for each in self._of_all)
+        return self.has_healthy and self.would_admit(now_s) and not is_gone
+
+    @property
+    def is_on_trial(self) -> bool:
+        """Whether the target's breaker is half-open."""
+        return self._breaker is not None and self._breaker.state is State.HALF_OPEN
 
     def has_only(self, keys: Collection[str]) -> bool:
         """Return whether `keys` contains all instances that get calls."""
@@ -267,7 +285,7 @@ class TargetState:
         permits: list[tuple[TargetBreaker, Permit | None]] = []
         for each in self._breakers_of(short):
             permit = each.admit(now_s)
-            if permit is None:
+            if permit is None and each.refuses(call):
                 _release(permits)
                 return None
             permits.append((each, permit))
@@ -275,7 +293,7 @@ class TargetState:
             self._refill(now_s)
         for each, _ in permits:
             if each.streaks:
-                avoid = each.instances_to_avoid(avoid)
+                avoid = each.instances_to_avoid(avoid, call)
         found = self._choose(call, now_s, avoid)
         if found is None:
             _release(permits)
@@ -283,7 +301,7 @@ class TargetState:
         instance, own = found
         self._pool.began(instance, now_s)
         self.in_flight += 1
-        return Assignment(instance, permits, own)
+        return Assignment(instance, call, permits, own)
 
     def _choose(
         self, call: Call, now_s: float, avoid: Collection[str]
@@ -311,20 +329,26 @@ class TargetState:
             refused.add(chosen.key)
         return None
 
-    def learn(self, assignment: Assignment, outcome: Outcome, now_s: float) -> None:
+    def learn(
+        self, assignment: Assignment, outcome: Outcome, now_s: float, *, last: bool = True
+    ) -> None:
         """Count the result of an attempt for the breakers and for outlier detection.
 
-        Called when the head of the response arrives, or when the attempt fails.
+        Called when the head of the response arrives, or when the attempt fails. The target's
+        breakers count calls, and so only the `last` attempt that a call makes here.
         """
         key = assignment.instance.key
         for each, permit in assignment.permits:
-            each.record(permit, key, outcome, now_s)
-            if each.streaks and each.was_last(key, outcome):
-                self._return_ejected()
+            each.record(permit, key, assignment.call, outcome, now_s, last)
         if assignment.own is not None:
             _record_own(*assignment.own, outcome, now_s)
         if outcome.blame is not _REQUEST:
-            self._detect_outlier(key, outcome, now_s)
+            self._detect_outlier(assignment, outcome, now_s)
+
+    def response_ended(self, assignment: Assignment) -> None:
+        """Note that a response without an error was passed on whole."""
+        if self._outlier is not None and self._outlier.suspects:
+            self._outlier.compare(assignment.instance.key, assignment.call, whole=True)
 
     def response_broke(self, assignment: Assignment, outcome: Outcome, now_s: float) -> None:
         """Count a response that broke off after `learn` had counted its head as a success."""
@@ -332,10 +356,10 @@ class TargetState:
         # While half-open, the trial of this call has ended, and it must not take another one.
         for each, _ in assignment.permits:
             if each.breaker.state is _CLOSED:
-                each.record(None, key, outcome, now_s)
+                each.record(None, key, assignment.call, outcome, now_s, last=True)
         if own is not None and own[0].state is _CLOSED:
             _record_own(own[0], None, outcome, now_s)
-        self._detect_outlier(key, outcome, now_s, broke=True)
+        self._detect_outlier(assignment, outcome, now_s, broke=True)
 
     def without_trials(self, assignment: Assignment) -> Assignment:
         """Leave the trials of half-open breakers to other calls. The result will still count."""
@@ -343,6 +367,7 @@ class TargetState:
         own = assignment.own
         return Assignment(
             assignment.instance,
+            assignment.call,
             [(it, _unless_trial(it.breaker, permit)) for it, permit in assignment.permits],
             own and (own[0], _unless_trial(*own)),
         )
@@ -420,15 +445,24 @@ class TargetState:
     # -- events --------------------------------------------------------------------------------
 
     def _detect_outlier(
-        self, key: str, outcome: Outcome, now_s: float, *, broke: bool = False
+        self, assignment: Assignment, outcome: Outcome, now_s: float, *, broke: bool = False
     ) -> None:
-        """Count a result for outlier detection, and report the ejection that it causes."""
-        if self._outlier is None:
+        """Count a result for outlier detection, and report the ejection that it causes.
+
+        If all instances in use keep failing, the ejected ones return: they may have recovered, and
+        only a comparison with them can show that.
+        """
+        outlier, key = self._outlier, assignment.instance.key
+        if outlier is None:
             return
-        ejection = self._outlier.record(key, outcome, now_s, broke=broke)
+        ejection = outlier.record(key, assignment.call, outcome, now_s, broke=broke)
         if ejection is not None:
+            if ejection.replaces is not None:
+                self._sink(Returned(self.upstream, self.target.id, ejection.replaces))
             self._sink(Ejected(self.upstream, self.target.id, ejection))
             self._stale = True
+        elif outcome.failed and self._pool.all_are(outlier.keeps_failing):
+            self._return_ejected()
 
     def _on_breaker(self, transition: Transition) -> None:
         if transition.after is State.HALF_OPEN:

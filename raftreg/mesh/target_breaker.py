@@ -1,11 +1,16 @@
-"""Circuit breaker of a whole target, which the failures of single instances do not open. Pure."""
+"""Circuit breaker of a whole target, which the failures of single instances do not open. Pure.
+
+A written breaker refuses all calls while it is open. The default one refuses only the pages that
+have failed at every instance (`resilience.failures`), and any success closes it.
+"""
 
 from collections.abc import Collection
 from typing import Final
 
 from raftreg.mesh.balance.pool import Pool
 from raftreg.mesh.resilience.breaker import Breaker, Permit, State
-from raftreg.mesh.types import Blame, Failure, Outcome
+from raftreg.mesh.resilience.failures import Failures, page_of
+from raftreg.mesh.types import Blame, Call, Outcome
 
 #: Failures in a row after which an instance counts as persistently failing.
 _STREAK_MAX: Final = 3
@@ -20,16 +25,20 @@ class TargetBreaker:
     Args:
         breaker: The breaker.
         pool: Instances of the target.
-        counted: Results that count; all others are ignored.
+        counted: Results that count; others only show which pages fail.
+        by_page: Whether it is the default breaker.
 
     Attributes:
         streaks: Failures in a row, by key of the instance.
     """
 
-    def __init__(self, breaker: Breaker, pool: Pool, counted: tuple[Blame, ...]) -> None:
+    def __init__(
+        self, breaker: Breaker, pool: Pool, counted: tuple[Blame, ...], *, by_page: bool
+    ) -> None:
         self.breaker = breaker
         self.counted = counted
-        self.streaks: dict[str, int] = {}
+        self.by_page = by_page
+        self.streaks: dict[str, Failures] = {}
         self._pool = pool
         #: Keys of the instances that failed since the last success of any instance.
         self._failing: set[str] = set()
@@ -51,26 +60,59 @@ class TargetBreaker:
             self._failing.clear()  # All instances may have recovered.
         return permit
 
-    def record(self, permit: Permit | None, key: str, outcome: Outcome, now_s: float) -> None:
-        """Count the result of a call to an instance; without a permit, only if one is free now."""
+    def refuses(self, call: Call | None) -> bool:
+        """Return whether a call without a permit is refused; None: whether all such calls are."""
+        return not self.by_page or self.fails_everywhere(call)
+
+    def fails_everywhere(self, call: Call | None) -> bool:
+        """Return whether the failures of every instance cover a call; None: all calls."""
+        page, streaks = call and page_of(call), self.streaks
+        return self._pool.all_are(lambda key: key in streaks and streaks[key].covers(page))
+
+    def record(
+        self,
+        permit: Permit | None,
+        key: str,
+        call: Call,
+        outcome: Outcome,
+        now_s: float,
+        last: bool,
+    ) -> None:
+        """Note the result of an attempt at an instance, and count it if it is the call's `last`.
+
+        Without a permit, the result counts only if one is free now.
+        """
+        breaker = self.breaker
         permit = permit or self.admit(now_s)
+        is_counted = outcome.blame in self.counted
+        if outcome.failed and outcome.blame is not Blame.REQUEST:
+            self.streaks.setdefault(key, Failures()).add(page_of(call), outcome)
+            is_counted = self._counts(permit, key) and is_counted
+        elif is_counted:
+            self._failing.clear()
+            if self.streaks:
+                self.streaks.pop(key, None)
+            if breaker.state is not _CLOSED and self.by_page:
+                breaker.close(now_s)
         if permit is None:
             return
-        if outcome.blame in self.counted and self._counts(permit, key, outcome):
-            self.breaker.record(permit, outcome, now_s)
+        if last and is_counted:
+            breaker.record(permit, outcome, now_s)
         else:
-            self.breaker.release(permit)
+            breaker.release(permit)
 
-    def instances_to_avoid(self, tried: Collection[str]) -> Collection[str]:
+    def instances_to_avoid(self, tried: Collection[str], call: Call) -> Collection[str]:
         """Return the keys of the instances that a retry or a trial should avoid.
 
-        These are the tried ones and those that fail persistently. If no instance would be left,
-        they are the tried ones and those that failed since the last success, or else only the tried
-        ones.
+        These are the tried ones and those whose failures cover the call. If no instance would be
+        left, they are the tried ones and those that failed since the last success, or else only the
+        tried ones.
         """
         if not (tried or self._on_trial()):
             return tried
-        for failing in (self._persistently_failing(), self._failing):
+        page = page_of(call)
+        covered = {key for key, streak in self.streaks.items() if streak.covers(page)}
+        for failing in (covered, self._failing):
             avoided = failing.union(tried)
             if not self._pool.within(avoided):
                 return avoided
@@ -79,35 +121,19 @@ class TargetBreaker:
     def _on_trial(self) -> bool:
         return self.breaker.state is State.HALF_OPEN
 
-    def _persistently_failing(self) -> set[str]:
-        """Return the keys of the instances with more than `_STREAK_MAX` failures in a row."""
-        return {key for key, streak in self.streaks.items() if streak > _STREAK_MAX}
+    def _keeps_failing(self, key: str) -> bool:
+        return key in self.streaks and self.streaks[key].count > _STREAK_MAX
 
-    def was_last(self, key: str, outcome: Outcome) -> bool:
-        """Return whether an instance has just stopped taking calls, and all others in use fail.
-
-        Ejected instances are the better choice then: they may have restarted unseen by any check.
-        """
-        is_gone = outcome.unbegun or outcome.failure is Failure.CONNECT
-        streak = self.streaks.get(key, 0)
-        return is_gone and 0 < streak <= _STREAK_MAX and self._pool.within(self.streaks)
-
-    def _counts(self, permit: Permit, key: str, outcome: Outcome) -> bool:
-        """Decide whether a result counts for the breaker of the whole target.
+    def _counts(self, permit: Permit | None, key: str) -> bool:
+        """Decide whether a failure counts for the breaker of the whole target.
 
         If an instance dies, all its calls break at once. So of the failures in a row, only the
         first of each instance counts, and all of them once every instance has failed. Failures of
         an instance that fails persistently do not count while there is any other. While the breaker
         is half-open, trials go to different instances: one healthy instance is enough to close it.
         """
-        failing, streaks = self._failing, self.streaks
-        if not outcome.failed:
-            failing.clear()
-            if streaks:
-                streaks.pop(key, None)
-            return True
-        streaks[key] = streak = streaks.get(key, 0) + 1
-        if streak > _STREAK_MAX and not self._pool.within(self._persistently_failing()):
+        failing, streak = self._failing, self.streaks[key].count
+        if streak > _STREAK_MAX and not self._pool.all_are(self._keeps_failing):
             return False
         if self._on_trial():
             if permit == self._trial:  # Not a call from before the trial.

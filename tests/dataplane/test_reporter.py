@@ -120,7 +120,7 @@ async def test_states_of_breakers_are_told() -> None:
     assert await reporter.send()
     (later,) = agent.reports[-1].breakers
     assert later.state is State.HALF_OPEN
-    assert later.age_s - row.age_s == 3600.0
+    assert later.age_s - row.age_s == pytest.approx(3600.0)
 
 
 async def test_an_answer_that_is_none_changes_nothing() -> None:

@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from tests.envoy.environment import Environment, Instance, Sidecar
+from tests.envoy.environment import Environment, Instance, OwnSidecar, Sidecar
 from tests.envoy.test_between_sidecars import answered, intend
 from tests.envoy.test_sidecar_parity import calls, http
 from tests.support.streams import stream_server
@@ -74,13 +74,41 @@ async def test_written(caller: Sidecar, env: Environment, api: str, group: objec
     await eventually(opens)
 
 
-async def test_ejection_leaves_instances(caller: Sidecar, env: Environment, api: str) -> None:
+async def test_a_broken_page_causes_no_failover(
+    caller: Sidecar, env: Environment, api: str
+) -> None:
     for name in (api, f"{api}-spare"):
         await http(env, name)
         await env.instance(name)
     await env.configure("service-resolver", api, Failover={"*": {"Service": f"{api}-spare"}})
-    assert {each.status for each in await calls(caller, api, 30, x_want_status="500")} == {500}
+    found = await calls(caller, api, 30, x_want_status="500")
+    assert {(each.status, each.by) for each in found} == {(500, api)}
     assert (await caller.call(api)).status == 200
+
+
+@pytest.mark.parametrize("path", ["/report", "/report/{n}?page={n}", "/report/{word}"])
+async def test_a_broken_page(caller: Sidecar, env: Environment, api: str, path: str) -> None:
+    """It opens the breaker only for itself, and ejects no instance."""
+    await http(env, api)
+    names = {(await env.instance(api, f"{api}-{each}")).name for each in "ab"}
+    reasons = set()
+    for n in range(120):
+        url = path.format(n=n, word="".join(chr(97 + int(digit)) for digit in str(n)[::-1]))
+        reasons.add((await caller.call(api, url, method="POST", x_want_status="502")).reason)
+    assert "circuit-open" in reasons
+    assert {each.by for each in await calls(caller, api, 40)} == names
+
+
+async def test_an_instance_breaks_after_a_page(caller: Sidecar, env: Environment, api: str) -> None:
+    await http(env, api)
+    both = [await env.instance(api, f"{api}-{each}") for each in "ab"]
+    await calls(caller, api, 12, x_want_status="500")
+    for bad, good in (both, both[::-1]):
+        bad.status, good.status = 500, 200
+        found = [each.status for each in await calls(caller, api, 150)]
+        assert found.count(200) > 40
+        if isinstance(caller, OwnSidecar):  # Envoy does not compare instances
+            assert set(found[100:]) == {200}
 
 
 async def test_websockets_leave_the_bulkhead(caller: Sidecar, env: Environment, api: str) -> None:

@@ -24,7 +24,7 @@ GET = Call(method="GET", path="/x", source="web")
 OK = Outcome(status=200, duration_s=0.01)
 BAD = Outcome(status=503, duration_s=0.01)
 RESET = Outcome(failure=Failure.RESET, duration_s=0.01)
-PLAIN = ServiceSettings(breaker=None, outlier=None, learn=None)
+PLAIN = ServiceSettings(breaker=None, breaker_by_page=False, outlier=None, learn=None)
 
 
 def instances(*keys: str) -> list[Instance]:

@@ -7,7 +7,7 @@ from raftreg.mesh.resilience.bulkhead import STREAMS_MAX
 from raftreg.mesh.settings_reader import service_settings, with_upstream_config
 from raftreg.mesh.steps import Done, Refusal, Send, Wait
 from raftreg.mesh.types import Call, Failure, Instance, Outcome, Reason
-from tests.mesh.decide_rig import BAD, GET, OK, RESET, Rig, instances, refusal
+from tests.mesh.decide_rig import BAD, GET, OK, RESET, Rig, refusal
 
 BROKEN = Outcome(status=500)
 SWITCH = Outcome(status=101)
@@ -60,14 +60,6 @@ def test_refused_requests_count_nowhere(status):
 )
 def test_500_opens_only_a_written_breaker(block, count):
     assert sent(rig_of(**block), BROKEN) == count
-
-
-def test_a_broken_page_ejects_an_instance_but_leaves_one():
-    rig = rig_of(("a", "b"))
-    assert sent(rig, BROKEN) == 50
-    (ejected,) = rig.told(Ejected)
-    rig.mesh.update("api", instances(ejected.ejection.key), 1.0)
-    assert sent(rig, BROKEN) == 50
 
 
 @pytest.mark.parametrize("call", [GET, within(14_000), within(200)])

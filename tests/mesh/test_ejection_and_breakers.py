@@ -116,14 +116,12 @@ def test_outlier_is_ejected() -> None:
 
 
 def test_broken_answer_counts() -> None:
-    """An instance whose answers break off is a failing one, though their heads were good."""
-    outlier = OutlierSettings(consecutive_5xx=1, max_ejected=0.5, success_rate_factor=0.0)
+    """An answer that breaks off is a failure, though its head was good."""
     breaker = BreakerSettings(consecutive_failures_max=1)
-    rig = Rig(msgspec.structs.replace(PLAIN, outlier=outlier, breaker=breaker))
+    rig = Rig(msgspec.structs.replace(PLAIN, breaker=breaker))
     machine = rig.begin()
     machine.finished(OK, 1.0)
     machine.close(1.0, broke=True)
-    assert len(rig.told(Ejected)) == 1
     assert len(rig.told(BreakerChanged)) == 1
     rig.at_rest()
 
@@ -254,8 +252,7 @@ def test_all_instances_that_die(keys: tuple[str, ...]) -> None:
         machine = rig.begin()
         if isinstance(machine.step, Refusal):
             break
-        machine.finished(RESET, 1.1)
-        machine.abandon(1.1)
+        machine.finished(RESET, 1.1, replayable=False)
     assert refusal(machine).reason is Reason.CIRCUIT_OPEN
 
 
@@ -265,8 +262,7 @@ def test_checks_that_pass_again_let_calls_through(own: BreakerSettings | None) -
     breaker = BreakerSettings(open_s=50.0)
     rig = Rig(ServiceSettings(breaker=breaker, instance_breaker=own), keys=("a", "b"))
     while isinstance((machine := rig.begin()).step, Send):
-        machine.finished(RESET, 1.1)
-        machine.abandon(1.1)
+        machine.finished(RESET, 1.1, replayable=False)
     assert refusal(rig.begin(now_s=5.0)).reason is Reason.CIRCUIT_OPEN
     rig.mesh.update("api", instances("a", "b"), 5.0, critical=("a", "b"))
     assert refusal(rig.begin(now_s=6.0)).reason is Reason.CIRCUIT_OPEN
@@ -281,10 +277,9 @@ def test_checks_that_pass_again_let_calls_through(own: BreakerSettings | None) -
 @pytest.mark.parametrize("key", ["a", "new"])
 def test_a_new_healthy_endpoint_gets_a_trial_at_once(key: str) -> None:
     breaker = BreakerSettings(open_s=50.0)
-    rig = Rig(ServiceSettings(breaker=breaker, instance_breaker=breaker), keys=("a",))
+    rig = Rig(replace(PLAIN, breaker=breaker, instance_breaker=breaker), keys=("a",))
     while isinstance((machine := rig.begin()).step, Send):
-        machine.finished(RESET, 1.1)
-        machine.abandon(1.1)
+        machine.finished(RESET, 1.1, replayable=False)
     rig.mesh.update("api", instances("a", "sick"), 5.0, critical=("sick",))
     assert refusal(rig.begin(now_s=6.0)).reason is Reason.CIRCUIT_OPEN
     rig.mesh.update("api", [replace(each, port=20002) for each in instances(key)], 7.0)

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from raftreg.core.config.chain import TargetRef
 from raftreg.core.config.chain_graph import Chain, ChainFailover, ChainNode, ChainTarget
 from raftreg.errors import InvalidRequest
+from raftreg.mesh.route import STANDBY
 from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
 
@@ -28,7 +29,7 @@ def with_standby(chain: Chain, serving: Mapping[str, str]) -> Chain:
         except InvalidRequest:
             continue
         # No defined subset has an underscore in its name.
-        subset = last["ServiceSubset"] = f"{last.get('ServiceSubset', 'all')}_standby"
+        subset = last["ServiceSubset"] = f"{last.get('ServiceSubset', 'all')}{STANDBY}"
         standby[id_] = last["ID"] = TargetRef(last["Service"], subset, last["Datacenter"]).id
         targets |= {id_: first, last["ID"]: last}
     nodes = {key: _continued(node, standby) for key, node in chain["Nodes"].items()}

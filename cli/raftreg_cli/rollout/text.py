@@ -41,8 +41,7 @@ def remaining_calls(found: Json) -> list[str]:
     return [
         f"{new} still gets the calls that no other version can take: while their instances are "
         "unhealthy,",
-        f"or their breaker is open (by default up to 60 s after they recover). Stop {new} to end "
-        "that.",
+        f"unreachable, or behind an open Breaker that you wrote. Stop {new} to end that.",
         "Figures of calls cover the last 20 s, so they show its earlier calls for that long.",
     ]
 

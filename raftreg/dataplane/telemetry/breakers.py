@@ -20,7 +20,7 @@ def breaker_rows(engine: MeshEngine) -> tuple[BreakerRow, ...]:
 def _row(target: TargetState, now_s: float) -> BreakerRow:
     shown, barred = target.snapshot(), sorted(target.barred())
     state = shown.breaker
-    if state is State.OPEN and target.would_admit(now_s):
+    if state is State.OPEN and not target.retry_after_s(now_s):
         state = State.HALF_OPEN
     return BreakerRow(
         service=target.upstream[:NAME_CHARS_MAX],

@@ -1,6 +1,6 @@
 """Choice of an instance of one upstream: health, locality and load balancing policy together."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from raftreg.core.config.entries.mesh_settings import Share, SlowStart
 from raftreg.core.config.entries.settings import Settings
@@ -153,6 +153,10 @@ class Pool:
     def within(self, keys: Collection[str]) -> bool:
         """Return whether `keys` contains all instances that get calls."""
         return all(each.key in keys for each in self._usable)
+
+    def all_are(self, test: Callable[[str], bool]) -> bool:
+        """Return whether the keys of all instances that get calls pass a test."""
+        return all(test(each.key) for each in self._usable)
 
     def began(self, instance: Instance, now_s: float) -> None:
         """Note that a call to an instance began."""

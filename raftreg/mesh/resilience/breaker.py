@@ -2,10 +2,12 @@
 
 The pattern is M. Nygard's (Release It!, 2nd ed., ch. 5). The thresholds over a sliding window are
 those of resilience4j (https://resilience4j.readme.io/docs/circuitbreaker); consecutive failures are
-from Envoy and Finagle. There are three states and four transitions:
+from Envoy and Finagle. There are three states:
 
     CLOSED ──threshold reached──▶ OPEN ──time is over──▶ HALF_OPEN ──trials succeeded──▶ CLOSED
                                    ▲───────a trial failed──────┘
+
+`close` leads from any state to CLOSED.
 
 Each time a breaker enters a state it issues a new permit number for the calls that it admits. A
 call that ends with an older number is not counted, as it tells nothing about the present state: a
@@ -54,7 +56,7 @@ class Cause(enum.Enum):
     TRIAL_FAILED = "trial-failed"
     TRIAL_SLOW = "trial-slow"
     TRIALS_HUNG = "trials-hung"  #: all trials are taken, and none ended in time
-    RECOVERED = "recovered"  #: enough trials succeeded
+    RECOVERED = "recovered"  #: enough trials succeeded, or `close` was called
 
 
 #: All legal transitions with their causes.
@@ -63,6 +65,7 @@ EDGES: dict[tuple[State, State], frozenset[Cause]] = {
         {Cause.CONSECUTIVE_FAILURES, Cause.ERROR_RATE, Cause.SLOW_RATE}
     ),
     (State.OPEN, State.HALF_OPEN): frozenset({Cause.WAITED}),
+    (State.OPEN, State.CLOSED): frozenset({Cause.RECOVERED}),
     (State.HALF_OPEN, State.OPEN): frozenset(
         {Cause.TRIAL_FAILED, Cause.TRIAL_SLOW, Cause.TRIALS_HUNG}
     ),
@@ -319,6 +322,11 @@ class Breaker:
         """Allow a trial at once, as something else shows that the service has recovered."""
         self._open_until_s = min(self._open_until_s, now_s)
 
+    def close(self, now_s: float) -> None:
+        """Close a breaker that is not closed, as a success has refuted its verdict."""
+        self._hung.clear()
+        self._enter(State.CLOSED, Cause.RECOVERED, now_s)
+
     def record(self, permit: Permit, outcome: Outcome, now_s: float) -> None:
         """Count the result of an admitted call. Can change the state."""
         if permit != self._permit:  # It was admitted in an earlier state.
@@ -393,8 +401,7 @@ class Breaker:
             self._successes += 1
             if self._successes >= self.settings.trial_successes_min:
                 self._closed_since_s = now_s
-                self._hung.clear()
-                self._enter(State.CLOSED, Cause.RECOVERED, now_s)
+                self.close(now_s)
 
     def _trip(self, cause: Cause, now_s: float) -> None:
         """Open the breaker. It stays open for longer each time, unless it was healthy before."""

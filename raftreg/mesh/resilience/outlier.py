@@ -7,19 +7,31 @@ https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/upstream/outlier
 * the success rate over an interval, below mean - factor * standard deviation of all instances;
 * the share of failures over an interval, above a fixed limit.
 
+Unlike in Envoy, these rules need a comparison: twice, another instance must have served a page
+after it failed here (`failures`). Once is not enough, as the page may just have recovered. So a
+page that fails everywhere ejects no instance.
+
 An ejection lasts base * times. `times` increases with each ejection, and decreases with each
 interval in which the instance was in use. Only a share of the instances can be ejected at one time,
-and never all.
+and never all. At that limit, an instance with failures in a row takes the place of an ejected one.
 """
 
 import enum
 import math
 from collections.abc import Iterable, Sequence
+from typing import Final
 
 import msgspec
 
 from raftreg.core.config.entries.mesh_settings import OutlierSettings
-from raftreg.mesh.types import GATEWAY, Outcome
+from raftreg.mesh.resilience.failures import Failures, page_of
+from raftreg.mesh.types import GATEWAY, Call, Outcome
+
+#: Instances with which a success is compared: those that failed last.
+_SUSPECTS_MAX: Final = 8
+_COMPARISONS_MIN: Final = 2
+#: Shortest time between two replacements, as more instances may fail than can be ejected.
+_REPLACE_EVERY_S: Final = 1.0
 
 
 class Cause(enum.Enum):
@@ -39,12 +51,14 @@ class Ejection(msgspec.Struct, frozen=True):
         cause: Cause of the ejection.
         until_s: End of the ejection, in monotonic seconds.
         times: Number of ejections by which its length was computed.
+        replaces: Key of the instance that returns to make room; None if there was room.
     """
 
     key: str
     cause: Cause
     until_s: float
     times: int
+    replaces: str | None = None
 
 
 class Swept(msgspec.Struct, frozen=True):
@@ -59,44 +73,64 @@ class Swept(msgspec.Struct, frozen=True):
     returned: Sequence[str] = ()
 
 
+class _Evidence(Failures):
+    """Failures of an instance, to be compared with the successes of others.
+
+    Attributes:
+        gateway: Gateway failures in a row among the last ones.
+        broke: Whether the last response broke off, so that only a whole response is a comparison.
+        served: Times that another instance has served a page which the failures since the last
+            such time cover.
+    """
+
+    __slots__ = ("broke", "gateway", "served")
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.gateway = self.served = 0
+        self.broke = False
+
+    @property
+    def is_own(self) -> bool:
+        """Whether comparisons show that the instance is to blame, and not the pages."""
+        return self.served >= _COMPARISONS_MIN
+
+
 class _Record:
     """Measurements of one instance."""
 
-    __slots__ = ("before", "calls", "failures", "in_row", "in_row_gateway", "times", "until_s")
+    __slots__ = ("before", "calls", "in_interval", "in_row", "times", "until_s")
 
     def __init__(self) -> None:
-        self.in_row = 0
-        self.in_row_gateway = 0
-        #: Both counts before the last success.
-        self.before = (0, 0)
-        self.calls = 0
-        self.failures = 0
         self.times = 0
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget everything but `times`."""
+        self.calls = 0
+        self.in_interval = _Evidence()
+        self.in_row: _Evidence | None = None
+        #: `in_row` before the last success.
+        self.before: _Evidence | None = None
         #: End of its ejection; None while it is in use.
         self.until_s: float | None = None
 
-    def count(self, outcome: Outcome) -> None:
-        """Count the result of a call."""
-        self.calls += 1
-        if not outcome.failed:
-            self.before = self.in_row, self.in_row_gateway
-            self.in_row = self.in_row_gateway = 0
-            return
-        self.failures += 1
-        self.in_row += 1
-        gateway = outcome.failure is not None or outcome.status in GATEWAY
-        self.in_row_gateway = self.in_row_gateway + 1 if gateway else 0
-
-    def take_back(self) -> None:
-        """Undo the last success: its response broke off later."""
-        self.calls = max(self.calls - 1, 0)
-        self.in_row = max(self.in_row, self.before[0])
-        self.in_row_gateway = max(self.in_row_gateway, self.before[1])
+    def add_failure(self, call: Call, outcome: Outcome, *, broke: bool) -> _Evidence:
+        """Count a failure; `broke`: in place of the last success. Return the failures in a row."""
+        self.calls = max(self.calls, 1) if broke else self.calls + 1
+        self.in_row = in_row = self.in_row or (self.before if broke else None) or _Evidence()
+        page = page_of(call)
+        for each in (in_row, self.in_interval):
+            each.add(page, outcome)
+            each.broke = broke
+        is_gateway = outcome.failure is not None or outcome.status in GATEWAY
+        in_row.gateway = in_row.gateway + 1 if is_gateway else 0
+        return in_row
 
     @property
     def failure_share(self) -> float:
         """Share of failed calls in this interval."""
-        return self.failures / self.calls
+        return self.in_interval.count / self.calls
 
 
 class OutlierDetector:
@@ -105,12 +139,18 @@ class OutlierDetector:
     Args:
         settings: Thresholds and timing.
         now_s: Monotonic time in seconds.
+
+    Attributes:
+        suspects: Instances whose failures wait for a comparison, by key; the latest come last.
     """
 
     def __init__(self, settings: OutlierSettings, now_s: float) -> None:
         self._settings = settings
         self._records: dict[str, _Record] = {}
-        self._ejected: set[str] = set()
+        self.suspects: dict[str, _Record] = {}
+        #: Keys of the ejected instances, in the order of their ejection.
+        self._ejected: dict[str, None] = {}
+        self._replaced_s = -math.inf
         #: Instances that were ejected at any time in this interval.
         self._absent: set[str] = set()
         self._interval_ends_s = now_s + settings.interval_s
@@ -129,8 +169,10 @@ class OutlierDetector:
         """
         before = self._records
         self._records = {key: before.get(key) or _Record() for key in keys}
-        self._ejected &= self._records.keys()
+        self._ejected = {key: None for key in self._ejected if key in self._records}
         self._absent &= self._records.keys()
+        for key in self.suspects.keys() - self._records.keys():
+            del self.suspects[key]
         early: list[str] = []
         soonest = sorted(self._ejected, key=lambda key: (self._records[key].until_s or 0.0, key))
         for key in soonest[: max(0, len(self._ejected) - self._ejected_max())]:
@@ -144,18 +186,19 @@ class OutlierDetector:
         Returns:
             Keys of the instances that were ejected.
         """
-        out = sorted(self._ejected.intersection(keys))
+        out = sorted(self._ejected.keys() & keys)
         for key in out:
             self._readmit(key)
         return out
 
     def record(
-        self, key: str, outcome: Outcome, now_s: float, *, broke: bool = False
+        self, key: str, call: Call, outcome: Outcome, now_s: float, *, broke: bool = False
     ) -> Ejection | None:
         """Count the result of a call.
 
         Args:
             key: Key of the instance. An unknown one is ignored.
+            call: The call.
             outcome: Result of the call.
             now_s: Monotonic time in seconds.
             broke: Whether the response broke off after its head was counted as a success.
@@ -166,17 +209,50 @@ class OutlierDetector:
         record = self._records.get(key)
         if record is None:
             return None
-        if broke:
-            record.take_back()
-        record.count(outcome)
-        if not record.in_row:
+        if not outcome.failed:
+            record.calls += 1
+            record.before, record.in_row = record.in_row, None
+            if self.suspects:
+                self.compare(key, call, whole=False)
             return None
-        settings = self._settings
-        if settings.consecutive_gateway and record.in_row_gateway >= settings.consecutive_gateway:
-            return self._eject(key, Cause.CONSECUTIVE_GATEWAY, now_s)
-        if settings.consecutive_5xx and record.in_row >= settings.consecutive_5xx:
-            return self._eject(key, Cause.CONSECUTIVE_5XX, now_s)
-        return None
+        in_row = record.add_failure(call, outcome, broke=broke)
+        self.suspects.pop(key, None)
+        self.suspects[key] = record
+        if len(self.suspects) > _SUSPECTS_MAX:
+            del self.suspects[next(iter(self.suspects))]
+        cause = self._cause(in_row)
+        if cause is None or not in_row.is_own or record.until_s is not None:
+            return None
+        return self._eject(key, cause, now_s) or self._replace(key, cause, now_s)
+
+    def compare(self, key: str, call: Call, *, whole: bool) -> None:
+        """Note that an instance has served a call: its `whole` response, or only the head."""
+        page = page_of(call)
+        for other, record in self.suspects.items():
+            for each in (record.in_row, record.in_interval):
+                if each and other != key and (whole or not each.broke) and each.covers(page):
+                    each.served += 1
+                    each.uncover()
+
+    def keeps_failing(self, key: str) -> bool:
+        """Return whether an instance is unreachable, or has too many failures in a row."""
+        in_row = self._records[key].in_row if key in self._records else None
+        return in_row is not None and (in_row.unreachable or self._cause(in_row) is not None)
+
+    def _cause(self, in_row: _Evidence) -> Cause | None:
+        """Return the limit that failures in a row have reached; None if there is none."""
+        if 0 < self._settings.consecutive_gateway <= in_row.gateway:
+            return Cause.CONSECUTIVE_GATEWAY
+        return Cause.CONSECUTIVE_5XX if 0 < self._settings.consecutive_5xx <= in_row.count else None
+
+    def _replace(self, key: str, cause: Cause, now_s: float) -> Ejection | None:
+        """Eject an instance in place of the first ejected one; None if it is too soon for that."""
+        if not self._ejected or now_s < self._replaced_s + _REPLACE_EVERY_S:
+            return None
+        self._replaced_s, first = now_s, next(iter(self._ejected))
+        self._readmit(first)
+        self._records[first].times -= 1  # Taking turns must not lengthen the ejections.
+        return self._eject(key, cause, now_s, first)
 
     def due_s(self) -> float:
         """Return the monotonic time when `sweep` has something to do."""
@@ -206,7 +282,8 @@ class OutlierDetector:
         Those with the most failures come first, as `max_ejected` limits the number.
         """
         found = self._by_success_rate() | self._by_failure_share()
-        worst = sorted(found, key=lambda key: (-self._records[key].failure_share, key))
+        own = (key for key in found if self._records[key].in_interval.is_own)
+        worst = sorted(own, key=lambda key: (-self._records[key].failure_share, key))
         ejections = (self._eject(key, found[key], now_s) for key in worst)
         return [each for each in ejections if each is not None]
 
@@ -252,7 +329,9 @@ class OutlierDetector:
         Reduce `times` of each instance that was in use for the whole interval.
         """
         for key, record in self._records.items():
-            record.calls = record.failures = 0
+            record.calls, record.in_interval = 0, _Evidence()
+            if not record.in_row:
+                self.suspects.pop(key, None)
             if key not in self._absent:
                 record.times = max(0, record.times - 1)
         self._absent = set(self._ejected)
@@ -267,7 +346,9 @@ class OutlierDetector:
         allowed = max(1, math.floor(count * self._settings.max_ejected + 1e-9))
         return min(allowed, count - 1)
 
-    def _eject(self, key: str, cause: Cause, now_s: float) -> Ejection | None:
+    def _eject(
+        self, key: str, cause: Cause, now_s: float, replaces: str | None = None
+    ) -> Ejection | None:
         """Eject an instance. Return None if it is ejected already, or if the limit is reached."""
         record = self._records[key]
         if record.until_s is not None or len(self._ejected) >= self._ejected_max():
@@ -280,14 +361,11 @@ class OutlierDetector:
         record.until_s = now_s + min(
             settings.base_ejection_s * record.times, settings.max_ejection_s
         )
-        self._ejected.add(key)
+        self._ejected[key] = None
         self._absent.add(key)
-        return Ejection(key, cause, record.until_s, record.times)
+        return Ejection(key, cause, record.until_s, record.times, replaces)
 
     def _readmit(self, key: str) -> None:
         """End an ejection, and reset the counts of the instance except for `times`."""
-        record = self._records[key]
-        record.until_s = None
-        record.in_row = record.in_row_gateway = 0
-        record.calls = record.failures = 0
-        self._ejected.discard(key)
+        self._records[key].reset()
+        del self._ejected[key]

@@ -179,6 +179,7 @@ class Tries:
         *,
         headers: Mapping[str, str] = _NO_HEADERS,
         replayable: bool = True,
+        untried: bool = False,
     ) -> Verdict:
         """Decide whether to retry. No part of the attempt's response may have been passed on.
 
@@ -188,6 +189,8 @@ class Tries:
             headers: Response headers by name in lower case.
             replayable: Whether the whole request can be sent again. False if a part of its body was
                 sent and is not stored.
+            untried: Whether there is an instance that the call has not tried. The end of a learned
+                plan does not keep the call from it: a broken page may have taught that plan.
 
         Returns:
             `Settled` if the result needs no retry, `Again` with the wait before a retry, or
@@ -198,6 +201,8 @@ class Tries:
                 self._learn(None if outcome.failed else self._began_s)
             return _SETTLED
         self._count_failure(now_s)
+        if untried and self._schedule is not None and self.repeats >= len(self._schedule):
+            self._schedule = None
         verdict = self._next(outcome, now_s, headers, replayable)
         if isinstance(verdict, Again):
             self.repeats += 1

@@ -12,9 +12,10 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from raftreg.core.config.entries.mesh_settings import OutlierSettings
 from raftreg.core.config.entries.settings import MeshConfigError
 from raftreg.mesh.resilience.outlier import Cause, Ejection, OutlierDetector
-from raftreg.mesh.types import Failure, Outcome
+from raftreg.mesh.types import Call, Failure, Outcome
 
 OK = Outcome(status=200)
+CALL = Call(method="GET")
 KEYS = tuple("abcdefghij")
 
 
@@ -30,9 +31,16 @@ def detector(keys: Sequence[str] = KEYS, **fields: float) -> OutlierDetector:
     return made
 
 
+def record(made: OutlierDetector, key: str, outcome: Outcome, now_s: float) -> Ejection | None:
+    """Record the result of a call for a page that another instance then serves."""
+    ejection = made.record(key, CALL, outcome, now_s)
+    made.compare("another", CALL, whole=True)
+    return ejection
+
+
 def feed(made: OutlierDetector, key: str, outcomes: Sequence[Outcome]) -> list[Ejection]:
     """Record results at time 0. Return the ejections."""
-    return [each for one in outcomes if (each := made.record(key, one, 0.0)) is not None]
+    return [each for one in outcomes if (each := record(made, key, one, 0.0)) is not None]
 
 
 def rates(made: OutlierDetector, failures: Sequence[int], calls: int = 100) -> None:
@@ -73,7 +81,7 @@ def test_an_ejection_lasts_longer_each_time_and_is_forgiven() -> None:
     made = detector(base_ejection_s=30.0, max_ejection_s=70.0, interval_s=1000.0)
     lasted_s, now_s = [], 0.0
     for _ in range(4):
-        (ejection,) = [each for _ in range(5) if (each := made.record("a", status(500), now_s))]
+        (ejection,) = [each for _ in range(5) if (each := record(made, "a", status(500), now_s))]
         lasted_s.append(ejection.until_s - now_s)
         assert made.sweep(ejection.until_s - 0.001).returned == []
         assert made.due_s() == ejection.until_s
@@ -84,7 +92,7 @@ def test_an_ejection_lasts_longer_each_time_and_is_forgiven() -> None:
     made.sweep(1000.0)  # of this interval it was out for a part
     made.sweep(2000.0)
     made.sweep(3000.0)
-    (ejection,) = [each for _ in range(5) if (each := made.record("a", status(500), 3000.0))]
+    (ejection,) = [each for _ in range(5) if (each := record(made, "a", status(500), 3000.0))]
     assert ejection.times == 2
 
 
@@ -159,7 +167,7 @@ def test_fewer_instances_let_some_return_early() -> None:
     made = detector(max_ejected=0.4)
     for key, now_s in (("a", 0.0), ("b", 1.0)):
         for _ in range(5):
-            made.record(key, status(500), now_s)
+            record(made, key, status(500), now_s)
     assert made.update("abc") == ["a"]
     assert made.ejected == {"b"}
     assert made.update("b") == ["b"]
@@ -171,7 +179,7 @@ def test_one_that_left_is_forgotten() -> None:
     made = detector()
     feed(made, "a", [status(500)] * 5)
     made.update(KEYS[1:])
-    assert made.record("a", status(500), 0.0) is None
+    assert record(made, "a", status(500), 0.0) is None
     made.update(KEYS)
     assert not made.ejected
     assert made.sweep(1000.0).returned == []
@@ -232,7 +240,7 @@ class AnyOrder(RuleBasedStateMachine):
     @rule(key=st.sampled_from(KEYS), outcome=st.sampled_from([OK, status(500), status(503)]))
     def call(self, key: str, outcome: Outcome) -> None:
         """End a call, possibly on an instance that has left."""
-        self.ejected(self.made.record(key, outcome, self.now_s))
+        self.ejected(record(self.made, key, outcome, self.now_s))
 
     @rule(later_s=st.floats(0.0, 100.0))
     def sweep(self, later_s: float) -> None:
@@ -253,6 +261,8 @@ class AnyOrder(RuleBasedStateMachine):
         """Note an ejection, and check its length."""
         if ejection is None:
             return
+        if ejection.replaces is not None:
+            del self.out[ejection.replaces]
         assert ejection.key in self.keys - self.out.keys()
         lasts_s = ejection.until_s - self.now_s
         assert self.settings.base_ejection_s - 0.001 <= lasts_s <= 300.001

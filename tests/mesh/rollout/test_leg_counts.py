@@ -170,7 +170,7 @@ def test_an_undone_version_only_gets_calls_that_the_others_can_not_take() -> Non
     calls = Calls(ServiceSettings(learn=None), undone=True)
     assert {calls.call() for _ in range(200)} == {"others"}
     for _ in range(20):
-        calls.call(old=BAD)
+        calls.call(old=Outcome(failure=Failure.CONNECT))
     assert calls.call() == "v2"
     later_s = 1.0 + BreakerSettings().open_s_max
     assert {calls.call(now_s=later_s) for _ in range(200)} == {"others"}

@@ -113,7 +113,8 @@ class BreakerSettings(Settings, frozen=True, kw_only=True):
     Attributes:
         consecutive_failures_max: Consecutive failures that open the breaker, at any volume. Status
             500 is a failure only if this group or `Fallback` is written.
-        error_rate_max: Share of failed calls in the window that opens the breaker.
+        error_rate_max: Share of failed calls in the window that opens the breaker; off unless this
+            group is written.
         slow_rate_max: Share of slow calls in the window that opens the breaker; needs
             `slow_call_s`.
         slow_call_s: Latency from which a call counts as slow; 0: no call does.
@@ -124,14 +125,14 @@ class BreakerSettings(Settings, frozen=True, kw_only=True):
         window_calls: Length of a window of the kind `count`.
         open_s: Time for which the breaker stays open the first time.
         open_factor: Factor by which that time grows each time the breaker opens again.
-        open_s_max: Longest time for which the breaker stays open.
+        open_s_max: Longest time for which the breaker stays open; 4 s unless this group is written.
         open_jitter: Largest share of that time that is taken off at random, so that callers do not
             all return at once.
         health_s: Time for which the breaker must stay closed until its open time is reset to
             `open_s`.
         trials_max: Concurrent trial calls while the breaker is half-open.
         trial_successes_min: Successful trials that close the breaker. One failed trial opens it
-            again.
+            again. Unless this group is written, any success closes it.
         trial_patience_s: Time after which trials count as failed, if all are taken and none has
             ended. If such a trial succeeds later, the next ones get twice its duration.
     """

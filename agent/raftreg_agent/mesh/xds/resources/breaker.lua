@@ -1,19 +1,21 @@
 -- The circuit breaker of raftreg/mesh/resilience/breaker.py for Envoy, which has none: same states,
 -- rules and settings. Each worker thread of Envoy has its own Lua state, and so its own breakers.
 -- It counts calls, not attempts: Envoy's retries happen after this filter. Which results count
--- is explained in raftreg/mesh/blame.py.
+-- is explained in raftreg/mesh/blame.py, and which pages the default breaker refuses in
+-- raftreg/mesh/resilience/failures.py.
 --
 -- The settings are in the route (`filter_context`) and are read once. Times are in milliseconds.
 
 local NUMBERS = {
   "row_max", "error_rate_max", "slow_rate_max", "slow_call", "volume_min", "slots", "slot_width",
   "open", "open_factor", "open_max", "open_jitter", "health", "trials_max", "trial_successes_min",
-  "trial_patience", "counts_500",
+  "trial_patience", "counts_500", "by_page",
 }
 -- Largest number of concurrent calls that are tracked. Beyond it the oldest ones are not counted.
 local CALLS_MAX = 65536
 -- Shortest time between two searches for trials whose callers have left.
 local COLLECT_EVERY = 20
+local URLS_MAX, PATTERNS_MAX, PREFIXES_MAX, URL_LENGTH_MAX = 5, 20, 8, 1024
 local GATEWAY = {[502] = true, [503] = true, [504] = true}
 local OF_REQUEST = {[501] = true, [505] = true, [508] = true}
 local GRPC_UNITS = {H = 3600000, M = 60000, S = 1000, m = 1, u = 1e-3, n = 1e-6}
@@ -58,6 +60,56 @@ local function of_deadline(breaker, headers, context)
   local _, class = math.frexp(math.max(left, 1))
   breaker.by_deadline[class] = breaker.by_deadline[class] or created(breaker.set)
   return breaker.by_deadline[class]
+end
+
+-- Return the URL of a call with its method, and the same with "*" for each id.
+local function page_of(call)
+  local path = call.path:sub(1, URL_LENGTH_MAX)
+  local pattern = path:gsub("[^/?&=]+", function(part) return part:find("%d") and "*" end)
+  return path .. " " .. call.method, pattern .. " " .. call.method
+end
+
+-- Return whether the failures since the last success show that the page of a call fails.
+local function covers(failures, call)
+  if failures == nil then return false end
+  if failures.unreachable then return true end
+  local url, pattern = page_of(call)
+  for _, prefix in ipairs(failures.prefixes) do
+    if pattern:sub(1, #prefix) == prefix then return true end
+  end
+  local urls = failures.urls[pattern]
+  return urls ~= nil and (urls[url] or urls.count >= URLS_MAX)
+end
+
+-- If there are too many patterns, replace half of them by the longest prefix that they share.
+local function generalize(failures)
+  local patterns, prefix = {}, ""
+  for pattern in pairs(failures.urls) do patterns[#patterns + 1] = pattern end
+  if #patterns < PATTERNS_MAX then return end
+  table.sort(patterns)
+  for at = PATTERNS_MAX / 2, #patterns do
+    local first, last, length = patterns[at - PATTERNS_MAX / 2 + 1], patterns[at], 0
+    while first:byte(length + 1) == last:byte(length + 1) do length = length + 1 end
+    if length > #prefix then prefix = first:sub(1, length) end
+  end
+  table.insert(failures.prefixes, 1, prefix)
+  failures.prefixes[PREFIXES_MAX + 1] = nil
+  for _, pattern in ipairs(patterns) do
+    if pattern:sub(1, #prefix) == prefix then failures.urls[pattern] = nil end
+  end
+end
+
+local function add_failure(breaker, call, headers)
+  local failures = breaker.failures or {urls = {}, prefixes = {}}
+  breaker.failures = failures
+  failures.unreachable = headers:get("x-raftreg-unbegun")
+    or headers:get("x-raftreg-detail") == "connect-failure"
+      and headers:get("x-envoy-upstream-service-time") == nil
+  if covers(failures, call) then return end
+  local url, pattern = page_of(call)
+  local urls = failures.urls[pattern] or {count = 0}
+  failures.urls[pattern], urls[url], urls.count = urls, true, urls.count + 1
+  generalize(failures)
 end
 
 local function go(breaker, state)
@@ -183,12 +235,14 @@ function envoy_on_request(handle)
   local common, now = found(context), tonumber(handle:timestamp())
   local short = of_deadline(common, headers, context)
   local call = {permits = {}, short = short, upgrade = headers:get("upgrade"), began = now}
+  call.path, call.method = headers:get(":path") or "", headers:get(":method")
   for _, breaker in ipairs({common, short}) do
-    if not admit(breaker, now) then
+    local admitted = admit(breaker, now)
+    if not admitted and (breaker.set.by_page == 0 or covers(breaker.failures, call)) then
       refuse(handle, breaker, now)
       return
     end
-    call.permits[breaker] = breaker.permit
+    call.permits[breaker] = admitted and breaker.permit or 0
   end
   last_call = last_call + 1
   call.number, calls[last_call % CALLS_MAX] = last_call, call
@@ -218,6 +272,10 @@ function envoy_on_response(handle)
   for breaker, permit in pairs(call.permits) do
     local set = breaker.set
     breaker.trials[call], call.permits[breaker] = nil, nil
+    if set.by_page > 0 and blame ~= "request" then
+      if failed then add_failure(breaker, call, headers) else breaker.failures = nil end
+      if not failed and breaker.state ~= "closed" then go(breaker, "closed") end
+    end
     if permit ~= breaker.permit then -- the breaker has changed its state since
       -- A trial may have counted as hung, and was only slow: the next ones get more time.
       if not failed and took >= breaker.patience then breaker.patience = 2 * took end

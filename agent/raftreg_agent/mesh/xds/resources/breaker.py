@@ -10,6 +10,8 @@ from raftreg_agent.mesh.xds.resources.messages import FILTERS, Json, typed
 NAME: Final = "raftreg.breaker"
 _CODE: Final = (get_data(__name__, "breaker.lua") or b"").decode()
 _LUA: Final = f"{FILTERS}.http.lua.v3"
+#: The filter does not see instances, and a failing one can get five calls in a row by chance.
+_DEFAULT_ROW_MAX: Final = 20
 
 
 def breaker_filter() -> Json:
@@ -19,7 +21,7 @@ def breaker_filter() -> Json:
 
 
 def breaker_of(
-    name: str, settings: BreakerSettings, limit_s: float, *, counts_500: bool
+    name: str, settings: BreakerSettings, limit_s: float, *, counts_500: bool, by_page: bool
 ) -> dict[str, Json]:
     """Return the settings of a breaker, by the name of the filter.
 
@@ -28,11 +30,13 @@ def breaker_of(
         settings: Thresholds and recovery.
         limit_s: Timeout of the route; 0: none.
         counts_500: See `ServiceSettings.breaker_counts_500`.
+        by_page: See `ServiceSettings.breaker_by_page`.
     """
     by_time = settings.window_kind is WindowKind.TIME
     numbers = {
         "counts_500": int(counts_500),
-        "row_max": settings.consecutive_failures_max,
+        "by_page": int(by_page),
+        "row_max": _DEFAULT_ROW_MAX if by_page else settings.consecutive_failures_max,
         "error_rate_max": settings.error_rate_max,
         "slow_rate_max": settings.slow_rate_max,
         "slow_call": settings.slow_call_s * 1000,

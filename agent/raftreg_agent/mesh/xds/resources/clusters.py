@@ -30,6 +30,7 @@ from raftreg.mesh.balance.ring_hash import RingHashSettings
 from raftreg.mesh.outside import CONNECTION_AGE_S
 from raftreg.mesh.proxy_config import Endpoint, ExposedPath, Health, InboundBody, ProxyConfig
 from raftreg.mesh.resilience.bulkhead import streams_max
+from raftreg.mesh.resilience.retry_on import UNBEGUN_HEADER
 from raftreg.mesh.route import CONNECT_S, Target
 from raftreg.mesh.settings import ServiceSettings
 from raftreg.schema.catalog.proxies import HTTP2
@@ -84,7 +85,7 @@ def cluster(spec: ClusterSpec, config: ProxyConfig, source: Json, *, certified: 
         "circuit_breakers": limits(spec.settings, spec.budget, retries_all=fails_over),
         "upstream_bind_config": {"socket_options": probes("STATE_PREBIND")},
         **load_balancing(spec.pool),
-        **http_options(spec.protocol, outside=spec.has_outside),
+        **http_options(spec.protocol, outside=spec.has_outside, counts_5xx=_counts_5xx(spec)),
     }
     has_names = not all(is_address(each.address) for each in endpoints)
     if has_names:  # EDS accepts no names, but a DNS cluster looks them up
@@ -143,8 +144,24 @@ def local_cluster(
     }
 
 
-def http_options(protocol: str, *, outside: bool = False) -> Json:
-    """Return the protocol options of a cluster; `outside`: it has an outside service."""
+def _counts_5xx(spec: ClusterSpec) -> bool:
+    """Return whether error responses eject instances: only if written settings ask for it.
+
+    Envoy does not compare instances, so one broken page would eject healthy ones.
+    """
+    settings = spec.settings
+    for_failover = spec.has_fallback and settings.breaker_counts_500 and settings.breaker
+    return bool(settings.outlier_is_written or settings.instance_breaker or for_failover)
+
+
+def http_options(protocol: str, *, outside: bool = False, counts_5xx: bool = True) -> Json:
+    """Return the protocol options of a cluster.
+
+    Args:
+        protocol: Protocol of its instances.
+        outside: Whether it has an outside service.
+        counts_5xx: Whether outlier detection counts the error responses of programs.
+    """
     if protocol == "tcp":
         return {}
     version = "http2_protocol_options" if protocol in HTTP2 else "http_protocol_options"
@@ -154,6 +171,13 @@ def http_options(protocol: str, *, outside: bool = False) -> Json:
         explicit_http_config={version: {}},
         common_http_protocol_options={"idle_timeout": span(_IDLE_S)},
     )
+    if not counts_5xx:
+        unbegun = [
+            {"name": UNBEGUN_HEADER, "present_match": True},
+            {"name": ":status", "string_match": {"prefix": "5"}},
+        ]
+        matcher = {"http_response_headers_match": {"headers": unbegun}}
+        options["outlier_detection"] = {"error_matcher": matcher}
     if outside:
         options["common_http_protocol_options"]["max_connection_duration"] = span(CONNECTION_AGE_S)
         options["http_filters"] = header_filters()

@@ -293,6 +293,7 @@ class _Rule:
                 spec.settings.breaker,
                 self._limit_s(leg),
                 counts_500=spec.settings.breaker_counts_500,
+                by_page=spec.settings.breaker_by_page,
             )
         return {**made, "typed_per_filter_config": filters} if filters else made
 

@@ -104,7 +104,7 @@ function Progress({ rollout }) {
       <${Lack} text=${lack} />
     </div>
     ${outcome}
-    ${state === "undone" && !rollout.Reason?.endsWith("was restored") && html`<p class="hint">${New} still gets calls by failover while the other versions have no healthy instance or an open breaker (by default up to a minute after they recover). Stop ${New} to end that.</p>`}
+    ${state === "undone" && !rollout.Reason?.endsWith("was restored") && html`<p class="hint">${New} still gets calls by failover while the other versions are unhealthy or unreachable, or a written Breaker is open. Stop ${New} to end that.</p>`}
   </section>`;
 }
 

@@ -1,0 +1,82 @@
+"""Failures of one instance, and the pages of which they say something. Pure.
+
+    evidence                                   covers
+    a URL failed                               that URL with that method
+    5 URLs failed that differ only in ids      all such URLs: `/item/*?size=*`
+    20 such patterns failed                    the longest prefix that 10 of them share
+    the last request was not even begun        all pages
+
+The default breaker refuses a page that the failures of every instance cover. Outlier detection
+ejects an instance whose failures cover pages that others then serve. Envoy's `breaker.lua` has the
+same table. See docs/adr/0066-a-verdict-covers-only-its-evidence.md.
+"""
+
+import re
+from os.path import commonprefix
+from typing import Final, NamedTuple
+
+from raftreg.mesh.resilience.retry_on import NOT_BEGUN
+from raftreg.mesh.types import Call, Outcome
+
+_URLS_MAX: Final = 5
+_PATTERNS_MAX: Final = 20
+_PREFIXES_MAX: Final = 8
+_PATTERN_LENGTH_MAX: Final = 256
+#: A segment of the path or a part of the query that has a digit.
+_ID: Final = re.compile(r"(?<![^/?&=])[^/?&=\d]*+\d[^/?&=]*")
+
+
+class Page(NamedTuple):
+    """URL and method of a call: their hash, and their text with `*` for each id."""
+
+    url: int
+    pattern: str
+
+
+def page_of(call: Call) -> Page:
+    """Return the page of a call. All TCP connections have the same page."""
+    url = f"{call.path}?{'&'.join(map('='.join, call.query.items()))}"
+    pattern = _ID.sub("*", url[:_PATTERN_LENGTH_MAX])
+    return Page(hash((url, call.method)), f"{pattern} {call.method[:16]}")
+
+
+class Failures:
+    """Failed attempts at one instance, in bounded memory.
+
+    Attributes:
+        count: Their number.
+        unreachable: Whether the instance did not begin the last one.
+    """
+
+    __slots__ = ("_prefixes", "_urls", "count", "unreachable")
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.uncover()
+
+    def uncover(self) -> None:
+        """Forget which pages have failed, but not how often."""
+        self.unreachable = False
+        self._urls: dict[str, set[int]] = {}
+        self._prefixes: tuple[str, ...] = ()
+
+    def add(self, page: Page, outcome: Outcome) -> None:
+        """Note a failed attempt."""
+        self.count += 1
+        self.unreachable = outcome.unbegun or outcome.failure in NOT_BEGUN
+        if self.covers(page):
+            return
+        self._urls.setdefault(page.pattern, set()).add(page.url)
+        if len(self._urls) >= _PATTERNS_MAX:
+            patterns = sorted(self._urls)
+            ends = zip(patterns, patterns[_PATTERNS_MAX // 2 - 1 :], strict=False)
+            prefix = max(map(commonprefix, ends), key=len)
+            self._prefixes = (prefix, *self._prefixes)[:_PREFIXES_MAX]
+            self._urls = {k: urls for k, urls in self._urls.items() if not k.startswith(prefix)}
+
+    def covers(self, page: Page | None) -> bool:
+        """Return whether these failures show that a page fails; None: that all pages fail."""
+        if self.unreachable or page is None:
+            return self.unreachable
+        urls = self._urls.get(page.pattern, ())
+        return page.url in urls or len(urls) >= _URLS_MAX or page.pattern.startswith(self._prefixes)
