@@ -66,7 +66,7 @@ class TargetBreaker:
 
     def fails_everywhere(self, call: Call | None) -> bool:
         """Return whether the failures of every instance cover a call; None: all calls."""
-        page, streaks = call and page_of(call), self.streaks
+        page, streaks = page_of(call) if call else None, self.streaks
         return self._pool.all_are(lambda key: key in streaks and streaks[key].covers(page))
 
     def record(
@@ -133,14 +133,12 @@ class TargetBreaker:
         is half-open, trials go to different instances: one healthy instance is enough to close it.
         """
         failing, streak = self._failing, self.streaks[key].count
-        if streak > _STREAK_MAX and not self._pool.all_are(self._keeps_failing):
-            return False
         if self._on_trial():
             if permit == self._trial:  # Not a call from before the trial.
                 failing.add(key)
             return len(failing) >= _TRIED_MAX or self._pool.within(failing)
         if streak > _STREAK_MAX:
-            return True
+            return self._pool.all_are(self._keeps_failing)
         if key not in failing:
             failing.add(key)
             return True

@@ -5,6 +5,7 @@ from random import Random
 from typing import Any
 
 import msgspec
+import pytest
 
 from raftreg.client.http import Response
 from raftreg.dataplane.reporter import Reporter

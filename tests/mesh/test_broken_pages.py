@@ -134,6 +134,14 @@ def test_a_service_that_fails_on_every_page_opens_the_breaker(outcome, form):
     assert {caller.ask(next(urls), lambda *_: OK) for _ in range(20)} == {OK}
 
 
+@pytest.mark.parametrize("keys", ["ab", "abc", "abcdefghijkl"])
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_the_breaker_stays_open_whichever_instances_get_its_trials(method, keys):
+    caller = Caller(keys)
+    found = [caller.ask("/", lambda *_: BAD, method) for _ in range(1500)]
+    assert found[750:].count(Reason.CIRCUIT_OPEN) > 700
+
+
 def test_a_written_breaker_covers_all_pages():
     caller = Caller(Breaker={})
     for _ in range(5):

@@ -12,7 +12,7 @@ same table. See docs/adr/0066-a-verdict-covers-only-its-evidence.md.
 """
 
 import re
-from os.path import commonprefix
+from itertools import starmap
 from typing import Final, NamedTuple
 
 from raftreg.mesh.resilience.retry_on import NOT_BEGUN
@@ -38,6 +38,11 @@ def page_of(call: Call) -> Page:
     url = f"{call.path}?{'&'.join(map('='.join, call.query.items()))}"
     pattern = _ID.sub("*", url[:_PATTERN_LENGTH_MAX])
     return Page(hash((url, call.method)), f"{pattern} {call.method[:16]}")
+
+
+def _common_prefix(first: str, second: str) -> str:
+    differences = (at for at, char in enumerate(first) if char != second[at : at + 1])
+    return first[: next(differences, None)]
 
 
 class Failures:
@@ -70,7 +75,7 @@ class Failures:
         if len(self._urls) >= _PATTERNS_MAX:
             patterns = sorted(self._urls)
             ends = zip(patterns, patterns[_PATTERNS_MAX // 2 - 1 :], strict=False)
-            prefix = max(map(commonprefix, ends), key=len)
+            prefix = max(starmap(_common_prefix, ends), key=len)
             self._prefixes = (prefix, *self._prefixes)[:_PREFIXES_MAX]
             self._urls = {k: urls for k, urls in self._urls.items() if not k.startswith(prefix)}
 
