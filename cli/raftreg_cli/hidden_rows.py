@@ -9,7 +9,6 @@ import click
 from raftreg.client.api import RegistryClient
 from raftreg.errors import NotFound, RaftregError
 from raftreg_cli.durations import age_text
-from raftreg_cli.output import printable
 
 #: Key in the context of a command that has printed an empty table.
 EMPTY: Final = "raftreg.empty"
@@ -23,8 +22,7 @@ async def explained(
 ) -> AsyncIterator[None]:
     """Add an explanation if the command in this block may have seen old or partial data.
 
-    From now on the client refuses each list that may be empty only because of the token, and
-    prints the warnings of servers.
+    From now on the client refuses each list that may be empty only because of the token.
 
     Args:
         client: The client of the command.
@@ -35,7 +33,6 @@ async def explained(
         NotFound: The command raised it. The text says that the object may be hidden.
     """
     client.refuse_hidden = True
-    client.on_warning = lambda text: click.echo(printable(f"Warning: {text}"), err=True)
     try:
         yield
     except NotFound as error:

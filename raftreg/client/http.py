@@ -39,7 +39,6 @@ __all__ = [
     "INDEX_HEADER",
     "SAFE_METHODS",
     "TOKEN_HEADER",
-    "WARNING_HEADER",
     "Body",
     "Dial",
     "HttpTransport",
@@ -55,7 +54,6 @@ __all__ = [
 FILTERED_HEADER = "X-Consul-Results-Filtered-By-ACLs"
 INDEX_HEADER = "X-Consul-Index"
 TOKEN_HEADER = "X-Consul-Token"
-WARNING_HEADER = "X-Raftreg-Warning"
 #: Seconds after which a connection without a request is closed.
 IDLE_S = 15.0
 _NO_CONTACT_MS = 2**31 - 1

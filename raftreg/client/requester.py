@@ -10,7 +10,6 @@ definite failure of a repetition does not hide it.
 import asyncio
 import io
 import itertools
-import logging
 from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
@@ -34,7 +33,6 @@ from raftreg.client.failures import IssuerDown, NoPath, classify, transient
 from raftreg.client.http import (
     FILTERED_HEADER,
     TOKEN_HEADER,
-    WARNING_HEADER,
     HttpTransport,
     Response,
 )
@@ -62,10 +60,6 @@ REQUEST_ID_HEADER = "X-Raftreg-Request-Id"
 _REFUSED = 429
 _SUCCESS = range(200, 300)
 _ERROR_BODY_BYTES_MAX = 64 * 1024
-#: Number of different warnings that a client reports.
-_WARNINGS_MAX = 100
-
-_log = logging.getLogger("raftreg.client")
 
 
 class _AnyStatus:
@@ -216,8 +210,6 @@ class Requester:
     Attributes:
         refuse_hidden: Raise `Forbidden` for a list that may be empty only because of the token.
             Streams of deltas are not checked.
-        on_warning: Gets each different warning of a server once, such as that a field of a request
-            is unknown. By default the logger `raftreg.client` gets it.
         was_filtered: True once a response has lacked rows that the token may not read.
         age_s: Greatest `Response.age_s` so far; `last_age_s`: that of the last response.
     """
@@ -246,8 +238,6 @@ class Requester:
         self._headers: Callable[[], Mapping[str, str]] = lambda: headers
         self._file: ClientFile | None = None
         self.refuse_hidden = False
-        self.on_warning: Callable[[str], object] = _log.warning
-        self._warned: set[str] = set()
         self.was_filtered = False
         self.age_s = self.last_age_s = 0.0
         self.datacenter = ""
@@ -399,7 +389,6 @@ class Requester:
             request.progress.begin(server)
             response = await (_within(attempts, request, server, sent) if limited else sent)
             self.was_filtered |= FILTERED_HEADER in response.headers
-            self._warn(response)
             self.last_age_s = response.age_s
             self.age_s = max(self.age_s, self.last_age_s)
             if response.status not in _SUCCESS:
@@ -423,12 +412,6 @@ class Requester:
             if remedy := token_remedy(error.message, self._file, words):
                 error.add_note(remedy)
             raise
-
-    def _warn(self, response: Response) -> None:
-        text = response.headers.get(WARNING_HEADER)
-        if text and text not in self._warned and len(self._warned) < _WARNINGS_MAX:
-            self._warned.add(text)
-            self.on_warning(text)
 
     def _classify(self, status: int, body: bytes, headers: Mapping[str, str]) -> RaftregError:
         return classify(status, body, headers)

@@ -16,6 +16,7 @@ from raftreg.errors import Forbidden, RaftregError
 from raftreg.http.access.authorizer import TOKEN_FROM_HEADER, Authorizer
 from raftreg.http.access.permissions import AclNotFound, PermissionDenied, authorization_of
 from raftreg.http.access.unreadable import unreadable_line
+from raftreg.http.declared_input import refuse_undeclared_body, with_checked_query
 from raftreg.http.error_responses import (
     INTERNAL_ERROR_TEXT,
     method_not_allowed,
@@ -23,7 +24,6 @@ from raftreg.http.error_responses import (
     response_for,
     text_response,
 )
-from raftreg.http.ignored_input import check_moment, warn_of_ignored
 from raftreg.http.reads.lookups import HttpLookups
 from raftreg.http.reply import Reply
 from raftreg.runtime.tracebacks import without_frames
@@ -121,7 +121,7 @@ async def _call(
     meter: RequestMeter,
     now: Callable[[], float],
 ) -> web.StreamResponse:
-    """Call a handler, turn errors into responses, and count the response.
+    """Check the input, call a handler, turn errors into responses, and count the response.
 
     Args:
         request: The request.
@@ -133,8 +133,8 @@ async def _call(
     start_s = now()
     status = 499  # the client has disconnected
     try:
-        check_moment(request)
-        response = await handler(request)
+        request = with_checked_query(request) if request.query_string else request
+        response = await (_with_body(handler, request) if request.body_exists else handler(request))
         status = response.status
     except RaftregError as error:
         response = response_for(without_frames(error), _refused_token(error, authorizer, request))
@@ -164,8 +164,12 @@ async def _call(
         seconds = 0.0 if UNTIMED in request else now() - start_s
         meter.observe(route := route_of(request), request.method, status, seconds)
     meter.lookups.note_request(request, route, status)
-    warn_of_ignored(request, response)
     return response if begun is None or status < 400 else _abort_response(request, begun)
+
+
+async def _with_body(handler: Handler, request: web.Request) -> web.StreamResponse:
+    await refuse_undeclared_body(request)
+    return await handler(request)
 
 
 def _refused_token(

@@ -4,6 +4,8 @@
     async def all(self, request: web.Request) -> Reply:
         '''Lists the sessions.'''
 
+Other input than the declared one is refused (`raftreg.http.declared_input`).
+
 The docstring is public: its first paragraph is the summary in `/v1/openapi.json` and in the
 reference, and further ones are details in Markdown. Notes on the code are comments. Routes whose
 paths overlap are tried in the order of their handlers.
@@ -20,6 +22,7 @@ from aiohttp import web
 from msgspec import Meta
 
 from raftreg.http.access.permissions import UNDECLARED, Needs
+from raftreg.schema.fields import Duration
 
 _ATTRIBUTE = "__raftreg_operation__"
 _PLACES = "__raftreg_places__"
@@ -37,7 +40,7 @@ class IdJson(TypedDict):
 
 
 class Flag(msgspec.Struct, frozen=True):
-    """Type of a parameter that is set by its presence, with or without a value."""
+    """Type of a parameter that is set if it is empty or true."""
 
 
 class Raw(msgspec.Struct, frozen=True):
@@ -88,6 +91,20 @@ class Param(msgspec.Struct, frozen=True):
     where: str = "query"
 
 
+DATACENTER: Final = Param("dc", "datacenter; default: this one")
+FILTER: Final = Param("filter", "expression that selects rows")
+#: Options of all reads of replicated data (`raftreg.http.params.read_options`).
+READ_PARAMETERS: Final = (
+    Param("index", "wait until the index of the result is greater than this", Unsigned),
+    Param("wait", "time limit for waiting; default 5m, maximum 10m", Duration),
+    Param("stale", "use the state of this server, even without a leader", Flag),
+    Param("consistent", "linearizable, like the default; not together with `stale`", Flag),
+    Param("cached", "the response may come from the agent's view", Flag),
+    DATACENTER,
+    Param("pretty", "indent the JSON", Flag),
+)
+
+
 class Details(TypedDict, total=False):
     """The keywords of `route`; see `Operation`."""
 
@@ -108,7 +125,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
         needs: The permission that a request needs (`raftreg.http.access.permissions`).
         about: Details, in Markdown. A route passes them only if they are computed.
         reads: The endpoint has the options of all reads of replicated data (`index`, `wait`,
-            `stale`, `consistent`, `cached`, `filter`) and their response headers.
+            `stale`, `consistent`, `cached`) and their response headers.
         query: Other parameters than `dc`, in the query string or (`Param.where`) in headers and
             the path. A path parameter needs no entry if its name says enough.
         body: Type of the JSON body, a `Raw`, or None for an endpoint without a body.

@@ -95,6 +95,13 @@ class Query(Mapping[str, str]):
     def __len__(self) -> int:
         return len(self._first)
 
+    def is_plain(self, names: frozenset[str]) -> bool:
+        """Return whether there are only these names, and none but `tag` is there twice."""
+        return names.issuperset(self._first) and (
+            len(self._first) == len(self._pairs)
+            or len(self._first.keys() - {"tag"}) + len(self.all("tag")) == len(self._pairs)
+        )
+
     def all(self, name: str) -> tuple[str, ...]:
         """Return all values of a name."""
         return tuple(value for key, value in self._pairs if key == name)
@@ -136,7 +143,7 @@ _queries: Memo[str, Query] = Memo(
 def read_options(query: Query) -> ReadOptions:
     """Return the options that all reads share.
 
-    A flag is set if it is present, with or without a value.
+    A flag is set if it is present; `raftreg.http.declared_input` removes those that are false.
 
     Raises:
         InvalidRequest: An option is invalid. The text is Consul's.
@@ -230,13 +237,13 @@ def _passing(query: Query) -> bool:
         return False
     if text in _TRUE or text == "":
         return True
-    if text in FALSE_TEXTS:
+    if text in _FALSE:
         return False
     raise InvalidRequest("Invalid value for ?passing")
 
 
 _TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
-FALSE_TEXTS = frozenset({"0", "f", "F", "FALSE", "false", "False"})
+_FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False"})
 
 
 def _pair(text: str) -> tuple[str, str]:
@@ -257,7 +264,7 @@ def parse_bool(text: str, what: str) -> bool:
     """
     if text in _TRUE:
         return True
-    if text in FALSE_TEXTS:
+    if text in _FALSE:
         return False
     raise InvalidRequest(f"Invalid value for {what}: {text[:_SHOWN_CHARS_MAX]!r}")
 

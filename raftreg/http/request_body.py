@@ -6,13 +6,11 @@ from aiohttp import web
 
 from raftreg.errors import TooLarge
 from raftreg.http.access.authorizer import WaitingCaller
-from raftreg.http.operation import operation_of
+from raftreg.http.operation import AnyOf, operation_of
 from raftreg.schema import json
-from raftreg.schema.bodies import converted
+from raftreg.schema.bodies import converted, refuse_unknown
 
 _STRUCT_BYTES_MAX: Final = 128 * 1024
-#: The decoded body, for the warning about unknown fields.
-BODY: Final = web.RequestKey("BODY", object)
 
 
 async def read_body(request: web.Request, bytes_max: int = 0, what: str = "Request body") -> bytes:
@@ -40,20 +38,26 @@ async def read_body(request: web.Request, bytes_max: int = 0, what: str = "Reque
 
 
 async def json_body(request: web.Request, bytes_max: int = 0, what: str = "Request body") -> Any:
-    """Read and decode a JSON body. The response will name fields that the route does not declare.
+    """Read and decode a JSON body, and compare it with the type that the route declares.
 
     An empty body is {} if the route does not require one. See `read_body` for the arguments.
 
     Raises:
-        InvalidRequest: It is not JSON.
+        InvalidRequest: It is not JSON, or has an unknown field.
         TooLarge: It is over a limit.
     """
     data = await read_body(request, bytes_max, what)
-    described = operation_of(request.match_info.handler)
-    if described is not None and not described.body_required and not data.strip():
-        return {}
-    body = request[BODY] = json.loads(data)
+    if (described := operation_of(request.match_info.handler)) is None:
+        return json.loads(data)
+    body = json.loads(data) if described.body_required or data.strip() else {}
+    if not isinstance(described.body, AnyOf):  # `typed` refuses unknown fields of the chosen type
+        refuse_unknown(described.body, body)
     return body
+
+
+async def unchecked_json(request: web.Request) -> Any:
+    """Read a JSON body whose parser calls `refuse_unknown`, after the check of permissions."""
+    return json.loads(await read_body(request))
 
 
 async def body_as[Body](request: web.Request, kind: type[Body]) -> Body:

@@ -10,8 +10,10 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec import inspect as types
 
+from raftreg.core.results import quoted
 from raftreg.errors import InvalidRequest
 from raftreg.schema.fields import fold
+from raftreg.schema.near_names import did_you_mean
 
 _ALSO: Final = "__raftreg_also__"
 #: Programs write objects that they got in a response, and Consul's Go client adds its options.
@@ -19,28 +21,12 @@ _ANYWHERE: Final = frozenset({"createindex", "modifyindex", "hash", "token", "wr
 _TENANCY: Final = frozenset({"namespace", "partition"})
 
 
-class Unknown(NamedTuple):
-    """A field that its object's type does not have.
-
-    Attributes:
-        where: Path of the object, with a final dot; "" for the body itself.
-        name: The field, as sent.
-        known: The fields of the type.
-        kind: The word for it in a warning.
-    """
-
-    where: str
-    name: str
-    known: tuple[str, ...]
-    kind: str = "field"
-
-
 class _Object(NamedTuple):
     """The type of an object.
 
     Attributes:
         names: Declared names of its fields, by their folded form.
-        accepted: The same, and the names of `also_accepts`, in both forms.
+        accepted: The names that may have any value, as declared and folded.
         inner: Types of the fields that may hold objects, by their folded names.
     """
 
@@ -74,15 +60,35 @@ def fields_of(kind: Any) -> msgspec.Meta:
     return msgspec.Meta(extra={"fields_of": kind})
 
 
-def known_fields(kind: Any) -> dict[str, str]:
-    """Return the names that an object may have by their folded form, for `refuse_unknown`."""
-    return {fold(name): name for name in (*getattr(kind, _ALSO, ()), *kind.__annotations__)}
+def refuse_unknown(kind: Any, body: object, where: str = "") -> None:
+    """Refuse a decoded body with a field that is set, and that its type does not have.
+
+    Args:
+        kind: The declared type. The objects within it are checked too.
+        body: The body.
+        where: Its path with a final dot, if it is a part of another body.
+
+    Raises:
+        InvalidRequest: There is such a field, or one that names another namespace or partition.
+    """
+    if (shape := _shape_of(kind)) is not None:
+        _check(shape, body, where)
 
 
-def unknown_fields(kind: Any, body: object) -> Iterator[Unknown]:
-    """Yield the fields of a decoded body that are set and that its type does not have."""
-    shape = _shape_of(kind)
-    return iter(()) if shape is None else _unknown(shape, body, "")
+def refuse_tenancy(name: str, value: object) -> None:
+    """Raise InvalidRequest for a namespace or partition that excludes the only one."""
+    if (text := str(value)).lower() not in ("", "default", "*"):
+        raise InvalidRequest(
+            f"{name} {quoted(text[:64])} has no effect in raftreg, "
+            'which has only the namespace and partition "default"'
+        )
+
+
+def is_zero(value: object, depth_max: int = 8) -> bool:
+    """Return whether a value is what Go writes for a field that is not set, also for a struct."""
+    if isinstance(value, dict) and depth_max:
+        return all(is_zero(item, depth_max - 1) for item in value.values())
+    return not value or value == "0s"
 
 
 def converted[Body](kind: type[Body], body: object) -> Body:
@@ -98,18 +104,29 @@ def converted[Body](kind: type[Body], body: object) -> Body:
         raise InvalidRequest(f"Request decode failed: {str(error)[:256]}") from error
 
 
-def _unknown(shape: _Shape, value: object, where: str) -> Iterator[Unknown]:
+def _check(shape: _Shape, value: object, where: str) -> None:
     if isinstance(shape, _Many):
         for at, item in _items(value, is_map=shape.is_map):
-            yield from _unknown(shape.item, item, f"{where[:-1]}[{at}].")
+            _check(shape.item, item, f"{where[:-1]}[{at}].")
     elif isinstance(value, dict) and (shape.inner or not shape.accepted.issuperset(value)):
         for name, item in value.items():
             if not item:
                 continue
             if (folded := fold(name)) in shape.inner:
-                yield from _unknown(shape.inner[folded], item, f"{where}{shape.names[folded]}.")
-            elif folded not in shape.accepted and not (folded in _TENANCY and item == "default"):
-                yield Unknown(where, name, tuple(shape.names.values()))
+                _check(shape.inner[folded], item, f"{where}{shape.names[folded]}.")
+            elif folded not in shape.accepted and not is_zero(item):
+                _refuse_field(shape, name, item, where[-128:])
+
+
+def _refuse_field(shape: _Object, name: str, value: object, where: str) -> None:
+    if fold(name) in _TENANCY:
+        refuse_tenancy(where + name[:64], value)
+        return
+    place = f" in {where[:-1]}" if where else ""
+    hint = did_you_mean(name, shape.names.values())
+    raise InvalidRequest(
+        f"Request decode failed: json: unknown field {quoted(name[:64])}{place}{hint}"
+    )
 
 
 def _items(value: object, *, is_map: bool) -> Iterator[tuple[object, object]]:
@@ -148,7 +165,8 @@ def _shape(info: types.Type) -> _Shape | None:
             return None if inner is None else _Many(inner, isinstance(info, types.DictType))
         case types.TypedDictType() | types.StructType():
             names = {fold(field.encode_name): field.encode_name for field in info.fields}
-            accepted = [*names.values(), *getattr(info.cls, _ALSO, ())]
+            own = [name for folded, name in names.items() if folded not in _TENANCY]
+            accepted = [*own, *getattr(info.cls, _ALSO, ())]
             shapes = {fold(field.encode_name): _shape(field.type) for field in info.fields}
             return _Object(
                 names,

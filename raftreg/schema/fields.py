@@ -3,7 +3,6 @@
 import re
 import sys
 from collections.abc import Mapping
-from difflib import get_close_matches
 from ipaddress import ip_address
 from typing import Annotated, Any, NoReturn
 from uuid import UUID
@@ -26,6 +25,7 @@ from raftreg.model import (
     Status,
     Weights,
 )
+from raftreg.schema.near_names import did_you_mean
 
 WEIGHT_MAX = 65_535
 PORT_MAX = 65_535
@@ -58,7 +58,6 @@ Base64 = Annotated[
 ]
 Count = Annotated[int, Limit(ge=0, le=1000)]
 
-_NAME_CHARS_MAX = 64  #: longer names are unknown ones
 #: Common invalid forms of a duration: `10`, `10 s`, `10 seconds`.
 _SECONDS = re.compile(r"\s*([0-9]{1,9})\s*(?:s|secs?|seconds?)?\s*\Z", re.IGNORECASE)
 _META_KEY = re.compile(r"[a-zA-Z0-9_-]+\Z")
@@ -114,6 +113,10 @@ class Fields:
     def __contains__(self, name: str) -> bool:
         return self._values.get(_folded[name]) is not None
 
+    def was_sent(self, name: str) -> bool:
+        """Return whether the object has a field, even with null."""
+        return _folded[name] in self._values
+
     def refuse_unknown(self, known: Mapping[str, str]) -> None:
         """Raise an error if the object has an unknown field.
 
@@ -127,9 +130,8 @@ class Fields:
         if self._values.keys() <= known.keys():
             return
         for name in self._given:
-            if (folded := fold(name)) not in known:
-                similar = get_close_matches(folded[:_NAME_CHARS_MAX], known, n=1)
-                hint = f'; did you mean "{known[similar[0]]}"?' if similar else ""
+            if fold(name) not in known:
+                hint = did_you_mean(name, known.values())
                 raise InvalidRequest(f'Request decode failed: json: unknown field "{name}"{hint}')
 
     def get(self, *names: str) -> Any:

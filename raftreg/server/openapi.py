@@ -13,9 +13,18 @@ from aiohttp import web
 
 from raftreg.http.access.permissions import PUBLIC
 from raftreg.http.datacenters import takes_datacenter
-from raftreg.http.operation import AnyOf, Flag, Operation, Param, Raw, Unsigned, operation_of, route
+from raftreg.http.operation import (
+    DATACENTER,
+    READ_PARAMETERS,
+    AnyOf,
+    Flag,
+    Operation,
+    Param,
+    Raw,
+    operation_of,
+    route,
+)
 from raftreg.http.reply import Reply, json_reply
-from raftreg.schema.fields import Duration
 from raftreg.schema.json import dumps
 
 _SCHEMA_REF = "#/components/schemas/{name}"
@@ -42,18 +51,6 @@ _TAGS = {
     "/v1/openapi.json": "openapi",
     "/v1/problems": "status",
 }
-DATACENTER = Param("dc", "datacenter; default: this one")
-#: Options of all reads of replicated data (`raftreg.http.params.read_options`).
-READ_PARAMETERS = (
-    Param("index", "wait until the index of the result is greater than this", Unsigned),
-    Param("wait", "time limit for waiting; default 5m, maximum 10m", Duration),
-    Param("stale", "use the state of this server, even without a leader", Flag),
-    Param("consistent", "linearizable, like the default; not together with `stale`", Flag),
-    Param("cached", "the response may come from the agent's view", Flag),
-    DATACENTER,
-    Param("filter", "expression that selects rows"),
-    Param("pretty", "indent the JSON", Flag),
-)
 _READ_HEADERS: dict[str, tuple[str, dict[str, Any]]] = {
     "X-Consul-Index": (
         "index of the result; pass it as `index` to wait for a change",

@@ -28,7 +28,9 @@ async def test_nothing_of_a_release_is_gone(release, dev):
         async with http.get("/v1/agent/metrics?format=prometheus") as answer:
             metrics = await answer.text()
     old = msgspec.json.decode(release.read_bytes())
-    assert set(missing(old, surface(openapi, metrics))) <= REMOVED
+    gone = set(missing(old, surface(openapi, metrics)))
+    # Releases listed `filter` for all reads. Now the reads that apply it have it by name.
+    assert {each for each in gone if not each.endswith("/parameters/filter")} <= REMOVED
 
 
 def test_documents_import_only_the_modules_that_they_call_public():

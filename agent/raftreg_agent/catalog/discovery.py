@@ -5,12 +5,13 @@ from random import Random
 from typing import Any
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.datacenters.directory import directory_of
 from raftreg.errors import DeadlineExceeded, NoLeader
 from raftreg.http.cache_control import NO_CONTROL, read_cache_control
-from raftreg.http.operation import describe, operation_of
+from raftreg.http.operation import Param, describe, operation_of
 from raftreg.http.params import Consistency, ReadOptions, read_options
 from raftreg.http.reads.delta_queries import can_follow, catalog_follower
 from raftreg.http.reads.delta_streams import DeltaStreams, Followed, wants_events
@@ -144,7 +145,8 @@ def _as_described(original: Any, handler: Handler) -> Handler:
     """Give a handler the description, and so the permission, of the one that it calls."""
     described = operation_of(original)
     assert described is not None, "each of these routes has a description"
-    return describe(handler, described)
+    at = Param("at", "a server answers, or refuses it")
+    return describe(handler, replace(described, query=(*described.query, at)))
 
 
 def _view_or_server(

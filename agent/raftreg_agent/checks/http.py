@@ -11,8 +11,7 @@ from yarl import URL
 
 from raftreg.config.url_secrets import shown_url
 from raftreg.model import Status
-from raftreg.schema.catalog.checks import CheckDefinition
-from raftreg.schema.catalog.registration_warnings import url_advice
+from raftreg.schema.catalog.checks import CheckDefinition, url_advice
 from raftreg_agent.checks.exchange import Answer, Request, exchange
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import clipped, critical, output_bytes_max, reason, timeout_s

@@ -11,7 +11,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.http.access.authorizer import token_of
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, authorization_of
 from raftreg.http.operation import Param, route
-from raftreg.http.request_body import json_body
+from raftreg.http.request_body import json_body, unchecked_json
 from raftreg.http.request_options import options_of
 from raftreg.model import Status
 from raftreg.problems import installation
@@ -19,7 +19,6 @@ from raftreg.runtime.slices import finish, listed
 from raftreg.schema.catalog import json as catalog_json
 from raftreg.schema.catalog.checks import CheckBody, CheckUpdateBody, check_definition
 from raftreg.schema.catalog.json import CheckJson
-from raftreg.schema.catalog.registration_warnings import check_warnings
 from raftreg.schema.fields import Duration, Fields
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import CHECK
@@ -30,7 +29,7 @@ from raftreg_agent.access.permissions import (
     require_check_owner,
     shows_check,
 )
-from raftreg_agent.api.common import RemarkLog, id_in_path, json_response
+from raftreg_agent.api.common import id_in_path, json_response
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.registration.routes import FILTER
 
@@ -47,7 +46,6 @@ class CheckRoutes:
 
     def __init__(self, local: LocalAgent) -> None:
         self._local = local
-        self._remarks = RemarkLog()
 
     @route("GET /v1/agent/checks", needs=BY_HANDLER, query=FILTER, answer=dict[str, CheckJson])
     async def checks(self, request: web.Request) -> web.Response:
@@ -78,7 +76,7 @@ class CheckRoutes:
     )
     async def register(self, request: web.Request) -> web.Response:
         """Registers a check."""
-        body = await json_body(request)
+        body = await unchecked_json(request)
         access = authorization_of(request)
         require_check_owner(access, self._local.state, Fields(body).text("ServiceID"))
         check = check_definition(body)
@@ -86,7 +84,6 @@ class CheckRoutes:
         await self._local.requests.register_check(
             check, token=token_of(request).secret, by=cause_of(access)
         )
-        self._remarks.add(request, check_warnings(body))
         return web.Response()
 
     @route(
@@ -108,7 +105,7 @@ class CheckRoutes:
         "PUT /v1/agent/check/{verb:pass|warn|fail}/{id:(?s:.*)}",
         needs=BY_HANDLER,
         query=[
-            Param("verb", "the status", Literal["pass", "warn", "fail"]),
+            Param("verb", "the status", Literal["pass", "warn", "fail"], where="path"),
             Param("note", "output of the check"),
         ],
         also={404: "there is no such check"},

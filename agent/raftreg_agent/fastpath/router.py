@@ -27,12 +27,10 @@ from raftreg.model import Status
 from raftreg.remote.forwarding.forwarder import Forwarder
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.schema import json
-from raftreg.schema.bodies import unknown_fields
+from raftreg.schema.bodies import refuse_unknown
 from raftreg.schema.catalog.checks import CheckUpdateBody
 from raftreg.schema.catalog.node_sync import check_key
-from raftreg.schema.catalog.registration_warnings import service_warnings
 from raftreg.schema.catalog.service_definition import (
-    ServiceBody,
     ServiceDefinition,
     service_definition,
     with_own_checks,
@@ -51,6 +49,7 @@ _STATUS_ROUTE: Final = "/v1/agent/check/{verb}/{id}"  #: label in metrics, as fo
 _UPDATE_ROUTE: Final = "/v1/agent/check/update/{id}"
 _REGISTER_ROUTE: Final = "/v1/agent/service/register"
 _REGISTER_QUERIES: Final = ("", "replace-existing-checks", "replace-existing-checks=true")
+_NOTE: Final = frozenset({"note"})
 _ID = re.compile(r"[A-Za-z0-9._~:@/-]+")
 #: Only escapes of ASCII. The ordinary route reports errors in others.
 _QUERY = re.compile(r"(?:[A-Za-z0-9=&._~:/+-]|%[2-7][0-9A-Fa-f])*")
@@ -109,7 +108,7 @@ def local_endpoints(local: LocalAgent, context: ReadContext, spawn: Spawn) -> li
         if not _ID.fullmatch(check_id) or not _QUERY.fullmatch(query_string):
             return None
         query = query_from(query_string)
-        if not {"note"}.issuperset(query):
+        if not query.is_plain(_NOTE):
             return None
         result = (CHECK_VERBS[verb], query.get("note", ""))
         return CheckStatusRoute(local, context, spawn, check_id, result)
@@ -175,7 +174,7 @@ class CheckStatusRoute:
     def serve(self, caller: Caller) -> bool:
         """See `FastRoute.serve`."""
         access = self._context.authorizer.find_for_change(caller.token)
-        if access is None:
+        if access is None or (caller.body and self._result):
             return False
         if (principal := access.principal) is not None:
             is_current = self._writers_at == self._local.state.changes_total
@@ -183,9 +182,7 @@ class CheckStatusRoute:
             if not is_known and not self._admit(principal.rights):
                 return False
         try:
-            if (result := self._result or _plain_update(caller.body)) is None:
-                return False
-            status, note = result
+            status, note = self._result or _update(caller.body)
             change = self._local.requests.start_check_status(self._check_id, status, note)
         except RaftregError as error:
             send_written(self._context, self._label, caller, prepared_error(error))
@@ -211,7 +208,7 @@ class CheckStatusRoute:
 class RegisterRoute:
     """Route of `PUT /v1/agent/service/register`.
 
-    The ordinary route gets each request that is invalid, is denied, or deserves a warning.
+    The ordinary route gets each request that is invalid or denied.
 
     Args:
         local, context, spawn: See `CheckStatusRoute`.
@@ -264,16 +261,15 @@ class RegisterRoute:
                 silent = Authorization(access.principal, Mode.ENFORCE, access.source, None)
                 require_registration(silent, local, definition)
                 local.denied.forget(definition.service.name)
-            is_plain = not service_warnings(body) and not any(unknown_fields(ServiceBody, body))
-            return definition if is_plain else None
         except RaftregError:
             return None
+        return definition
 
 
-def _plain_update(data: bytes) -> tuple[Status, str] | None:
-    """Read the body of `check/update`; None if it deserves a warning."""
-    body = json.loads(data)
-    return None if any(unknown_fields(CheckUpdateBody, body)) else check_update(body)
+def _update(data: bytes) -> tuple[Status, str]:
+    """Read the body of `check/update`."""
+    refuse_unknown(CheckUpdateBody, body := json.loads(data))
+    return check_update(body)
 
 
 async def _settle(

@@ -12,10 +12,9 @@ from raftreg.config.files import decoded_file, definition_files
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.schema.catalog.checks import CheckDefinition, check_definition
 from raftreg.schema.catalog.node_sync import check_key, service_key
-from raftreg.schema.catalog.registration_warnings import check_warnings, service_warnings
 from raftreg.schema.catalog.service_definition import ServiceDefinition, service_definition
 from raftreg.schema.coerce import suggestion
-from raftreg.schema.definition_files import Defined, DefinitionFile, definitions_in
+from raftreg.schema.definition_files import Defined, definitions_in
 from raftreg.schema.fields import Fields
 
 log = structlog.get_logger("raftreg_agent.definitions")
@@ -83,22 +82,13 @@ def _add_file(found: Definitions, path: Path, node: str) -> None:
         check = _read(each, partial(check_definition, default_name=name))
         _add(found.checks, check.check_id, check, path, f"{each.place}: check")
         found.tokens[check_key(check.check_id)] = _token_of(each)
-    for remark in _remarks(file):
-        log.warning("definition_remark", file=str(path), reason=remark)
+    if file.entries:
+        reason = "config_entries are read from --config-entries-dir only"
+        log.warning("definition_remark", file=str(path), reason=reason)
 
 
 def _token_of(defined: Defined) -> str:
     return Fields(defined.body).text("Token")
-
-
-def _remarks(file: DefinitionFile) -> Iterator[str]:
-    """Yield advice on definitions that were accepted."""
-    if file.entries:
-        yield "config_entries are read from --config-entries-dir only"
-    for service in file.services:
-        yield from service_warnings(service.body)
-    for check in file.checks:
-        yield from check_warnings(check.body)
 
 
 def _read[T](defined: Defined, convert: Callable[[object], T]) -> T:

@@ -18,14 +18,13 @@ from raftreg.http.operation import Flag, Param, route
 from raftreg.http.params import parse_bool
 from raftreg.http.reads.watch import WatchHub
 from raftreg.http.reply import Reply
-from raftreg.http.request_body import json_body
+from raftreg.http.request_body import unchecked_json
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import ServiceInstance
 from raftreg.runtime.slices import finish, listed
 from raftreg.schema import json
 from raftreg.schema.catalog import json as catalog_json
 from raftreg.schema.catalog.json import AgentServiceHashJson, AgentServiceJson
-from raftreg.schema.catalog.registration_warnings import service_warnings
 from raftreg.schema.catalog.service_definition import (
     ServiceBody,
     service_definition,
@@ -41,7 +40,7 @@ from raftreg_agent.access.permissions import (
     require_registration,
     require_service_change,
 )
-from raftreg_agent.api.common import RemarkLog, id_in_path, json_response
+from raftreg_agent.api.common import id_in_path, json_response
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.registration.state import LocalState, Source
 
@@ -77,7 +76,6 @@ class ServiceRoutes:
     def __init__(self, local: LocalAgent, watches_max: int) -> None:
         self._local = local
         self._hub = WatchHub(watches_max)
-        self._remarks = RemarkLog()
         local.on_change(lambda: self._hub.publish([LOCAL_CHANGE]))
 
     @route(
@@ -133,7 +131,7 @@ class ServiceRoutes:
     )
     async def register(self, request: web.Request) -> Reply:
         """Registers a service instance; responds when the catalog has it."""
-        body = await json_body(request)
+        body = await unchecked_json(request)
         access = authorization_of(request)
         if access is not UNCHECKED and (name := Fields(body).text("Name", "Service")):
             is_local = connection_kind(request.transport).is_local
@@ -143,13 +141,10 @@ class ServiceRoutes:
         definition = with_own_checks(definition, self._local.state.services)
         if access is not UNCHECKED:
             require_registration(access, self._local, definition)
-        replace = "replace-existing-checks" in request.query and parse_bool(
-            request.query["replace-existing-checks"] or "true", "replace-existing-checks"
-        )
+        replace = "replace-existing-checks" in request.query
         await self._local.requests.register_service(
             definition, replace_checks=replace, token=token_of(request).secret, by=cause_of(access)
         )
-        self._remarks.add(request, service_warnings(body))
         return Reply(b"", kind=b"")
 
     @route(

@@ -35,7 +35,11 @@ OPTIONS: Final = frozenset(
     {"passing", "stale", "consistent", "cached", "index", "wait", "tag", "dc"}
 )
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
-_QUERY = re.compile(r"[A-Za-z0-9=&._:/-]*")
+#: A query that needs no decoding, and whose flags are all true. `passing` may be false.
+_QUERY = re.compile(
+    r"(?!(?:.*&)?(?:stale|consistent|cached|raw|renew|recurse|keys)=(?!(?:1|[tT]rue)?(?:&|$)))"
+    r"[A-Za-z0-9=&._:/-]*"
+)
 
 MakeQuery = Callable[[str, ReadOptions], CatalogQuery]
 #: Returns whether the source can answer a request with these options now.
@@ -63,7 +67,7 @@ def fast_query(text: str, allowed: frozenset[str], datacenter: str) -> Query | N
         return None
     query = query_from(text)
     is_own = "dc" not in query or query["dc"].lower() in ("", datacenter.lower())
-    return query if is_own and allowed.issuperset(query) else None
+    return query if is_own and query.is_plain(allowed) else None
 
 
 class CatalogRoute(ReadRoute):

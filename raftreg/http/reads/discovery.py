@@ -24,7 +24,7 @@ from raftreg.http.access.permissions import (
     authorization_of,
 )
 from raftreg.http.middleware import UNTIMED
-from raftreg.http.operation import Flag, Operation, Param, describe, route, routes_to
+from raftreg.http.operation import FILTER, Flag, Operation, Param, describe, route, routes_to
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.catalog_queries import (
     CatalogQuery,
@@ -316,7 +316,7 @@ def _described(summary: str, answer: object, *query_params: Param) -> Operation:
         summary=summary,
         needs=BY_HANDLER,  # rows are left out
         reads=True,
-        query=(*query_params, PEER),
+        query=(*query_params, PEER, FILTER),
         answer=answer,
     )
 

@@ -23,8 +23,8 @@ from raftreg.core.catalog.frozen import frozen
 from raftreg.core.catalog.table import Catalog
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER
-from raftreg.http.operation import Flag, Param, Unsigned, route, routes_to
-from raftreg.http.params import Query, ReadOptions, parse_bool, parse_uint
+from raftreg.http.operation import FILTER, Flag, Param, Unsigned, route, routes_to
+from raftreg.http.params import Query, ReadOptions, parse_uint
 from raftreg.http.reads.catalog_queries import CatalogQuery, Rows, health_json
 from raftreg.http.reads.delta_queries import follow_query
 from raftreg.http.reads.delta_streams import DeltaStreams, wants_events
@@ -130,7 +130,6 @@ def read_page(params: Query, options: ReadOptions) -> Page:
     size = parse_uint(size_text, f"Invalid page-size {size_text[:32]!r}")
     if not 1 <= size <= PAGE_SIZE_MAX:
         raise InvalidRequest(f"Invalid page-size {size}: it must be between 1 and {PAGE_SIZE_MAX}")
-    instances = params.get("instances")
     return Page(
         tags=options.tags,
         node_meta=options.node_meta,
@@ -139,7 +138,7 @@ def read_page(params: Query, options: ReadOptions) -> Page:
         search=params.get("search", "").lower(),
         after=read_cursor(params.get("after", "")),
         size=size,
-        instances=instances is not None and (not instances or parse_bool(instances, "instances")),
+        instances="instances" in params,
         filter=options.filter,
     )
 
@@ -219,6 +218,7 @@ def service_pages_routes(source: CatalogSource, streams: DeltaStreams) -> list[w
             Param("search", "only instances with this text in their id, address, port or node"),
             SIDECARS,
             PEER,
+            FILTER,
             Param("instances", "include the instances and their checks", Flag),
         ),
         answer=ServicePageJson,

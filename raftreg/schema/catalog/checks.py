@@ -10,10 +10,11 @@ from typing import Any, Final, Required, TypedDict
 import msgspec
 
 from raftreg.config.addresses import bracketed
+from raftreg.config.url_secrets import shown_url
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
 from raftreg.model import Status
-from raftreg.schema.bodies import also_accepts, known_fields
+from raftreg.schema.bodies import also_accepts, refuse_unknown
 from raftreg.schema.catalog.json import StatusName
 from raftreg.schema.fields import Count, Duration, Fields, Name, Text, name_of, status_of
 
@@ -94,8 +95,8 @@ class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @also_accepts(
-    "ScriptArgs Headers Shell ProxyHTTP ProxyGRPC Token Namespace Partition Node Output "
-    "ServiceName ServiceTags Type ExposedPort PeerName Definition CreateIndex ModifyIndex"
+    "ScriptArgs Headers Shell ProxyHTTP ProxyGRPC Node Output "
+    "ServiceName ServiceTags Type ExposedPort Definition"
 )
 class CheckBody(TypedDict, total=False):
     """Registration of a check that an agent runs.
@@ -158,8 +159,8 @@ _TARGETS: Final = (
 )
 _BEFORE_EMPTY_HOST: Final = re.compile(r"(?:https?://(?:[^/?#]*@)?)?(?=:\d+(?:[/?#]|$))", re.I)
 _PROGRAMS: Final = frozenset({CheckKind.SCRIPT, CheckKind.DOCKER, CheckKind.OS_SERVICE})
-
-_FIELDS: Final = known_fields(CheckBody)
+#: Numbers count nanoseconds. A duration below a millisecond was probably meant in seconds.
+_NANOSECONDS_MIN: Final = 1_000_000
 
 
 def check_definition(
@@ -177,14 +178,15 @@ def check_definition(
         default_id: Id if it has none; "" uses its name.
         default_name: Name if it has none; "" makes the name required.
         service_id: The instance that it belongs to, if it does not name one.
-        strict: Refuse unknown fields.
+        strict: Refuse input that would be ignored, or be taken for something else.
 
     Raises:
         InvalidRequest: The registration is invalid.
     """
     fields = Fields(obj)
     if strict:
-        fields.refuse_unknown(_FIELDS)
+        refuse_unknown(CheckBody, obj)
+        _refuse_mistakes(fields, service_id)
     name = fields.text("Name") or default_name
     if not name:
         raise InvalidRequest("Missing check name")
@@ -228,6 +230,38 @@ def check_definition(
     return _checked(check)
 
 
+def _refuse_mistakes(fields: Fields, service_id: str) -> None:
+    """Refuse known fields that would not do what they say."""
+    check_service_id(fields.text("ServiceName"), fields.text("ServiceID") or service_id)
+    if len(kinds := kinds_of(fields)) > 1:
+        named = ", ".join(kind.value for kind in kinds)
+        raise InvalidRequest(f"Invalid check: it has several kinds ({named}); register one of each")
+    for name in (*_TIMES, "TTL"):
+        value = fields.get(name)
+        if isinstance(value, int | float) and 0 < value < _NANOSECONDS_MIN:
+            meant = format_duration(value)
+            raise InvalidRequest(f'Invalid check: {name} {value} is nanoseconds; write "{meant}"')
+
+
+def check_service_id(service_name: str, service_id: str) -> None:
+    """Raise InvalidRequest for a check that names a service, but would belong to the host."""
+    if service_name and not service_id:
+        raise InvalidRequest(
+            "Invalid check: ServiceName needs ServiceID, without which it is a check of the host"
+        )
+
+
+def url_advice(url: str) -> str:
+    """Describe the mistake in the URL of an HTTP check; "" for a correct or empty URL."""
+    if not url or url.lower().startswith(("http://", "https://")):
+        return ""
+    url = shown_url(url)
+    scheme, found, _ = url.partition("://")
+    if found:
+        return f"HTTP checks support http:// and https://, not {scheme[:32]}://"
+    return f"the URL lacks http:// or https://; did you mean http://{url.lstrip('/')} ?"
+
+
 def with_host(check: CheckDefinition, host: str) -> CheckDefinition:
     """Return a check whose target names this host if it names only a port, such as ":8080"."""
     written = bracketed(host)
@@ -240,10 +274,7 @@ def with_host(check: CheckDefinition, host: str) -> CheckDefinition:
 
 
 def kinds_of(fields: Fields) -> list[CheckKind]:
-    """List the kinds that the fields of a check select.
-
-    The agent uses the first, as Consul does.
-    """
+    """List the kinds that the fields of a check select."""
     kinds = [kind for kind, targets in _TARGETS if fields.get(*targets)]
     if fields.get("DockerContainerID"):
         kinds = [CheckKind.DOCKER if kind is CheckKind.SCRIPT else kind for kind in kinds]
@@ -335,12 +366,20 @@ _COUNTS: Final = (
 _TIMES: Final = ("Interval", "Timeout", "DeregisterCriticalServiceAfter")
 
 
+@also_accepts(
+    "ScriptArgs Headers Shell ProxyHTTP ProxyGRPC "
+    "SessionName IntervalDuration TimeoutDuration DeregisterCriticalServiceAfterDuration"
+)
+class DefinitionBody(CheckBody, total=False):
+    """The `Definition` of a check in the catalog."""
+
+
 def catalog_definition(fields: Fields) -> dict[str, Any]:
     """Read the `Definition` of a check in the catalog, which servers or other programs run.
 
     Returns:
         The fields that are set, in the form of Consul's responses: durations as text (`1m30s`),
-        `TTL` in nanoseconds. Unknown fields are left out, as in Consul.
+        `TTL` in nanoseconds.
 
     Raises:
         InvalidRequest: A value has the wrong type.

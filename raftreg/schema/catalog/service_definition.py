@@ -12,7 +12,7 @@ import msgspec
 from raftreg.config import join_host_port
 from raftreg.errors import InvalidRequest
 from raftreg.model import ServiceInstance
-from raftreg.schema.bodies import also_accepts, known_fields
+from raftreg.schema.bodies import also_accepts, refuse_unknown
 from raftreg.schema.catalog.checks import CheckBody, CheckDefinition, CheckKind, check_definition
 from raftreg.schema.catalog.proxies import (
     CONNECT_PROXY,
@@ -77,11 +77,7 @@ class InstanceBody(TypedDict, total=False):
     Connect: dict[str, Any]
 
 
-@also_accepts(
-    # `Service` is another name of `Name`. `service_warnings` reports the fields without effect.
-    "Service Ports SocketPath Namespace Partition Locality "
-    "ContentHash CreateIndex Datacenter ModifyIndex PeerName"
-)
+@also_accepts("Service Ports Locality ContentHash Datacenter")  # `Service` is `Name`
 class ServiceBody(InstanceBody, total=False):
     """Registration of a service at an agent."""
 
@@ -102,9 +98,6 @@ class ServiceDefinition(msgspec.Struct, frozen=True):
     sidecar: ServiceDefinition | None = None
 
 
-_FIELDS = known_fields(ServiceBody)
-
-
 def service_definition(obj: object, *, node: str = "", strict: bool = True) -> ServiceDefinition:
     """Read a service registration: PUT /v1/agent/service/register, or a definition file.
 
@@ -118,7 +111,8 @@ def service_definition(obj: object, *, node: str = "", strict: bool = True) -> S
     """
     fields = Fields(obj)
     if strict:
-        fields.refuse_unknown(_FIELDS)
+        refuse_long_list("checks", len(fields.items("Checks")))
+        refuse_unknown(ServiceBody, obj)
     name = fields.text("Name", "Service")
     if not name:
         raise InvalidRequest("Missing service name")
@@ -190,7 +184,7 @@ def _sidecar(obj: object, owner: ServiceInstance, *, strict: bool) -> ServiceDef
     """Read `Connect.SidecarService`, completed with the values of its service."""
     fields = Fields(obj, "Connect.SidecarService")
     if strict:
-        fields.refuse_unknown(_FIELDS)
+        refuse_unknown(ServiceBody, obj, "Connect.SidecarService.")
     name = fields.text("Name", "Service") or owner.name + SIDECAR_SUFFIX
     row = as_sidecar(instance_of(fields, name, sidecar_id(owner.id), owner.node), owner)
     check_mesh_parts(row, sidecar=True)

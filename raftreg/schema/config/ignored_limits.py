@@ -5,15 +5,11 @@ it, so stored ones still apply; `raftreg status` names those.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final
+from typing import Any
 
 from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.core.results import quoted
 from raftreg.errors import InvalidRequest
-from raftreg.schema.fields import Fields
-
-#: Parameters of a request that name the namespace and partition of its object.
-TENANCY_PARAMETERS: Final = ("ns", "partition")
 
 
 def refuse_ignored(limits: Iterable[str]) -> None:
@@ -26,7 +22,7 @@ def refuse_ignored(limits: Iterable[str]) -> None:
 
 
 def in_fields(
-    fields: Mapping[str, Any] | Fields, names: Iterable[str] = ("Namespace", "Partition")
+    fields: Mapping[str, Any], names: Iterable[str] = ("Namespace", "Partition")
 ) -> Iterator[str]:
     """Describe the fields that name a namespace or partition which excludes the only one."""
     for name in names:
@@ -34,15 +30,12 @@ def in_fields(
             yield f"{name} {quoted(str(value))}"
 
 
-def in_entry(
-    kind: str, body: Mapping[str, Any], query: Mapping[str, str] | None = None
-) -> Iterator[str]:
-    """Describe the ignored limits of a valid configuration entry, and of its request's query.
+def in_entry(kind: str, body: Mapping[str, Any]) -> Iterator[str]:
+    """Describe the ignored limits of a valid configuration entry.
 
     A source that only denies has none.
     """
     for source in body.get("Sources", ()) if kind == SERVICE_INTENTIONS else ():
         if source.get("Action") != "deny":
-            yield from in_fields(query or {}, TENANCY_PARAMETERS)
             for limit in in_fields(source):
                 yield f"{limit} of the source {quoted(source.get('Name', ''))}"

@@ -15,7 +15,6 @@ from raftreg.http.error_responses import AclDisabled
 from raftreg.http.operation import Details, Param, route
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
-from raftreg.schema.config.ignored_limits import TENANCY_PARAMETERS, in_fields, refuse_ignored
 from raftreg.schema.fields import Fields
 from raftreg.server.access.bodies import BODY_BYTES_MAX, is_uuid, not_found
 from raftreg.server.handlers import Endpoints, ReadRequest
@@ -68,7 +67,6 @@ class AclEndpoints(Endpoints):
 
     async def _fields(self, request: web.Request) -> Fields:
         """Read the body of a write, and wait until the tables are up to date."""
-        refuse_ignored(in_fields(query_of(request), TENANCY_PARAMETERS))
         fields = Fields(await json_body(request, BODY_BYTES_MAX))
         await self._read(request)
         return fields

@@ -24,10 +24,7 @@ from raftreg.core.access.writes import missing
 from raftreg.core.results import quoted
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest, NotFound
-from raftreg.schema.bodies import known_fields, unknown_fields
-from raftreg.schema.config.ignored_limits import in_fields, refuse_ignored
 from raftreg.schema.fields import Fields
-from raftreg.server.access.json import PolicyBody, RoleBody, TokenBody
 
 BODY_BYTES_MAX: Final = 512 * 1024
 LINKS_MAX: Final = 256
@@ -45,23 +42,6 @@ _ROLE_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,256}\Z")
 IDENTITY: Final = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.-]{0,254}[A-Za-z0-9_])?\Z")
 
 
-def check_fields(fields: Fields, kind: Any) -> None:
-    """Raise `InvalidRequest` for a field that would be ignored: it may be meant to restrict.
-
-    Args:
-        fields: A body that writes an object of access control.
-        kind: Its declared type. The objects within it are checked too.
-    """
-    fields.refuse_unknown(known_fields(kind))
-    refuse_ignored(in_fields(fields))
-    given = {name: fields.get(name) for name in kind.__annotations__}
-    for where, name, known, _ in unknown_fields(kind, given):
-        raise InvalidRequest(
-            f"Request decode failed: json: unknown field {quoted(name[:64])} in {where[:-1]}: "
-            f"use {', '.join(known)}"
-        )
-
-
 def token_of(fields: Fields, table: AclTable, accessor: str, secret_hash: bytes) -> AclToken:
     """Read a token without its times.
 
@@ -74,7 +54,6 @@ def token_of(fields: Fields, table: AclTable, accessor: str, secret_hash: bytes)
     Raises:
         InvalidRequest: The token is invalid, or links to something that does not exist.
     """
-    check_fields(fields, TokenBody)
     if fields.text("Rules"):
         raise InvalidRequest("Rules cannot be specified for this token: link to a policy")
     local = fields.boolean("Local")
@@ -99,7 +78,6 @@ def policy_of(fields: Fields, policy_id: str, level: int = levels.NEWEST) -> Acl
     Raises:
         InvalidRequest: The policy is invalid.
     """
-    check_fields(fields, PolicyBody)
     rules = fields.text("Rules")
     if not parse_rules(rules, is_new=True).is_strict and level < levels.LENIENT_RULES:
         raise InvalidRequest(
@@ -121,7 +99,6 @@ def role_of(fields: Fields, table: AclTable, role_id: str) -> AclRole:
     Raises:
         InvalidRequest: The role is invalid, or links to something that does not exist.
     """
-    check_fields(fields, RoleBody)
     return AclRole(
         id=role_id,
         name=_name(fields, "Role", _ROLE_NAME),

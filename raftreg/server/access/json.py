@@ -18,10 +18,7 @@ from raftreg.schema.fields import Duration
 #: Stands for a secret in responses. In a request it means "unchanged".
 HIDDEN: Final = "<hidden>"
 #: Fields that clients send back from responses, without effect.
-_OF_RESPONSES = """
-    AuthMethod AuthMethodNamespace CreateIndex CreateTime Hash Legacy ModifyIndex Namespace
-    Partition Type
-"""
+_OF_RESPONSES = "AuthMethod AuthMethodNamespace CreateTime Legacy Type"
 
 
 class LinkJson(TypedDict, total=False):

@@ -21,7 +21,7 @@ from raftreg.http.access.permissions import (
     AclNotFound,
     authorization_of,
 )
-from raftreg.http.operation import PLAIN
+from raftreg.http.operation import BYTES, PLAIN
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_body import json_body, read_body
 from raftreg.schema import json
@@ -187,6 +187,8 @@ class AclExtras(AclEndpoints):
     @acl_route(
         *(place.replace(" ", " /v1/acl/") for place in _FORMER),
         needs=PUBLIC,
+        body=BYTES,
+        body_required=False,
         also={404: "names the route that replaces it"},
     )
     async def former(self, request: web.Request) -> NoReturn:

@@ -49,7 +49,6 @@ from raftreg.server.access.base import (
     rendered,
 )
 from raftreg.server.access.bodies import (
-    check_fields,
     expires_ms_of,
     not_found,
     time_ms_of,
@@ -160,7 +159,6 @@ class Tokens(AclEndpoints):
     async def clone(self, request: web.Request) -> Reply:
         """Creates a token with the permissions of another one."""
         fields = await self._fields(request)
-        check_fields(fields, TokenBody)
         if name := next(filter(fields.get, _CLONED), ""):
             raise InvalidRequest(f"a clone has the {name} of its original: create a token instead")
         old = self._existing(request)

@@ -1,6 +1,6 @@
 """Request bodies of /v1/catalog, and the parts that transactions use too. Pure."""
 
-from typing import Any, Required, TypedDict
+from typing import Annotated, Any, Required, TypedDict
 
 import msgspec
 
@@ -8,8 +8,13 @@ from raftreg.core.commands import Deregister, Register
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
 from raftreg.model import Check, Node, ServiceInstance, Status
-from raftreg.schema.bodies import also_accepts
-from raftreg.schema.catalog.checks import catalog_definition, type_of
+from raftreg.schema.bodies import also_accepts, fields_of, refuse_unknown
+from raftreg.schema.catalog.checks import (
+    DefinitionBody,
+    catalog_definition,
+    check_service_id,
+    type_of,
+)
 from raftreg.schema.catalog.json import StatusName
 from raftreg.schema.catalog.proxies import check_mesh_parts
 from raftreg.schema.catalog.service_definition import InstanceBody, instance_of
@@ -35,7 +40,7 @@ class CatalogServiceBody(InstanceBody, total=False):
     Service: Required[Name]
 
 
-@also_accepts("ID ServiceName ServiceTags Type Interval Timeout")
+@also_accepts("ID ServiceName ServiceTags Type Interval Timeout ExposedPort")
 class CatalogCheckBody(TypedDict, total=False):
     """A check in a catalog registration; critical by default."""
 
@@ -46,7 +51,7 @@ class CatalogCheckBody(TypedDict, total=False):
     Notes: Text
     Output: Text
     ServiceID: Name
-    Definition: dict[str, Any]
+    Definition: Annotated[dict[str, Any], fields_of(DefinitionBody)]
 
 
 @also_accepts("Locality")
@@ -79,14 +84,16 @@ def catalog_registration(obj: object, *, datacenter: str) -> Register:
     """Read the body of PUT /v1/catalog/register.
 
     Args:
-        obj: The decoded JSON object, or its `Fields`.
+        obj: The decoded JSON object.
         datacenter: Own datacenter. The caller has checked that of the body.
 
     Raises:
         InvalidRequest: The body is invalid.
         TooLarge: It has too many checks.
     """
-    fields = obj if isinstance(obj, Fields) else Fields(obj)
+    fields = Fields(obj)
+    refuse_long_list("checks", len(fields.items("Checks")))
+    refuse_unknown(CatalogRegistrationBody, obj)
     skip_node_update = fields.boolean("SkipNodeUpdate")
     node = node_row(fields, datacenter=datacenter)
     if not node.address and not skip_node_update:
@@ -146,6 +153,7 @@ def service_row(fields: Fields, node: str) -> ServiceInstance:
 def _registered_check(item: object, node: str, service: ServiceInstance | None) -> Check:
     """Read a check of a catalog registration, for its node or for the registered instance."""
     check = check_row(Fields(item, "Check"), node)
+    check_service_id(check.service_name, check.service_id)
     if service is not None and check.service_id == service.id:
         return msgspec.structs.replace(check, service_name=service.name)
     return check
@@ -189,12 +197,14 @@ def catalog_deregistration(obj: object) -> Deregister:
     """Read the body of PUT /v1/catalog/deregister.
 
     Raises:
-        InvalidRequest: The node is missing.
+        InvalidRequest: The node is missing, or it is unclear whether the whole node is meant.
     """
     fields = Fields(obj)
-    node = fields.text("Node")
+    node, service_id, check_id = map(fields.text, ("Node", "ServiceID", "CheckID"))
     if not node:
         raise InvalidRequest("Must provide node")
-    return Deregister(
-        node=node, service_id=fields.text("ServiceID"), check_id=fields.text("CheckID")
-    )
+    # Consul's Go client means the node by sending both fields empty.
+    sent = [name for name in ("ServiceID", "CheckID") if fields.was_sent(name)]
+    if len(sent) == 1 and not (service_id or check_id):
+        raise InvalidRequest(f"{sent[0]} is empty: leave it out to remove the whole node")
+    return Deregister(node=node, service_id=service_id, check_id=check_id)

@@ -12,10 +12,9 @@ from raftreg.dns.labels import NameWarnings
 from raftreg.errors import NotFound
 from raftreg.http.access.early_refusal import refuse_early, writes_on_node
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
-from raftreg.http.ignored_input import ignored_values
 from raftreg.http.operation import Param, route
 from raftreg.http.reply import TRUE, Reply
-from raftreg.http.request_body import json_body
+from raftreg.http.request_body import json_body, unchecked_json
 from raftreg.http.request_options import query_of
 from raftreg.model import Status
 from raftreg.schema.catalog.checks import OUTPUT_BYTES_MAX
@@ -29,7 +28,6 @@ from raftreg.server.catalog.json import (
     catalog_registration,
 )
 from raftreg.server.catalog.spelling import as_stored, respelled
-from raftreg.server.catalog.whole_node import check_whole_node_is_meant
 from raftreg.server.expiry.external_ttl import ExternalTtls, Heartbeat
 from raftreg.server.handlers import Context, Endpoints
 from raftreg.server.writes import write_head
@@ -51,14 +49,26 @@ class Catalog(Endpoints):
         self._ttls = ttls
         self._name_warnings = NameWarnings()
 
-    @route(f"PUT {REGISTER_PATH}", needs=BY_HANDLER, body=CatalogRegistrationBody, answer=bool)
+    @route(
+        f"PUT {REGISTER_PATH}",
+        needs=BY_HANDLER,
+        query=[
+            Param(
+                "node-meta",
+                "sent by py-consul, and ignored as in Consul: use `NodeMeta`",
+                repeats=True,
+            )
+        ],
+        body=CatalogRegistrationBody,
+        answer=bool,
+    )
     async def register(self, request: web.Request) -> Reply:
         """Registers a node, optionally with a service instance and checks."""
-        body, access = await json_body(request), authorization_of(request)
+        body, access = await unchecked_json(request), authorization_of(request)
         fields = self._own_fields(body)
         if access is not UNCHECKED:
             _refuse_early(access, fields)
-        command = catalog_registration(fields, datacenter=self._datacenter)
+        command = catalog_registration(body, datacenter=self._datacenter)
         await self._require(
             request,
             lambda rows: rows.require_registration(command),
@@ -93,9 +103,6 @@ class Catalog(Endpoints):
             stored = await as_stored(reads, command)
         else:
             stored = respelled(reads.catalog(), command)
-        if not (stored.service_id or stored.check_id):
-            ignored = ignored_values(request, body)
-            check_whole_node_is_meant(reads.catalog(), stored.node, ignored)
         outcome = await self._context.writes.run(request, stored)
         return Reply(TRUE, head=write_head(outcome))
 

@@ -26,14 +26,14 @@ from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.early_refusal import refuse_early
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
-from raftreg.http.operation import Flag, IdJson, Param, route
+from raftreg.http.operation import FILTER, Flag, IdJson, Param, route
 from raftreg.http.reply import TEXT, TRUE, Reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.runtime.slices import finish, listed
 from raftreg.schema.config.body import typed
-from raftreg.schema.config.ignored_limits import TENANCY_PARAMETERS, in_fields, refuse_ignored
+from raftreg.schema.config.ignored_limits import in_fields, refuse_ignored
 from raftreg.schema.fields import Fields, meta_of, name_of
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import fields_of
@@ -100,7 +100,13 @@ class Intentions(Endpoints):
 
     # -- reads ---------------------------------------------------------------------------------
 
-    @route("GET /v1/connect/intentions", needs=BY_HANDLER, reads=True, answer=list[IntentionJson])
+    @route(
+        "GET /v1/connect/intentions",
+        needs=BY_HANDLER,
+        reads=True,
+        query=[FILTER],
+        answer=list[IntentionJson],
+    )
     async def all(self, request: web.Request) -> Reply:
         """Lists the intentions."""
         reading = ReadRequest(self._context, request)
@@ -422,7 +428,6 @@ def _checked(table: ConfigTable, source: str, destination: str, peer: str) -> In
 
 def _ignored_limits(body: dict[str, Any], query: Mapping[str, str]) -> Iterator[str]:
     """Describe the other namespaces and partitions that a write names, also as in `ops/web`."""
-    yield from in_fields(query, TENANCY_PARAMETERS)
     source = split_caller(query.get("source", ""))[0]
     for side, text in (("Source", source), ("Destination", query.get("destination", ""))):
         yield from in_fields(body, (f"{side}NS", f"{side}Partition"))

@@ -11,7 +11,7 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import ConfigDelete, ConfigSet
 from raftreg.core.config.entries import KINDS
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
-from raftreg.http.operation import AnyOf, Param, Unsigned, route
+from raftreg.http.operation import FILTER, AnyOf, Param, Unsigned, route
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.http.request_body import json_body
@@ -76,7 +76,7 @@ class ConfigEntries(Endpoints):
         refuse_entry_early(access, body)
         entry = config_entry(body)
         require_entry_write(access, entry)
-        refuse_ignored(in_entry(entry.kind, entry.body, query_of(request)))
+        refuse_ignored(in_entry(entry.kind, entry.body))
         stamp = stamp_of(request, self._context.clock.wall())
         entry = replace(entry, name=self._spelling(entry.kind, entry.name))
         command = ConfigSet(entry=entry, cas=self._cas(request), stamp=stamp)
@@ -85,7 +85,13 @@ class ConfigEntries(Endpoints):
             log_ineffective(entry)
         return Reply(TRUE if outcome.result else FALSE, head=write_head(outcome))
 
-    @route("GET /v1/config/{kind}", needs=BY_HANDLER, reads=True, answer=list[dict[str, Any]])
+    @route(
+        "GET /v1/config/{kind}",
+        needs=BY_HANDLER,
+        reads=True,
+        query=[FILTER],
+        answer=list[dict[str, Any]],
+    )
     async def list(self, request: web.Request) -> Reply:
         """Lists the configuration entries of a kind."""
         kind = known_kind(request.match_info["kind"])

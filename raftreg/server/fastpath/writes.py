@@ -28,11 +28,10 @@ from raftreg.http.overload.admission import Admission
 from raftreg.http.params import DEFAULT_READ
 from raftreg.http.reply import FALSE, GZIP_HEAD, JSON, TRUE, gzip_bytes, is_worth_packing
 from raftreg.schema import json
-from raftreg.schema.bodies import unknown_fields
 from raftreg.schema.fields import Fields
 from raftreg.server.access.catalog_permissions import CatalogPermissions
 from raftreg.server.access.key_permissions import KEY_LEVELS, has_keys, require_key
-from raftreg.server.catalog.json import CatalogRegistrationBody, catalog_registration
+from raftreg.server.catalog.json import catalog_registration
 from raftreg.server.catalog.routes import REGISTER_PATH
 from raftreg.server.catalog.spelling import as_stored, respelled
 from raftreg.server.handlers import Context
@@ -172,6 +171,8 @@ class WriteKey(_KeyWrite):
             operation = self._operation_of(caller.body)
         except RaftregError:
             return False
+        if caller.body and self._method == "DELETE":
+            return False
         request = self._admit(caller, (operation,))
         if request is None:
             return False
@@ -267,15 +268,13 @@ class RegisterInstance(_Write):
         if len(data) > settings.http.body_bytes_max:
             return None
         body = json.loads(data)
-        if any(unknown_fields(CatalogRegistrationBody, body)):
-            return None
         fields = Fields(body)
         service = fields.fields("Service")
         name = "" if service is None else service.text("Service")
         if not name or label_fault(name) or not access.has(Resource.SERVICE, name, Level.WRITE):
             return None
         self._context.check_datacenter(fields.text("Datacenter"))
-        return catalog_registration(fields, datacenter=settings.datacenter)
+        return catalog_registration(body, datacenter=settings.datacenter)
 
     async def _write(
         self, caller: Caller, command: Register, access: Authorization

@@ -21,7 +21,6 @@ from raftreg.http.reads.deltas import DeltaQuery
 from raftreg.http.reads.discovery import read_head_fields
 from raftreg.http.reply import TEXT, Reply, header, json_reply, wants_gzip
 from raftreg.http.request_body import read_body
-from raftreg.http.request_options import as_meant
 from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
 from raftreg.runtime.slices import awaited, then
 from raftreg.schema.fields import Duration
@@ -246,7 +245,7 @@ def split_target(request: web.Request, prefix: str) -> tuple[str, Query]:
     rest = path[len(prefix) :] if plain else path.split("/", prefix.count("/"))[-1]
     if "%" in rest or not rest.isascii():
         rest = decoded(rest)
-    return rest, as_meant(request, query_from(text)) if mark else NO_QUERY
+    return rest, query_from(text) if mark else NO_QUERY
 
 
 def decoded(text: str) -> str:

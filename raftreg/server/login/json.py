@@ -16,7 +16,7 @@ from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.schema import json
 from raftreg.schema.bodies import also_accepts
 from raftreg.schema.fields import Fields, fold
-from raftreg.server.access.bodies import EXPIRES_S_MAX, EXPIRES_S_MIN, check_fields, short_text
+from raftreg.server.access.bodies import EXPIRES_S_MAX, EXPIRES_S_MIN, short_text
 from raftreg.server.access.json import HIDDEN, TemplateVariablesJson
 from raftreg.server.login.binding import check_rule
 from raftreg.server.login.configs import REVIEWER, config_of
@@ -26,7 +26,7 @@ _NAME_CHARS_MAX: Final = 256
 _METHOD_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,128}")
 
 
-@also_accepts("Namespace Partition NamespaceRules TokenNameFormat")
+@also_accepts("NamespaceRules TokenNameFormat")
 class AuthMethodJson(TypedDict, total=False):
     """An auth method. `Type` is `jwt` or `kubernetes`. Lists do not have its `Config`."""
 
@@ -41,7 +41,6 @@ class AuthMethodJson(TypedDict, total=False):
     ModifyIndex: int
 
 
-@also_accepts("Namespace Partition")
 class BindingRuleJson(TypedDict, total=False):
     """A binding rule. `BindType` is `service`, `node`, `role`, `policy` or `templated-policy`."""
 
@@ -56,7 +55,6 @@ class BindingRuleJson(TypedDict, total=False):
     ModifyIndex: int
 
 
-@also_accepts("Namespace Partition")
 class LoginBody(TypedDict, total=False):
     """A login. `Meta` becomes a part of the token's description."""
 
@@ -93,7 +91,6 @@ def method_of(fields: Fields, old: AuthMethod | None = None) -> AuthMethod:
     Raises:
         InvalidRequest: The method is invalid.
     """
-    check_fields(fields, AuthMethodJson)
     name, ttl_s = old.name if old else fields.text("Name"), fields.duration_s("MaxTokenTTL")
     faults = {
         "Name must be 1 to 128 letters, digits, '-' and '_'": not _METHOD_NAME.fullmatch(name),
@@ -122,7 +119,6 @@ def method_of(fields: Fields, old: AuthMethod | None = None) -> AuthMethod:
 
 def rule_of(fields: Fields, rule_id: str) -> BindingRule:
     """Read a binding rule; see also `checked_rule`. Raises `InvalidRequest` for wrong fields."""
-    check_fields(fields, BindingRuleJson)
     return BindingRule(
         id=rule_id,
         method=fields.text("AuthMethod"),

@@ -33,7 +33,6 @@ from raftreg.runtime import slices
 from raftreg.schema import json
 from raftreg.schema.fields import Fields
 from raftreg.server.access.base import READ, AclEndpoints, acl_route
-from raftreg.server.access.bodies import check_fields
 from raftreg.server.access.json import TokenJson, token_json
 from raftreg.server.access.recent_counts import RecentCounts
 from raftreg.server.access.recent_secrets import RecentSecrets
@@ -267,9 +266,7 @@ def _result(rule: BindingRule, binding: Binding, config: Config) -> RuleResultJs
 
 
 async def _body(request: web.Request) -> Fields:
-    fields = Fields(await json_body(request, 2 * JWT_BYTES_MAX, "Login with its JWT "))
-    check_fields(fields, LoginBody)
-    return fields
+    return Fields(await json_body(request, 2 * JWT_BYTES_MAX, "Login with its JWT "))
 
 
 def _jwt(fields: Fields) -> str:

@@ -11,7 +11,7 @@ from raftreg.core.mesh.reads import GatewayService
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, Authorization, Need
-from raftreg.http.operation import Flag, Param, route
+from raftreg.http.operation import FILTER, Flag, Param, route
 from raftreg.http.reads.catalog_queries import health_json
 from raftreg.http.reply import Reply
 from raftreg.runtime.slices import Steps, finish, listed
@@ -70,7 +70,7 @@ class Gateways(Endpoints):
         "GET /v1/health/ingress/{service:(?s:.*)}",
         needs=BY_HANDLER,
         reads=True,
-        query=[Param("passing", "only instances with all checks passing", Flag)],
+        query=[Param("passing", "only instances with all checks passing", Flag), FILTER],
         answer=list[HealthEntryJson],
     )
     async def ingress(self, request: web.Request) -> Reply:

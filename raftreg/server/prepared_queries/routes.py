@@ -186,7 +186,7 @@ class PreparedQueries(Endpoints):
             QueryClient(agent_of(request), address_of(request), is_remote),
             near=options.near,
             limit=limit,
-            connect=_wants(request, "connect"),
+            connect="connect" in request.query,
         ):
             used = [self._remotes.by_name[name] for name in done.copies]
             if await _confirm_new(used, options, confirmed):
@@ -327,8 +327,3 @@ def _limit_of(request: web.Request) -> int:
     if not -LIMIT_MAX < limit < LIMIT_MAX:
         raise InvalidRequest(f"Bad limit: {text[:32]!r} is out of range")
     return limit
-
-
-def _wants(request: web.Request, name: str) -> bool:
-    """Report whether a flag is set: it is present, and not false or 0."""
-    return query_of(request).get(name, "false") not in {"false", "0"}

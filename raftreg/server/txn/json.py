@@ -13,6 +13,7 @@ from raftreg.server.catalog.json import CatalogCheckBody, CatalogServiceBody
 from raftreg.server.kv.json import KVJson
 
 
+@also_accepts("LockIndex")
 class KVOperationBody(TypedDict, total=False):
     """Operation on a key. `TTL` and the verb `renew` are not in Consul."""
 
@@ -45,11 +46,16 @@ class KVOperationBody(TypedDict, total=False):
 CatalogVerbName = Literal["set", "cas", "get", "delete", "delete-cas"]
 
 
+@also_accepts("Locality")
+class NodeBody(NodeJson):
+    """A node in an operation."""
+
+
 class NodeOperationBody(TypedDict):
     """Operation on a node."""
 
     Verb: CatalogVerbName
-    Node: Annotated[dict[str, Any], fields_of(NodeJson)]
+    Node: Annotated[dict[str, Any], fields_of(NodeBody)]
 
 
 class ServiceOperationBody(TypedDict):

@@ -16,10 +16,9 @@ from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest, RaftregError, TooLarge
 from raftreg.http.operation import Unsigned
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, Node
-from raftreg.schema.bodies import known_fields
+from raftreg.schema.catalog.checks import check_service_id
 from raftreg.schema.fields import Fields, key_ttl_ms_of
 from raftreg.server.catalog.json import check_row, node_row, service_row
-from raftreg.server.txn.json import KVOperationBody
 
 _READ_VERBS = frozenset(
     {
@@ -33,7 +32,16 @@ _READ_VERBS = frozenset(
     }
 )
 _KEYLESS_VERBS = frozenset({KVVerb.GET_TREE, KVVerb.DELETE_TREE})
-_KV_FIELDS = known_fields(KVOperationBody)
+_SET = KVVerb.SET
+_STORING = frozenset({KVVerb.SET, KVVerb.CAS, KVVerb.LOCK, KVVerb.UNLOCK})
+#: The verbs that use a field, with its attribute in `KVOp`.
+_USED_BY = {
+    ("Value", "value"): _STORING,
+    ("Flags", "flags"): _STORING,
+    ("TTL", "ttl_ms"): _STORING | {KVVerb.RENEW},
+    ("Index", "index"): {KVVerb.CAS, KVVerb.DELETE_CAS, KVVerb.CHECK_INDEX, KVVerb.RENEW},
+    ("Session", "session"): {KVVerb.LOCK, KVVerb.UNLOCK, KVVerb.CHECK_SESSION},
+}
 
 
 class _Unfit(Exception):
@@ -89,7 +97,7 @@ def _usual_operation(item: _UsualOperation) -> KVOp:
     """Check and convert an operation. Nobody reads the errors, so they lack its number."""
     sent = item.kv
     _check_key(sent.verb, sent.key, 0)
-    return KVOp(
+    operation = KVOp(
         verb=sent.verb,
         key=sent.key,
         value=_checked_value(sent.value, sent.key) if sent.value else b"",
@@ -98,6 +106,9 @@ def _usual_operation(item: _UsualOperation) -> KVOp:
         session=sent.session,
         ttl_ms=0 if sent.ttl is None else key_ttl_ms_of(parse_duration(sent.ttl), sent.ttl),
     )
+    if sent.verb is not _SET or sent.index or sent.session:
+        _refuse_unused(operation, 0)
+    return operation
 
 
 def operations_of(
@@ -154,10 +165,10 @@ def _kv_operation(fields: Fields, number: int) -> KVOp:
     """Parse an operation on a key."""
     verb = _verb(KVVerb, fields, "KV")
     key = fields.text("Key")
-    if verb is KVVerb.DELETE_TREE and "Key" not in fields:  # `Prefix` must not delete all keys
-        fields.refuse_unknown(_KV_FIELDS)
+    if verb in _KEYLESS_VERBS and "Key" not in fields:
+        raise InvalidRequest(f'operation {number}: {verb.value} needs a Key; "" means all keys')
     _check_key(verb, key, number)
-    return KVOp(
+    operation = KVOp(
         verb=verb,
         key=key,
         value=_value(fields, key, number),
@@ -166,6 +177,15 @@ def _kv_operation(fields: Fields, number: int) -> KVOp:
         session=fields.text("Session"),
         ttl_ms=_ttl_ms(fields, number),
     )
+    _refuse_unused(operation, number)
+    return operation
+
+
+def _refuse_unused(operation: KVOp, number: int) -> None:
+    """Raise InvalidRequest for a field that the verb would ignore, such as a condition of `set`."""
+    for (field, attribute), verbs in _USED_BY.items():
+        if getattr(operation, attribute) and operation.verb not in verbs:
+            raise InvalidRequest(f"operation {number}: {operation.verb.value} takes no {field}")
 
 
 def _check_key(verb: KVVerb, key: str, number: int) -> None:
@@ -265,6 +285,8 @@ def _check_operation(fields: Fields, number: int) -> CheckOp:
     if not row.text("Name", "CheckID", "ID"):
         raise _Unfit("Must provide a name or a CheckID with a check")
     check = check_row(row, fields.text("Node"))
+    if verb in {CatalogVerb.SET, CatalogVerb.CAS}:
+        check_service_id(check.service_name, check.service_id)
     return CheckOp(verb=verb, check=check, index=row.integer("ModifyIndex", low=0))
 
 

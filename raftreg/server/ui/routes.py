@@ -23,7 +23,7 @@ from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, AclNotFound
 from raftreg.http.middleware import UNTIMED
-from raftreg.http.operation import Param, route
+from raftreg.http.operation import FILTER, Param, route
 from raftreg.http.params import ReadOptions
 from raftreg.http.reads.catalog_queries import CatalogQuery, health_json
 from raftreg.http.reads.discovery import answer
@@ -117,7 +117,13 @@ class UserInterface(Endpoints):
                     found["Token"] = TokenNameJson(AccessorID=own.accessor, Name=own.description)
         return Reply(dumps(found))
 
-    @route("GET /v1/internal/ui/nodes", needs=BY_HANDLER, reads=True, answer=list[NodeDumpJson])
+    @route(
+        "GET /v1/internal/ui/nodes",
+        needs=BY_HANDLER,
+        reads=True,
+        query=[FILTER],
+        answer=list[NodeDumpJson],
+    )
     async def nodes(self, request: web.Request) -> Reply:
         """Lists the nodes with their services and checks."""
         options = self._options(request)
@@ -153,7 +159,11 @@ class UserInterface(Endpoints):
         return reading.reply(found.index, found.value)
 
     @route(
-        "GET /v1/internal/ui/services", needs=BY_HANDLER, reads=True, answer=list[ListedServiceJson]
+        "GET /v1/internal/ui/services",
+        needs=BY_HANDLER,
+        reads=True,
+        query=[FILTER],
+        answer=list[ListedServiceJson],
     )
     async def services(self, request: web.Request) -> Reply:
         """Lists the services with the numbers of their instances and checks."""

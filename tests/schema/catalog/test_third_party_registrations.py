@@ -6,7 +6,6 @@ import pytest
 
 from raftreg.model import Status, Weights
 from raftreg.schema.catalog.checks import CheckKind, check_definition
-from raftreg.schema.catalog.registration_warnings import service_warnings
 from raftreg.schema.catalog.service_definition import service_definition
 from raftreg.server.catalog.json import catalog_registration
 
@@ -100,10 +99,8 @@ PATRONI = {
 
 @pytest.mark.parametrize("body", [NOMAD, FABIO, REGISTRATOR, SPRING, PATRONI])
 def test_registrations_of_known_programs_are_accepted(body: dict[str, Any]) -> None:
-    """They cause neither errors nor warnings."""
     definition = service_definition(body)
     assert definition.service.port > 0
-    assert service_warnings(body) == []
 
 
 def test_vault_registers_a_service_and_then_its_check() -> None:

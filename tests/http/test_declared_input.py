@@ -1,16 +1,17 @@
-"""Every route reads field names in any letter case, and names the input that it does not know."""
+"""Every route reads field names in any letter case, and refuses a misspelt parameter or field."""
 
 import itertools
-import logging
 import re
+from random import Random
 
 import httpx
 import pytest
+from msgspec import inspect as types
 
 from bench.issuer import RULE, Issuer
-from raftreg.client.api import RegistryClient
-from raftreg.http.ignored_input import WARNING_HEADER
-from raftreg.http.operation import Raw, operation_of
+from raftreg.core.config.entries import KINDS
+from raftreg.http.operation import READ_PARAMETERS, Flag, Raw, operation_of
+from raftreg.schema.fields import fold
 from tests.cli.conftest import raftreg_here, running_dev
 from tests.openapi.document import application
 
@@ -24,11 +25,6 @@ ROUTES = {
     f"{each.method} {each.resource.canonical}": described
     for each in application().router.routes()
     if each.method != "HEAD" and (described := operation_of(each.handler))
-}
-#: The route that ends the process, and those that send their head before they end.
-LEFT_OUT = {
-    "PUT /v1/agent/leave",
-    *("GET /v1/agent/monitor", "GET /v1/agent/metrics/stream", "GET /v1/snapshot"),
 }
 #: Bodies without declared fields, and those that proxies of newer versions send to their agent.
 NOT_CHECKED = {"PUT /v1/acl/authority", "POST /v1/agent/mesh/config", "POST /v1/agent/mesh/report"}
@@ -141,7 +137,7 @@ def send(http, name, change):
 
 def outcome(response):
     text = "" if response.is_success else response.text
-    return response.status_code, text, response.headers.get(WARNING_HEADER)
+    return response.status_code, text
 
 
 def test_every_route_with_fields_has_a_body_here():
@@ -157,99 +153,99 @@ def test_field_names_work_in_lower_case(http, name):
     lower = send(http, name, lambda fields: {k.lower(): v for k, v in fields.items()})
     assert outcome(lower) == outcome(usual)
     assert "decod" not in outcome(usual)[1]
-    assert WARNING_HEADER not in usual.headers
+
+
+def misspelt(name, taken, rng):
+    """Return a name with one typing error that is no other name of its route or object."""
+    at = rng.randrange(len(name) - 1)
+    start, (first, second), end = name[:at], name[at : at + 2], name[at + 2 :]
+    middles = [second + first, second, first + first + second, first + "q"]
+    found = [start + middle + end for middle in rng.sample(middles, len(middles))]
+    return next(
+        each for each in found if len(each) > 1 and letters(each) not in map(letters, taken)
+    )
+
+
+def letters(name):
+    return fold(name).replace("-", "")
+
+
+def target_of(name):
+    method, path = name.replace("{verb}", "pass").split()
+    values = iter(BODIES.get(name, [None])[:-1])
+    return method, re.sub(r"\{\w+\}", lambda _: next(values, "x"), path)
+
+
+def parameters_of(name):
+    common = [each for each in READ_PARAMETERS if ROUTES[name].reads or each.name == "dc"]
+    return [each for each in (*ROUTES[name].query, *common) if each.where == "query"]
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_each_misspelt_parameter_is_refused(http, seed):
+    rng = Random(seed)
+    for name in ROUTES:
+        (method, path), taken = target_of(name), [each.name for each in parameters_of(name)]
+        for right in taken:
+            wrong = rng.choice([right.upper(), misspelt(right, taken, rng)])
+            response = http.request(method, f"{path}?{wrong}=1")
+            assert response.status_code == 400, (name, wrong)
+            assert f'no parameter "{wrong}"; did you mean' in response.text, name
+
+
+def test_each_flag_refuses_other_values_than_true_and_false(http):
+    for name in ROUTES:
+        method, path = target_of(name)
+        for flag in (each.name for each in parameters_of(name) if each.kind is Flag):
+            response = http.request(method, f"{path}?{flag}=flase")
+            assert (response.status_code, f"?{flag}" in response.text) == (400, True), (name, flag)
+
+
+def misspelt_bodies(info, rng):
+    """Yield a misspelt name and a value with it, for each field at any depth of a type."""
+    match info:
+        case types.Metadata(extra={"fields_of": kind}):
+            yield from misspelt_bodies(types.type_info(kind), rng)
+        case types.Metadata(type=inner) | types.UnionType(types=(inner, *_)):
+            yield from misspelt_bodies(inner, rng)
+        case types.CollectionType():
+            yield from ((wrong, [item]) for wrong, item in misspelt_bodies(info.item_type, rng))
+        case types.DictType():
+            found = misspelt_bodies(info.value_type, rng)
+            yield from ((wrong, {"a": item}) for wrong, item in found)
+        case types.TypedDictType() | types.StructType():
+            names = [field.encode_name for field in info.fields]
+            for field in info.fields:
+                wrong = misspelt(field.encode_name, [*names, "Headers"], rng)
+                yield wrong, {wrong: "x"}
+                found = misspelt_bodies(field.type, rng)
+                yield from ((wrong, {field.encode_name: item}) for wrong, item in found)
 
 
 @pytest.mark.parametrize("name", BODIES)
-def test_a_misspelt_field_is_named_at_any_depth(http, name):
-    depths = itertools.count()
-    usual = send(http, name, lambda fields: (next(depths), fields)[1])
-    for wanted in range(next(depths)):
-        at = itertools.count(-wanted)
-        response = send(http, name, lambda got, at=at: got if next(at) else got | {"Zork": "x"})
-        if "Zork" in response.headers.get(WARNING_HEADER, ""):
-            assert response.status_code == usual.status_code
-        elif usual.status_code not in (403, 404):  # a refusal before the body is read
-            assert (response.status_code, "Zork" in response.text) == (400, True)
+def test_each_misspelt_field_is_refused(http, name):
+    rng, (method, path), declared = Random(name), target_of(name), ROUTES[name].body
+    query = "?source=a&destination=b" if path.endswith("/exact") else ""
+    bodies = (
+        list(misspelt_bodies(types.type_info(declared), rng))
+        if name != "PUT /v1/config"
+        else [
+            (wrong, {"Kind": kind, "Name": "x"} | body)
+            for kind, shape in KINDS.items()
+            for wrong, body in misspelt_bodies(types.type_info(shape), rng)
+        ]
+    )
+    assert bodies
+    for wrong, body in bodies:
+        response = http.request(method, path + query, json=body)
+        if response.status_code != 403 or not path.endswith("/grants"):  # needs a host's token
+            assert (response.status_code, f'"{wrong}"' in response.text) == (400, True), body
 
 
-def test_every_route_names_an_unknown_parameter(http):
-    silent = []
-    for name in sorted(ROUTES.keys() - LEFT_OUT):
-        method, path = re.sub(r"\{\w+\}", "x", name.replace("{verb}", "pass")).split()
-        response = http.request(method, f"{path}?zork=1")
-        if '"zork" is unknown' not in response.headers.get(WARNING_HEADER, ""):
-            silent.append(name)
-    assert silent == []
-
-
-@pytest.mark.parametrize(
-    ("target", "body", "warning"),
-    [
-        (
-            "session/create",
-            {"TLL": "30s"},
-            'field "TLL" is unknown and was ignored; did you mean "TTL"?',
-        ),
-        ("kv/a?Cas=0", None, 'parameter "Cas" is unknown and was ignored; did you mean "cas"?'),
-        ("kv/a?ns=prod", None, 'parameter "ns" is unknown and was ignored.'),
-        ("kv/a?%0d%0a%c3%a4", None, r'parameter "\r\n\u00e4" is unknown and was ignored.'),
-        ("catalog/register", NODE | {"Checks": [{"Name": "c", "Zork": 1}]}, '"Checks[0].Zork"'),
-        ("agent/check/register", {"Name": "ä", "TTL": "1h", "ServiceName": "web"}, "to the host"),
-        ("kv/a?ns=default&stale&dc=dc1", None, None),
-        ("session/create", {"Namespace": "default", "CreateIndex": 7, "Newer": None}, None),
-    ],
-)
-def test_the_warning_suggests_a_name_and_spares_what_clients_add(http, target, body, warning):
-    response = http.put(f"/v1/{target}", json=body)
-    found = response.headers.get(WARNING_HEADER)
-    assert response.status_code == 200
-    assert warning in found if warning else found is None
-
-
-def test_a_filter_that_a_frequent_lookup_lacks_is_named(http):
-    assert '"passing"' in http.get("/v1/catalog/service/web?passing").headers[WARNING_HEADER]
-
-
-@pytest.mark.parametrize(("value", "status"), [("false", 200), ("Off", 200), ("true", 404)])
-def test_a_write_does_not_get_a_flag_that_is_false(http, value, status):
-    http.put("/v1/kv/tree/a")
-    http.delete(f"/v1/kv/tree/?recurse={value}")
-    assert http.get("/v1/kv/tree/a").status_code == status
-
-
-@pytest.mark.parametrize("field", ["ServiceName", "SerivceID", "service", "CheckName"])
-def test_a_misspelt_part_of_a_node_does_not_remove_the_node(http, field):
-    http.put("/v1/catalog/register", json=NODE)
-    assert http.put("/v1/catalog/deregister", json={"Node": "n1", field: "a"}).status_code == 400
-    assert http.get("/v1/catalog/node/n1").json()
-
-
-@pytest.mark.parametrize(
-    ("query", "fields", "status"),
-    [
-        ("", {"Service": {"ID": "db1"}}, 400),
-        ("", {"ID": "db1"}, 400),
-        ("", {"Name": "db"}, 400),
-        ("?ServiceID=db1", {}, 400),
-        ("?id=db1", {}, 400),
-        ("", {"ID": NOBODY, "Name": "two", "Reason": "sold", "ServiceID": ""}, 200),
-    ],
-)
-def test_ignored_input_that_names_an_instance_does_not_remove_the_node(http, query, fields, status):
-    for name in ("db", "two"):
-        service = {"ID": f"{name}1", "Service": name}
-        http.put("/v1/catalog/register", json=NODE | {"Node": "two", "Service": service})
-    found = http.put(f"/v1/catalog/deregister{query}", json={"Node": "two"} | fields)
-    assert found.status_code == status
-    assert bool(http.get("/v1/catalog/node/two").json()) == (status == 400)
-
-
-def test_a_misspelt_prefix_does_not_delete_all_keys(http):
-    http.put("/v1/kv/other")
-    found = http.put("/v1/txn", json=[{"KV": {"Verb": "delete-tree", "Prefix": "q/"}}])
-    assert (found.status_code, '"Prefix"' in found.text) == (400, True)
-    assert http.get("/v1/kv/other").status_code == 200
+def test_each_write_without_a_body_refuses_one(http):
+    for name in (name for name in ROUTES if not name.startswith("GET") and not ROUTES[name].body):
+        response = http.request(*target_of(name), json={"Service": "api"})
+        assert (response.status_code, "takes no body" in response.text) == (400, True), name
 
 
 @pytest.mark.parametrize("line", ["services deregister --node=n1 ", "maint --enable --service "])
@@ -263,22 +259,15 @@ def test_a_monitor_fails_for_a_missing_service(raftreg_here):
     assert "empty name" in raftreg_here("health", "--service=", f"--token={SECRET}").err
 
 
-def test_a_warning_names_only_a_few_of_many_fields(http):
-    body = {f"{n}{'x' * 500}": 1 for n in range(500)}
-    assert len(http.put("/v1/session/create", json=body).headers[WARNING_HEADER]) < 600
+def test_a_refusal_is_short_and_printable(http):
+    body = {f"\r\n{n}{'x' * 500}": 1 for n in range(500)}
+    response = http.put("/v1/session/create", json=body)
+    assert (response.status_code, len(response.text) < 200) == (400, True)
+    assert response.text.isprintable()
 
 
-async def test_the_client_logs_a_warning_once(dev, caplog):
-    body = NODE | {"Service": {"Service": "a", "Tag": ["b"]}}
-    async with RegistryClient([dev.http], token=SECRET) as client:
-        for _ in range(2):
-            await client.request("PUT", "/v1/catalog/register", json=body)
-    warning = 'The field "Service.Tag" is unknown and was ignored; did you mean "Tags"?'
-    assert caplog.record_tuples == [("raftreg.client", logging.WARNING, warning)]
-
-
-def test_a_command_prints_the_warning(raftreg_here, tmp_path):
+def test_a_command_fails_for_a_misspelt_field(raftreg_here, tmp_path):
     (tmp_path / "web.json").write_text('{"Name": "web", "Weights": {"Pasing": 3}}')
     ran = raftreg_here("services", "register", f"--token={SECRET}", str(tmp_path / "web.json"))
-    assert ran.code == 0
-    assert 'Warning: The field "Weights.Pasing" is unknown and was ignored; did' in ran.err
+    assert ran.code != 0
+    assert 'unknown field "Pasing" in Weights; did you mean "Passing"?' in ran.err
