@@ -75,7 +75,8 @@ def _refuse_unknown(
         if fold(name) in _TENANCY:
             refuse_tenancy(f"?{name}", value)
         elif not is_read or not _may_ignore(name, value, known):
-            hint = did_you_mean("dc" if fold(name) == "datacenter" else name, known)
+            meant = "dc" if fold(name) == "datacenter" else name
+            hint = "" if name in _SELECTORS else did_you_mean(meant, known)
             raise InvalidRequest(f"This route has no parameter {quoted(name[:64])}{hint}")
 
 
@@ -84,7 +85,7 @@ def _may_ignore(name: str, value: str, known: Mapping[str, Param]) -> bool:
     if name == "passing":
         return value.lower() in _FALSE
     if name in _SELECTORS:
-        return not value
+        return not value and name != "at"
     return name == _SEPERATOR or not near_name(name, (*known, "datacenter"))
 
 

@@ -12,7 +12,7 @@ STRICT = {"*": "refused as a probable mistake; Consul accepts it"}
 LENIENT = {"*": "accepted; Consul refuses it without a benefit"}
 NEWER = {"status": "newer than Consul 1.8"}
 OWN = {"status": "raftreg's own"}
-NAMESPACES = {"*": "namespaces are ignored; Consul refuses them without Enterprise"}
+NAMESPACES = {"*": "the default namespace exists; Consul refuses it without Enterprise"}
 
 
 class Request(msgspec.Struct, frozen=True):

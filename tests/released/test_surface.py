@@ -14,6 +14,8 @@ __all__ = ["dev"]
 RELEASES = sorted(Path(__file__).parent.glob("surface-*.json"))
 #: Parts that the changelog takes away.
 REMOVED = {
+    "loggers: raftreg.client",
+    "loggers: raftreg_agent.api.common",
     "loggers: raftreg.http.exposure",
     "loggers: raftreg_cli.processes.run_server",
 }

@@ -94,22 +94,16 @@ class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True):
     output_max_bytes: int = OUTPUT_BYTES_MAX
 
 
+_OTHER_NAMES: Final = "ScriptArgs Headers Shell ProxyHTTP ProxyGRPC"
+
+
 @also_accepts(
-    "ScriptArgs Headers Shell ProxyHTTP ProxyGRPC Node Output "
-    "ServiceName ServiceTags Type ExposedPort Definition"
+    f"{_OTHER_NAMES} SessionName "
+    "IntervalDuration TimeoutDuration DeregisterCriticalServiceAfterDuration"
 )
-class CheckBody(TypedDict, total=False):
-    """Registration of a check that an agent runs.
+class DefinitionBody(TypedDict, total=False):
+    """Target and times of a check; in the catalog, its `Definition`."""
 
-    A check has a TTL, or exactly one of HTTP, TCP, UDP, GRPC, H2PING, OSService, Args and Alias*.
-    """
-
-    CheckID: Name
-    ID: Name
-    Name: Name
-    ServiceID: str
-    Status: StatusName
-    Notes: Text
     HTTP: str
     Method: str
     Header: dict[str, list[str]]
@@ -137,6 +131,21 @@ class CheckBody(TypedDict, total=False):
     TLSSkipVerify: bool
     TLSServerName: str
     OutputMaxSize: Count
+
+
+@also_accepts(f"{_OTHER_NAMES} Node Output ServiceName ServiceTags Type ExposedPort Definition")
+class CheckBody(DefinitionBody, total=False):
+    """Registration of a check that an agent runs.
+
+    A check has a TTL, or exactly one of HTTP, TCP, UDP, GRPC, H2PING, OSService, Args and Alias*.
+    """
+
+    CheckID: Name
+    ID: Name
+    Name: Name
+    ServiceID: str
+    Status: StatusName
+    Notes: Text
 
 
 class CheckUpdateBody(TypedDict, total=False):
@@ -364,14 +373,6 @@ _COUNTS: Final = (
     "OutputMaxSize", "SuccessBeforePassing", "FailuresBeforeWarning", "FailuresBeforeCritical",
 )  # fmt: skip
 _TIMES: Final = ("Interval", "Timeout", "DeregisterCriticalServiceAfter")
-
-
-@also_accepts(
-    "ScriptArgs Headers Shell ProxyHTTP ProxyGRPC "
-    "SessionName IntervalDuration TimeoutDuration DeregisterCriticalServiceAfterDuration"
-)
-class DefinitionBody(CheckBody, total=False):
-    """The `Definition` of a check in the catalog."""
 
 
 def catalog_definition(fields: Fields) -> dict[str, Any]:

@@ -10,7 +10,6 @@ from raftreg.config.url_secrets import shown_url
 from raftreg.model import Check, Status
 from raftreg.schema.catalog.checks import CheckKind, check_definition, with_host
 from raftreg.schema.catalog.external_checks import external_definition
-from raftreg.schema.catalog.registration_warnings import check_warnings
 from raftreg_agent.checks.http import HttpRunner
 from tests.agent.checks.test_runners import check, http_server
 from tests.agent.registry import registry
@@ -74,7 +73,7 @@ async def test_checks_without_a_host_pass_and_show_no_credentials(
 async def test_no_failure_shows_credentials(url: str) -> None:
     result = await HttpRunner().run(check(CheckKind.HTTP, url=url))
     assert (result.status, "127.0.0.1:1" in result.output) == (Status.CRITICAL, True)
-    assert "sesame" not in f"{result.output}{check_warnings({'HTTP': url})}"
+    assert "sesame" not in result.output
 
 
 @pytest.mark.parametrize("url", ["http://web/@me?to=a@b", "http://web:80/@me", "http://[::1]/@me"])

@@ -1,6 +1,6 @@
 """The catalog and health: /v1/catalog, /v1/health."""
 
-from tests.compat.requests import LENIENT, STRICT, get, put
+from tests.compat.requests import STRICT, get, put
 
 _CHECK = {"Node": "far", "CheckID": "c1", "Name": "C1", "Status": "passing", "ServiceID": "db-1"}
 
@@ -116,7 +116,7 @@ CATALOG = (
     put("/v1/catalog/register", {"Node": "x", "Address": "10.0.0.1", "ID": "short"}),
     put("/v1/catalog/register", {"Node": "x", "Address": "10.0.0.1", "Datacenter": "other"}),
     put("/v1/catalog/register", {"Node": "x", "Address": "10.0.0.1", "Service": {"ID": "y"}}),
-    put("/v1/catalog/register", {"Node": "x", "Address": "10.0.0.1", "Unknown": 1}, meant=LENIENT),
+    put("/v1/catalog/register", {"Node": "x", "Address": "10.0.0.1", "Unknown": 1}),
     put(
         "/v1/catalog/register",
         {"Node": "x", "Address": "10.0.0.1", "Check": {"CheckID": "z", "ServiceID": "none"}},

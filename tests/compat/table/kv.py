@@ -49,7 +49,7 @@ KV = (
     get("/v1/kv/a?dc=dc1"),
     get("/v1/kv/a?dc=other", exact=True),
     get("/v1/kv/a?ns=default", meant=NAMESPACES),
-    get("/v1/kv/a?ns=other", meant=NAMESPACES),
+    get("/v1/kv/a?ns=other"),
     get("/v1/kv/a?token=x"),
     put("/v1/kv/a?acquire=nothing", "x"),
     put("/v1/kv/a?acquire=", "x"),

@@ -33,7 +33,7 @@ SESSIONS = (
     put("/v1/session/create", {"Checks": ["nothing"]}),
     put("/v1/session/create", {"NodeChecks": ["nothing"]}),
     put("/v1/session/create", {"ServiceChecks": [{"ID": "nothing"}]}),
-    put("/v1/session/create", {"Unknown": 1}, keep="unknown"),
+    put("/v1/session/create", {"Unknown": 0}, keep="unknown"),
     put("/v1/session/create", "{"),
     put("/v1/session/create", "[]"),
     get("/v1/session/create"),

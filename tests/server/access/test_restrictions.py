@@ -8,7 +8,6 @@ from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.core.access.rules import ABSENT_RESOURCES, parse_rules
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
-from raftreg.schema.bodies import known_fields
 from raftreg.server.access.json import PolicyBody, RoleBody, TokenBody
 from raftreg.server.access.problems import IgnoredRules
 from raftreg.server.login.json import AuthMethodJson, BindingRuleJson, LoginBody
@@ -173,10 +172,10 @@ async def test_a_clone_takes_no_limit_that_it_would_ignore(acl: Acl, limit):
 
 def test_fields_without_effect_restrict_nothing():
     """A new entry of `also_accepts` needs its reason here."""
-    of_responses = "AuthMethod AuthMethodNamespace CreateIndex CreateTime Hash ModifyIndex Subject"
+    of_responses = "AuthMethod AuthMethodNamespace CreateTime Subject"
     of_old_versions = "ID Legacy Syntax Type"
-    refused_if_set = "Namespace NamespaceRules Partition Rules"
+    refused_if_set = "NamespaceRules Rules"
     labels = "Name TokenNameFormat"
     reasons = set(f"{of_responses} {of_old_versions} {refused_if_set} {labels}".split())
     for kind in (TokenBody, PolicyBody, RoleBody, AuthMethodJson, BindingRuleJson, LoginBody):
-        assert set(known_fields(kind).values()) - set(kind.__annotations__) <= reasons
+        assert set(getattr(kind, "__raftreg_also__", ())) <= reasons
