@@ -157,4 +157,4 @@ async def test_no_route_ignores_a_moment(
                 for query in ("at=999999", "stale&at=999999"):
                     async with session.request(method, f"{target}?{query}") as answer:
                         assert answer.status == 400, (method, path)
-                        assert ("no index" if has_past else "?at") in await answer.text(), path
+                        assert ("no index" if has_past else '"at"') in await answer.text(), path

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from structlog.testing import capture_logs
 
 from raftreg.config import hcl
-from raftreg.errors import InvalidRequest
+from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.schema.definition_files import definitions_in
 from raftreg_agent.registration.definitions import load
 
@@ -98,15 +98,12 @@ def test_ignored_files_are_logged(tmp_path: Path) -> None:
     assert [line["files"] for line in logs] == ["web.toml, web.yaml"]
 
 
-def test_a_number_of_seconds_without_its_unit_is_logged(tmp_path: Path) -> None:
+def test_a_number_of_seconds_without_its_unit_is_refused(tmp_path: Path) -> None:
     """Programs send nanoseconds as numbers; in a file they were meant as seconds."""
     text = 'service { name = "web" check { tcp = "127.0.0.1:1" interval = 10 } }'
     (tmp_path / "web.hcl").write_text(text)
-    with capture_logs() as logs:
+    with pytest.raises(ConfigurationError, match=r'web\.hcl: .* write "10s"'):
         load(tmp_path, "n")
-    assert [("10" in line["reason"], Path(line["file"]).name) for line in logs] == [
-        (True, "web.hcl")
-    ]
 
 
 names = st.sampled_from(

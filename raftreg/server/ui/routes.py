@@ -182,6 +182,7 @@ class UserInterface(Endpoints):
         "GET /v1/internal/ui/exported-services",
         needs=BY_HANDLER,
         reads=True,
+        query=[Param("peer", "there are no peers")],
         answer=list[ListedServiceJson],
     )
     async def exported(self, request: web.Request) -> Reply:

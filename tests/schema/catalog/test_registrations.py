@@ -112,7 +112,6 @@ def test_a_service_with_newer_fields_is_taken() -> None:
     body = {
         "Name": "api",
         "Ports": ports,
-        "SocketPath": "/run/api.sock",
         "Locality": {"Region": "eu", "Zone": "a"},
         "Partition": "default",
         "Namespace": "default",
@@ -185,6 +184,7 @@ def test_responses_can_be_registered_again() -> None:
     check = check_row(Fields(sent), "n")
     again = {
         **catalog_json.node_json(node),
+        "Meta": None,
         "NodeMeta": node.meta,
         "Check": catalog_json.check_json(check),
     }

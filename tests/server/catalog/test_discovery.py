@@ -139,11 +139,12 @@ async def test_cached_reads_outside_the_catalog_are_hits(api: Running) -> None:
         assert (status, cache) == (200, ("HIT", "0")), path
 
 
-async def test_namespaces_and_partitions_of_a_read_are_ignored(api: Running) -> None:
+async def test_a_read_may_name_only_the_default_namespace(api: Running) -> None:
     """There is only one namespace and one partition."""
     await _web(api, "n1")
     for path in ("/v1/health/service/web", "/v1/catalog/services"):
-        assert await api.json("GET", f"{path}?ns=eng&partition=eu") == await api.json("GET", path)
+        assert await api.json("GET", f"{path}?ns=default&partition=") == await api.json("GET", path)
+        assert (await api.ask("GET", f"{path}?ns=eng"))[0] == 400
 
 
 async def test_cached_reads_of_earlier_agents_are_confirmed(api: Running) -> None:

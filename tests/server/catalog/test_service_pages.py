@@ -137,7 +137,7 @@ async def test_it_blocks_until_anything_changes(api: Running) -> None:
         ("?after=MfGA", "Invalid after"),
         ("?status=well", "Bad check status"),
         ("?passing&status=critical", "exclude each other"),
-        ("?instances=maybe", "Invalid value for instances"),
+        ("?instances=maybe", "Invalid value for ?instances"),
         ("?filter=Nme==x", "Selector"),
     ],
 )

@@ -192,7 +192,8 @@ async def test_bad_requests_to_the_keyring(
 )
 async def test_access_control_is_disabled(api: Running, method: str, path: str) -> None:
     """Each endpoint answers with Consul's text, for any body."""
-    status, text, _ = await api.ask(method, f"/v1/acl/{path}", data=b"not json")
+    body = None if method == "DELETE" else b"not json"
+    status, text, _ = await api.ask(method, f"/v1/acl/{path}", data=body)
     assert (status, text) == (401, "ACL support disabled")
 
 

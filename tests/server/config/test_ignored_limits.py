@@ -53,7 +53,7 @@ async def test_access_control_refuses_objects_of_other_namespaces(api):
         ("policy", {"Name": "p", "Namespace": "ops"}),
     ):
         status, text, _ = await api.ask("PUT", f"/v1/acl/{path}", json=body, **by(MANAGEMENT))
-        assert (status, "more than it names" in text) == (400, True), path
+        assert (status, "has no effect" in text) == (400, True), path
     await api.json("PUT", "/v1/acl/token", json={"Namespace": "default"}, **by(MANAGEMENT))
 
 

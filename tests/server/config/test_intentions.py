@@ -115,7 +115,8 @@ async def test_unknown_and_malformed_ids(api: Running) -> None:
         ("GET", "match?by=side&name=a", 400),
         ("GET", "check?source=a&destination=team/b", 200),
     ):
-        status, text, _ = await api.ask(method, f"{PATH}/{path}", json=body)
+        sent = body if method == "PUT" else None
+        status, text, _ = await api.ask(method, f"{PATH}/{path}", json=sent)
         assert status == expected, (method, path, text)
 
 

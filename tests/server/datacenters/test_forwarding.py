@@ -73,12 +73,11 @@ async def test_no_route_answers_locally_and_no_secret_crosses(trusting):
     body = {"token": MANAGEMENT, "WriteRequest": {"Token": MANAGEMENT}, "Node": "y", "Address": "y"}
     for method, path in requests_of(west):
         if not re.match(r"/v1/(agent/|openapi|(catalog|coordinate)/datacenters)", path):
-            status, text, _ = await west.ask(
-                method,
-                f"{path}?dc=east&token={MANAGEMENT}",
-                headers=headers,
-                json=None if path.startswith(("/v1/kv", "/v1/event")) else body,
-            )
+            target = f"{path}?dc=east&token={MANAGEMENT}"
+            sent = None if path.startswith(("/v1/kv", "/v1/event")) else body
+            status, text, _ = await west.ask(method, target, headers=headers, json=sent)
+            if "takes no body" in str(text):
+                status, text, _ = await west.ask(method, target, headers=headers)
             assert "10.9.9.9" not in str(text), path
             assert "Internal error" not in str(text), path
             is_refused = status == 403 and "call a server of east" in text

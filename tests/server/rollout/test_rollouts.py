@@ -143,7 +143,7 @@ async def test_a_command_that_is_sent_again_takes_effect_once(service, command, 
         await service.ask("PUT", json=START)
     for _ in range(2):
         headers = {"X-Raftreg-Request-Id": "client/1/1"}
-        found = await service.ask("PUT", command, json=START, headers=headers)
+        found = await service.ask("PUT", command, json=None if command else START, headers=headers)
         assert (found["State"], found["Share"]) == (state, share)
 
 

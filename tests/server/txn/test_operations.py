@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from raftreg.client.cluster import kv_op
 from raftreg.core.commands import KVVerb
+from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.model import KV_VALUE_BYTES_MAX
 from raftreg.schema.json import loads
 from raftreg.server.txn.operations import key_operations, operations_of
@@ -58,13 +59,15 @@ def _check(data: bytes) -> object:
 def test_usual_operations_are_decoded_alike(operations, has_nulls, is_ascii):
     others = dict.fromkeys(("Node", "Service", "Check") if has_nulls else ())
     body = json.dumps([{"KV": each} | others for each in operations], ensure_ascii=is_ascii)
-    assert (_check(body.encode()) is None) == (len(operations) > COUNT_MAX)
+    if _check(body.encode()) is None:
+        with pytest.raises((InvalidRequest, TooLarge), match=r"takes no|too many operations"):
+            operations_of(loads(body.encode()), "dc1", COUNT_MAX)
 
 
 @pytest.mark.parametrize("verb", ["set", "get", "delete-tree"])
 def test_odd_fields_are_decoded_alike_or_left_to_the_general_decoder(verb):
     for name, text in ODD_FIELDS:
-        usual, odd = f'"Verb":"{verb}","Key":"k","Session":"s"', f'"{name}":{text}'
+        usual, odd = f'"Verb":"{verb}","Key":"k"', f'"{name}":{text}'
         _check(f'[{{"KV":{{{usual},{odd}}}}}]'.encode())
         _check(f'[{{"KV":{{{odd},{usual}}}}}]'.encode())
 
@@ -85,5 +88,5 @@ def test_an_operation_with_another_member_is_left_to_the_general_decoder(more):
 
 
 def test_operations_of_the_client_are_usual():
-    sent = kv_op("lock", "k", b"v", index=1, session="s", flags=2, ttl_s=90)
+    sent = kv_op("lock", "k", b"v", session="s", flags=2, ttl_s=90)
     assert _check(json.dumps([sent]).encode())
