@@ -6,6 +6,7 @@ ones. `raftreg.http.request_body` compares the fields of a body with their decla
 """
 
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import Final
 
 from aiohttp import web
@@ -47,17 +48,17 @@ def with_checked_query(request: web.Request) -> web.Request:
         InvalidRequest: The route would ignore a parameter, or a flag is neither true nor false.
     """
     query, described = request.query, operation_of(request.match_info.handler)
-    if described is None:  # an internal route, or an agent's route to the servers
-        if not request.path.startswith("/v1/"):
-            return request
-        known = _OF_READS
+    unset: set[str] = set()
+    if described is None:  # a server decides if an agent forwards it, and 404 and 405 come first
+        with suppress(InvalidRequest):
+            unset = set(_false_flags(query.items(), _OF_READS))
     else:
         is_read = described.reads or request.method in ("GET", "HEAD")
         own = {param.name: param for param in described.query if param.where == "query"}
         known = (_OF_READS if is_read else _OF_WRITES) | own
         if not known.keys() >= set(query):
             _refuse_unknown(query.items(), known, is_read=is_read)
-    unset = set(_false_flags(query.items(), known))
+        unset = set(_false_flags(query.items(), known))
     if not unset:
         return request
     kept = [(name, value) for name, value in query.items() if name not in unset]

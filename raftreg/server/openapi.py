@@ -216,7 +216,7 @@ def _parameter(param: Param, schemas: _Schemas, *, where: str = "") -> dict[str,
     if place == "path" or param.required:
         out["required"] = True
     if param.kind is Flag:
-        return out | {"schema": {"type": "string", "maxLength": 8}, "allowEmptyValue": True}
+        return out | {"schema": {"enum": ["", "true", "false"]}, "allowEmptyValue": True}
     schema = schemas[id(param.kind)]
     if param.repeats:
         schema = {"type": "array", "items": schema}

@@ -150,6 +150,8 @@ async def test_no_route_ignores_a_moment(
         base = f"http://{found.address if via == 'server' else app.http_address}"
         async with session.get(f"{base}/v1/openapi.json") as answer:
             paths = (await answer.json())["paths"]
+        if via == "agent":
+            del paths["/v1/internal/ping"]  # only servers have it
         for path, methods in paths.items():
             for method, described in methods.items():
                 has_past = any(each.get("name") == "at" for each in described.get("parameters", ()))
