@@ -66,23 +66,6 @@ def is_watched() -> bool:
     return sys.stderr.isatty()
 
 
-yes_option = click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
-
-
-def confirm(question: str, *, yes: bool) -> None:
-    """Ask for confirmation, if stdin is a terminal.
-
-    Args:
-        question: Question that describes the consequence.
-        yes: `--yes` was given: do not ask.
-
-    Raises:
-        click.Abort: The user did not confirm.
-    """
-    if not yes and sys.stdin.isatty():
-        click.confirm(question, abort=True, err=True)
-
-
 def printable(text: str) -> str:
     """Replace control characters, with which data of the registry could control the terminal."""
     if text.isprintable():

@@ -33,6 +33,8 @@ PROCESSES = """
 """
 UNDECLARED = {name.strip() for name in f"{READING},{PROCESSES}".split(",")}
 _CUTS = "cli.config.test_cut_calls"
+_REPORTS = "cli.test_write_reports"
+_KEYS = "cli.kv.test_harms"
 #: For each command with harms, the test of its refusal without a terminal.
 REFUSALS = {
     "acl enforce": "cli.access.test_denials.test_suggested_rules_end_the_denials_of_a_token",
@@ -44,13 +46,21 @@ REFUSALS = {
     "edge add": f"{_CUTS}.test_a_command_refuses_to_cut_calls_off",
     "external add": f"{_CUTS}.test_a_command_refuses_to_cut_calls_off",
     "forget": "cli.test_harms.test_a_server_is_not_forgotten",
+    "history erase": f"{_KEYS}.test_an_erasure",
+    "history values": f"{_KEYS}.test_an_erasure",
     "intention delete": f"{_CUTS}.test_a_command_refuses_to_cut_calls_off",
+    "kv delete": f"{_KEYS}.test_all_keys_are_deleted_only_with_yes",
+    "kv export": f"{_KEYS}.test_an_export_loses_no_former_one",
+    "kv import": "cli.kv.test_etcd_import.test_an_import_from_etcd_that_would_lack_a_key_needs_yes",
     "mesh rollback": f"{_CUTS}.test_a_former_routing_is_not_restored_without_its_instances",
     "mesh rotate-root": "cli.test_harms.test_a_script_is_refused_whatever_its_input",
     "mesh split": f"{_CUTS}.test_a_command_refuses_to_cut_calls_off",
     "operator recover": "cli.processes.test_recovered_clusters.test_what_recover_refuses",
     "rollout abort": f"{_CUTS}.test_a_former_routing_is_not_restored_without_its_instances",
     "rollout undo": f"{_CUTS}.test_a_former_routing_is_not_restored_without_its_instances",
+    "services deregister": f"{_REPORTS}.test_an_instance_of_another_host_is_removed_there",
+    "snapshot restore": f"{_KEYS}.test_only_the_snapshot_of_another_cluster_needs_yes",
+    "snapshot save": f"{_KEYS}.test_a_snapshot_replaces_only_an_earlier_one_of_its_cluster",
 }
 NEW_DOMAIN = ("mesh", "rotate-root", "--new-trust-domain")
 
