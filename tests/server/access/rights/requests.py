@@ -118,8 +118,8 @@ class Draw:
         if kind == "KV":
             reads = ("get-or-empty", "get-tree", "check-not-exists")
             others = reads if verb == "get" else ("lock", "delete-tree")
-            more = {"Verb": self.one(verb, *others), "Key": self.key()}
-            return {kind: more | ({"Session": self.session()} if more["Verb"] == "lock" else {})}
+            more = {"Verb": self.one(verb, *others), "Key": self.key(), "Session": self.session()}
+            return {kind: more if more["Verb"] == "lock" else more | {"Session": ""}}
         if kind == "Node":
             named = {"ID": self.node_id()}
             row = self.one(self.node_row(), self.node_row(), {}) | self.one({}, named, named)
