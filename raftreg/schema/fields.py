@@ -4,6 +4,7 @@ import re
 import sys
 from collections.abc import Mapping
 from ipaddress import ip_address
+from itertools import islice
 from typing import Annotated, Any, NoReturn
 from uuid import UUID
 
@@ -25,10 +26,11 @@ from raftreg.model import (
     Status,
     Weights,
 )
-from raftreg.schema.near_names import did_you_mean
+from raftreg.schema.near_names import did_you_mean, near_name
 
 WEIGHT_MAX = 65_535
 PORT_MAX = 65_535
+_COMPARED_MAX = 32
 
 #: A Go duration (`10s`, `1m30s`, `1.5h`), see `raftreg.durations.parse_duration`.
 Duration = Annotated[
@@ -113,9 +115,10 @@ class Fields:
     def __contains__(self, name: str) -> bool:
         return self._values.get(_folded[name]) is not None
 
-    def was_sent(self, name: str) -> bool:
-        """Return whether the object has a field, even with null."""
-        return _folded[name] in self._values
+    def sent_like(self, known: tuple[str, ...]) -> list[str]:
+        """Return the known names of the first fields that are sent, even misspelt or with null."""
+        found = (near_name(name, known) for name in islice(self._given, _COMPARED_MAX))
+        return list(filter(None, found))
 
     def refuse_unknown(self, known: Mapping[str, str]) -> None:
         """Raise an error if the object has an unknown field.

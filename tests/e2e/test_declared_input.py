@@ -55,6 +55,8 @@ REFUSED = [
     ("PUT catalog/register", NODE | {"Check": FAILING | {"Definition": {"HTPP": "x"}}}, '"HTTP"?'),
     ("PUT catalog/deregister", {"Node": "NAME", "ServiceID": ""}, "ServiceID is empty"),
     ("PUT catalog/deregister", {"Node": "NAME", "ServiceID": None}, "ServiceID is empty"),
+    ("PUT catalog/deregister", {"Node": "NAME", "SerivceID": ""}, "ServiceID is empty"),
+    ("PUT catalog/deregister", {"Node": "NAME", "ID": ""}, "ID is empty"),
     ("PUT catalog/deregister", {"Node": "NAME", "checkid": ""}, "CheckID is empty"),
     ("PUT catalog/deregister", {"Node": "NAME", "ID": "NAME"}, '"ID"'),
     ("PUT catalog/deregister?ServiceID=NAME", {"Node": "NAME"}, '"ServiceID"'),

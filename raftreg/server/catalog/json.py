@@ -204,7 +204,7 @@ def catalog_deregistration(obj: object) -> Deregister:
     if not node:
         raise InvalidRequest("Must provide node")
     # Consul's Go client means the node by sending both fields empty.
-    sent = [name for name in ("ServiceID", "CheckID") if fields.was_sent(name)]
-    if len(sent) == 1 and not (service_id or check_id):
+    sent = () if service_id or check_id else fields.sent_like(("ServiceID", "CheckID", "ID"))
+    if len(sent) == 1:
         raise InvalidRequest(f"{sent[0]} is empty: leave it out to remove the whole node")
     return Deregister(node=node, service_id=service_id, check_id=check_id)

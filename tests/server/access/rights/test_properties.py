@@ -157,7 +157,7 @@ EXCEPTIONS: dict[str, Callable[[World, Rules, Request], bool]] = {
 }
 #: Fields that differ between any two registries: indexes, times and certificates.
 _VARYING_FIELDS = re.compile(
-    r"Index$|Revision|Offered|LastChange|RestoredFrom|Time$|At$|LastSeen|Seconds|AheadS|Now$|Ms$"
+    r"[Ii]ndex$|Revision|Offered|LastChange|RestoredFrom|Time$|At$|LastSeen|Seconds|AheadS|Now$|Ms$"
     r"|Valid(After|Before)|Not(After|Before)|Serial|Cert|PrivateKey|RootID|SigningKey|Roots"
     r"|Since$|wall_s"
     r"|FilteredByACLs"  # the same as the header
