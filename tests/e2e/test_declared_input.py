@@ -56,6 +56,7 @@ REFUSED = [
     ("PUT catalog/deregister", {"Node": "NAME", "ServiceID": ""}, "ServiceID is empty"),
     ("PUT catalog/deregister", {"Node": "NAME", "ServiceID": None}, "ServiceID is empty"),
     ("PUT catalog/deregister", {"Node": "NAME", "SerivceID": ""}, "ServiceID is empty"),
+    ("PUT catalog/deregister", {"Node": "NAME", "ServiceName": None}, "ServiceName is empty"),
     ("PUT catalog/deregister", {"Node": "NAME", "ID": ""}, "ID is empty"),
     ("PUT catalog/deregister", {"Node": "NAME", "checkid": ""}, "CheckID is empty"),
     ("PUT catalog/deregister", {"Node": "NAME", "ID": "NAME"}, '"ID"'),

@@ -57,14 +57,16 @@ def is_number(shape: Any) -> bool:
 def test_an_empty_value_means_that_a_field_is_not_set(kind: str) -> None:
     """Whatever its type: programs in Go send the zero value of each field.
 
-    In our own block an empty list or object is a value, and an empty redirect is refused.
+    In our own block and a split's headers, an empty list or object is a value. An empty redirect is
+    refused.
     """
     seen = 0
     for path, shape in fields(KINDS[kind]):
         if path in {("Kind",), ("Name",)}:
             continue
         without = typed(KINDS[kind], {"Kind": kind, **body(path)})
-        exact = {"Raftreg", "Redirect"} & set(path)
+        headers = {"RequestHeaders", "ResponseHeaders"} if kind == "service-splitter" else set()
+        exact = {"Raftreg", "Redirect", *headers} & set(path)
         for empty in EMPTY[:2] if exact else EMPTY:
             if empty == 0 and empty != [] and is_number(shape):
                 continue

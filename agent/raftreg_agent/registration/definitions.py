@@ -52,33 +52,37 @@ def _checks_of(service: ServiceDefinition) -> Iterable[CheckDefinition]:
     return service.checks + (with_port(sidecar, sidecar.service.port).checks if sidecar else ())
 
 
-def load(directory: Path, node: str) -> Definitions:
+def load(directory: Path, node: str, warn: Callable[..., object] | None = None) -> Definitions:
     """Read every `*.json` and `*.hcl` file of a directory. Log the names of other definition files.
 
     Args:
         directory: Value of `--config-dir`.
         node: Name of this host.
+        warn: Takes the events that would be logged.
 
     Raises:
         ConfigurationError: A file can't be used, or defines an id a second time; the text names
             file and field.
     """
-    files = definition_files(directory)
+    files, warn = definition_files(directory), warn or log.warning
     if files.passed_over:
         names = ", ".join(path.name for path in files.passed_over)
-        log.warning("definition_files_ignored", files=names, folder=str(directory))
+        warn("definition_files_ignored", files=names, folder=str(directory))
     found = Definitions(services={}, checks={}, tokens={})
     places: _Places = {}
     for path in files.read:
         try:
-            _add_file(found, places, path, node)
+            has_entries = _add_file(found, places, path, node)
         except InvalidRequest as error:
             raise ConfigurationError(f"{path}: {error.message}") from error
+        if has_entries:
+            reason = "config_entries are read from --config-entries-dir only"
+            warn("definition_remark", file=str(path), reason=reason)
     return found
 
 
-def _add_file(found: Definitions, places: _Places, path: Path, node: str) -> None:
-    """Add the definitions of a file. Settings of Consul's agent in it are skipped.
+def _add_file(found: Definitions, places: _Places, path: Path, node: str) -> bool:
+    """Add the definitions of a file, and return whether it has entries. Settings are skipped.
 
     Raises:
         InvalidRequest: A field is unknown, or a definition is invalid.
@@ -102,9 +106,7 @@ def _add_file(found: Definitions, places: _Places, path: Path, node: str) -> Non
         _claim(places, f"check {check.check_id!r}", check, path, each)
         found.checks[check.check_id] = check
         found.tokens[check_key(check.check_id)] = _token_of(each)
-    if file.entries:
-        reason = "config_entries are read from --config-entries-dir only"
-        log.warning("definition_remark", file=str(path), reason=reason)
+    return bool(file.entries)
 
 
 def _token_of(defined: Defined) -> str:

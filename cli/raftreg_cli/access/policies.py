@@ -4,11 +4,12 @@ import click
 
 from raftreg.client.options import Read
 from raftreg_cli import output
-from raftreg_cli.access.rows import find, holders, not_blank, policy_text, rules_of
+from raftreg_cli.access.rows import find, holders, policy_text, rules_of
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
+from raftreg_cli.values import not_blank
 
 _datacenters = click.option(
     "--datacenter",

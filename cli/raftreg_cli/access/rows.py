@@ -70,13 +70,6 @@ def _id_of(row: Row) -> str:
     return str(row.get("AccessorID") or row["ID"])
 
 
-def not_blank(text: str) -> str:
-    """Check the value of an option that restricts: without one, the command would allow more."""
-    if not text.strip():
-        raise click.BadParameter("it is empty, as if a variable were not set")
-    return text
-
-
 def links(given: Iterable[str]) -> list[Row]:
     """Return links to policies or roles that are named by id or name."""
     return [

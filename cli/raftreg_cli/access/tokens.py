@@ -11,7 +11,6 @@ from raftreg_cli.access.rows import (
     Row,
     find,
     links,
-    not_blank,
     report_removed,
     summary,
     templated_policies,
@@ -22,6 +21,7 @@ from raftreg_cli.durations import DURATION
 from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
+from raftreg_cli.values import not_blank
 
 _SHOWN_ONCE = "The SecretID can only be read for five minutes: only a hash of it is stored."
 _roles = click.option(

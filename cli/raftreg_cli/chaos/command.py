@@ -20,6 +20,7 @@ from raftreg_cli.durations import Duration
 from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns, printable
+from raftreg_cli.values import not_blank
 
 PATH: Final = "/v1/mesh/chaos"
 #: Number of an experiment; scheduled ones have more than that.
@@ -52,7 +53,12 @@ def chaos() -> None:
     type=click.FloatRange(0, 100),
     help="Percentage of the calls that are delayed or fail.",
 )
-@click.option("--instance", metavar="ID", help="Target instance.  [default: one that gets traffic]")
+@click.option(
+    "--instance",
+    type=not_blank,
+    metavar="ID",
+    help="Target instance.  [default: one that gets traffic]",
+)
 @click.option(
     "--for",
     "for_s",

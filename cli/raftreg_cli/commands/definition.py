@@ -18,6 +18,7 @@ from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.schema.coerce import suggestion
 from raftreg.schema.definition_files import DefinitionFile, definitions_in
 from raftreg_cli.durations import DURATION, Duration
+from raftreg_cli.values import not_blank, once
 
 _FILE_BYTES_MAX: Final = 1 << 20
 _FILE_FIELDS: Final = ("service", "services", "check", "checks")
@@ -68,7 +69,11 @@ def service_options[F: Callable[..., Any]](command: F) -> F:
         fields = {name: options.pop(name) for name in ServiceOptions.__struct_fields__}
         if fields["no_check"] and fields["check_tcp"] is not None:
             raise click.UsageError("--no-check and --check-tcp exclude each other")
-        service = ServiceOptions(**fields) if fields["name"] else None
+        service = ServiceOptions(**fields)
+        if not service.name:
+            if service != ServiceOptions(name=service.name):
+                raise click.UsageError("the options of a service need its --name, and no FILE")
+            return command(*args, service=None, **options)
         return command(*args, service=service, **options)
 
     for option in reversed(_OPTIONS):
@@ -178,7 +183,9 @@ def _warn(name: str, what: str) -> None:
 
 _OPTIONS = (
     click.option("--name", help="Name of the service."),
-    click.option("--id", "service_id", help="Id of the instance (default: the name)."),
+    click.option(
+        "--id", "service_id", type=not_blank, help="Id of the instance (default: the name)."
+    ),
     click.option("--address", help="Address of the instance (default: the node's)."),
     click.option(
         "--port",
@@ -189,13 +196,19 @@ _OPTIONS = (
     click.option("--tag", "tags", multiple=True, help="Tag of the instance. Repeatable."),
     click.option("--meta", multiple=True, metavar="KEY=VALUE", help="Metadata. Repeatable."),
     click.option(
-        "--check-http", metavar="URL", help="Health check: passes while this URL responds with 2xx."
+        "--check-http",
+        type=not_blank,
+        multiple=True,
+        callback=once,
+        metavar="URL",
+        help="Health check: passes while this URL responds with 2xx.",
     ),
     click.option(
         "--check-tcp",
         is_flag=False,
         flag_value="",
-        default=None,
+        multiple=True,
+        callback=once,
         metavar="[HOST:PORT]",
         help="Health check: passes while this address accepts connections (default: the instance).",
     ),

@@ -20,6 +20,7 @@ from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.harms import harmless
 from raftreg_cli.supervise import child, lock_guard
+from raftreg_cli.values import not_blank
 
 CLEAN_UP_TIMEOUT_S = 3.0
 _TERMINATED = 128 + signal.SIGTERM
@@ -96,7 +97,7 @@ _TERMINATED = 128 + signal.SIGTERM
     show_default=True,
     help="Exit with the program's code, or always with 0.",
 )
-@click.argument("prefix")
+@click.argument("prefix", type=not_blank)
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @harmless
 @with_client

@@ -73,18 +73,23 @@ async def _settle_port_check(
 ) -> None:
     """Wait for the first probe of the port, so that a lookup may follow; name a failure.
 
-    Remove the port's check of an earlier registration, if this one has none.
+    Remove the port's check of an earlier registration if this one has none, and with --no-check
+    also its HTTP check.
     """
     agent, ids = call.client.agent, {each["CheckID"] for each in defined}
     own: list[Check] = []
+    former = {f"service:{service.id}"} - ids if service.no_check else set()
     with suppress(RaftregError, TimeoutError):
         async with asyncio.timeout(service.check_timeout_s + 1):
             while True:
                 checks = (await agent.checks()).values()
                 own = [
-                    c for c in checks if (c.service_id, c.notes) == (service.id, FOLLOWS_INSTANCE)
+                    c
+                    for c in checks
+                    if c.service_id == service.id
+                    and (c.notes == FOLLOWS_INSTANCE or c.check_id in former)
                 ]
-                if all(each.output for each in own):
+                if all(each.output for each in own if each.check_id in ids):
                     break
                 await asyncio.sleep(_POLL_S)
     for each in own:

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import shlex
 from collections.abc import Iterable, Mapping
 from contextlib import aclosing, suppress
@@ -18,6 +19,7 @@ from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.harms import confirm, harms
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns, printable
+from raftreg_cli.values import not_blank
 
 _PARALLEL = 16
 _NAMED_MAX = 20
@@ -118,8 +120,10 @@ async def show_(call: Call, name: str, read: Read) -> None:
 
 
 @services.command("deregister")
-@click.argument("service_id", metavar="ID")
-@click.option("--node", help="Remove it from the catalog of this host, not from an agent.")
+@click.argument("service_id", metavar="ID", type=not_blank)
+@click.option(
+    "--node", type=not_blank, help="Remove it from the catalog of this host, not from an agent."
+)
 @harms("leaves the instance registered, as on another host")
 @in_datacenter
 @with_client
@@ -129,13 +133,13 @@ async def deregister(call: Call, service_id: str, node: str | None) -> None:
     Run it on the instance's host; elsewhere the command refuses, and names that host. --node is for
     a host without a running agent: agents register their services again.
     """
-    if not service_id:  # the catalog would remove the host
-        raise click.UsageError("ID is empty")
     if call.client.datacenter and not node:
         raise click.UsageError("--datacenter needs --node, a host of that datacenter")
     entry = await call.client.catalog.node(node) if node else None
     if node:
-        found = entry is not None and any(each.id == service_id for each in entry.services)
+        found = service_id.lower() in (
+            each.id.lower() for each in (entry.services if entry else ())
+        )
     else:
         found = await call.client.agent.service(service_id) is not None
     text = f"{node or 'this agent'} has no instance with the ID {service_id!r}."
@@ -171,11 +175,11 @@ def _removal(service_id: str, node: str) -> str:
 async def _others(call: Call, word: str, node: str) -> list[str]:
     """Return the command that removes each of the first instances with this ID or service name.
 
-    With a `node`, only the instances of that host count.
+    Letter case does not count. With a `node`, only the instances of that host count.
     """
     rows: list[_Entry] = []
-    text = json.dumps(word, ensure_ascii=False)
-    query = {"filter": f"ServiceID == {text} or ServiceName == {text}", "stale": ""}
+    text = json.dumps(f"(?i)^{re.escape(word)}$", ensure_ascii=False)
+    query = {"filter": f"ServiceID matches {text} or ServiceName matches {text}", "stale": ""}
     with suppress(RaftregError, KeyError):
         for name in [*await call.get("/v1/catalog/services", **query)][:_NAMED_MAX]:
             found = await call.get(f"/v1/catalog/service/{segment(name)}", **query)

@@ -27,12 +27,12 @@ from raftreg.schema.datacenters import (
 )
 from raftreg.server.datacenters.outages import outage, remedy
 from raftreg.wording import listed
-from raftreg_cli.access.rows import not_blank
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.datacenters import text
 from raftreg_cli.harms import confirm, harmless, harms
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import Output, printable
+from raftreg_cli.values import not_blank
 
 #: Time that a server may need for the handshake with the other datacenter.
 _JOIN_S: Final = 20.0

@@ -166,12 +166,14 @@ class SettingsFile(msgspec.Struct, frozen=True, kw_only=True):
         settings: The settings; None if the process could not start with them.
         error: The reason in that case.
         warnings: Settings without effect.
+        definitions_error: Why the process could not start with its definition files; or "".
     """
 
     path: str
     settings: ServerSettings | AgentSettings | None
     error: str = ""
     warnings: tuple[str, ...] = ()
+    definitions_error: str = ""
 
 
 class RemoteService(msgspec.Struct, frozen=True):

@@ -15,11 +15,12 @@ import psutil
 from cryptography import x509
 
 from raftreg import config
-from raftreg.config import ServerSettings
+from raftreg.config import AgentSettings, ServerSettings
 from raftreg.config.acl import AclTokens
 from raftreg.config.text_files import plain_pem
 from raftreg.errors import ConfigurationError
 from raftreg.model import SERVER_SERVICE
+from raftreg_agent.registration import definitions
 from raftreg_cli.doctor.facts import (
     Answer,
     Certificate,
@@ -53,8 +54,22 @@ def settings_of(path: Path | None, env: Mapping[str, str]) -> SettingsFile:
     except ConfigurationError as problem:
         error = problem.message
     return SettingsFile(
-        path=str(path or ""), settings=settings, error=error, warnings=tuple(warnings)
+        path=str(path or ""),
+        settings=settings,
+        error=error,
+        warnings=tuple(warnings),
+        definitions_error=_definitions_error(settings) if settings else "",
     )
+
+
+def _definitions_error(settings: ServerSettings | AgentSettings) -> str:
+    """Return why the process could not read its definition files; "" if it can, or has none."""
+    if settings.config_dir and os.access(settings.config_dir, os.R_OK):
+        try:
+            definitions.load(Path(settings.config_dir), settings.node, warn=lambda *_, **__: None)
+        except ConfigurationError as problem:
+            return problem.message
+    return ""
 
 
 def disk_of(directory: Path) -> Disk | Unknown:

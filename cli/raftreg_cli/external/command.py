@@ -27,6 +27,7 @@ from raftreg_cli.external import plan, trust
 from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
+from raftreg_cli.values import not_blank
 
 _EXAMPLES = """\b
 Examples:
@@ -53,7 +54,12 @@ def external() -> None:
     metavar="FILE",
     help="CA certificates for TLS, on the callers' hosts.  [default: the system's]",
 )
-@click.option("--check-http", metavar="URL", help="Check with a GET request, not a TCP connection.")
+@click.option(
+    "--check-http",
+    type=not_blank,
+    metavar="URL",
+    help="Check with a GET request, not a TCP connection.",
+)
 @click.option("--no-check", is_flag=True, help="Do not check the service.")
 @cuts_calls
 @with_author

@@ -24,6 +24,7 @@ from raftreg_cli.history.reading import read_past
 from raftreg_cli.kv import etcd
 from raftreg_cli.kv.entry import BareKey, Entry, entry_of
 from raftreg_cli.kv.import_report import Tally
+from raftreg_cli.kv.names import folder_of
 from raftreg_cli.output import Advance, progress
 from raftreg_cli.replacement import rewriting
 
@@ -58,7 +59,9 @@ async def export(
 
 def _confirm_export(client: RegistryClient, prefix: str, count: int) -> None:
     if client.was_filtered:
-        confirm(f"The export would lack keys under {prefix!r} that the token may not read.")
+        folder = folder_of(prefix)
+        advice = f" For only the folder, write {folder!r}." * (folder != prefix)
+        confirm(f"The export would lack keys under {prefix!r} that the token may not read.{advice}")
     elif not count:
         confirm(f"The export would be empty: there are no keys under {prefix!r}.")
 

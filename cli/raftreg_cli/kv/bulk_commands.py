@@ -18,6 +18,7 @@ from raftreg_cli.kv.etcd import Etcd, confirm_losses, report
 from raftreg_cli.kv.import_report import reported, show_plan
 from raftreg_cli.kv.names import bare, keep_slash_option, meant
 from raftreg_cli.output import progress
+from raftreg_cli.values import not_blank
 
 if TYPE_CHECKING:
     from raftreg.client.history.api import Moment
@@ -40,6 +41,7 @@ async def export(call: Call, prefix: str, target: Path | None, at: Moment | None
     A new --file is private. A replaced one stays as FILE.previous, if it differs. Keys may change
     during the export. For a backup use `raftreg snapshot save`.
     """
+    target = None if target == Path("-") else target
     count = await kv_bulk.export(call.client, await meant(call, prefix), target, at)
     if target:
         call.show({"exported": count, "file": str(target)}, f"Exported {count} keys to {target}.")
@@ -47,9 +49,9 @@ async def export(call: Call, prefix: str, target: Path | None, at: Moment | None
 
 @click.command("import")
 @click.argument("source", default="-")
-@click.option("--prefix", default="", help="Prefix for every key; staging means staging/.")
+@click.option("--prefix", type=not_blank, help="Prefix for every key; staging means staging/.")
 @click.option("--etcd", metavar="URL", help="Import from etcd at these URLs, separated by commas.")
-@click.option("--etcd-prefix", default="", help="Only etcd's keys with this prefix.")
+@click.option("--etcd-prefix", type=not_blank, help="Only etcd's keys with this prefix.")
 @click.option("--etcd-ca-file", default="", metavar="FILE", help="CA of etcd's members.")
 @click.option("--etcd-cert", default="", metavar="FILE", help="Client certificate for etcd.")
 @click.option("--etcd-key", default="", metavar="FILE", help="Private key of that certificate.")
@@ -63,9 +65,9 @@ async def import_(
     call: Call,
     /,
     source: str,
-    prefix: str,
+    prefix: str | None,
     etcd: str | None,
-    etcd_prefix: str,
+    etcd_prefix: str | None,
     follow: bool,
     dry_run: bool,
     **files: str,
@@ -79,7 +81,7 @@ async def import_(
     """
     if follow and dry_run:
         raise click.UsageError("--follow and --dry-run exclude each other")
-    prefix = await meant(call, prefix + "/" * prefix[-1:].isalnum())
+    prefix = await meant(call, prefix + "/" * prefix[-1].isalnum() if prefix else "")
     if etcd is not None:
         if source != "-":
             raise click.UsageError("SOURCE and --etcd exclude each other")
@@ -90,7 +92,7 @@ async def import_(
             client_key=files["etcd_key"],
         )
         async with RegistryClient(etcd.split(","), token="", tls=tls) as members:
-            copier = etcd_import.Copier(Etcd(members, etcd_prefix), call.client, prefix)
+            copier = etcd_import.Copier(Etcd(members, etcd_prefix or ""), call.client, prefix)
             if dry_run:
                 show_plan(call, await copier.plan())
             else:

@@ -34,7 +34,7 @@ async def meant(call: Call, name: str) -> str:
             async with call.connect(call.addresses) as own:  # its hidden rows are no result
                 found = await own.kv.keys(name, separator="/", read=_STALE)
     if found:
-        raise InvalidRequest(f"{found[0]!r} exists with the slash: write {key!r}, or --keep-slash")
+        raise InvalidRequest(f"{found[0]!r} exists with the slash: add --keep-slash to mean it")
     return key
 
 

@@ -6,11 +6,12 @@ from typing import Any, Final
 import click
 
 from raftreg.client.options import Read
-from raftreg_cli.access.rows import Row, fields_text, find, not_blank, templated_policies
+from raftreg_cli.access.rows import Row, fields_text, find, templated_policies
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
+from raftreg_cli.values import not_blank
 
 _PATH: Final = "/v1/acl/binding-rule"
 _Command = Callable[..., None]

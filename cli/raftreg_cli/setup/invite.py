@@ -21,6 +21,7 @@ from raftreg_cli.durations import Duration
 from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import CreatingGroup
 from raftreg_cli.output import Output, columns
+from raftreg_cli.values import not_blank
 
 _ADDRESS: Final = (
     "This invitation fails once all present servers are replaced. For an image, use --address "
@@ -44,7 +45,9 @@ def _uses(ctx: click.Context, param: click.Parameter, text: str | None) -> int |
 
 @click.command()
 @click.option("--server", is_flag=True, help="Invite a server, which gets all secrets.")
-@click.option("--user", metavar="NAME", help="Invite a person, who may then do everything.")
+@click.option(
+    "--user", type=not_blank, metavar="NAME", help="Invite a person, who may then do everything."
+)
 @click.option("--read-only", is_flag=True, help="With --user: the person may only read.")
 @click.option(
     "--uses",

@@ -41,6 +41,8 @@ async def save(call: Call, file: Path, read: Read) -> None:
 
     Only you can read FILE, because it holds all data, and the private keys of the CAs.
     """
+    if file == Path("-"):
+        raise click.UsageError("FILE can't be stdout: a snapshot is verified in its file")
     try:
         with replacing(file, PRIVATE) as (target, partial):  # nothing else runs here
             with progress("saving", None, in_bytes=True) as advance:

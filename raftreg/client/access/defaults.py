@@ -101,7 +101,9 @@ def find_target(
 
 
 def _require_one_registry(files: Sequence[ClientFile], *, is_local: bool) -> None:
-    """Raise `ConfigurationError` if a person's file is not the only default, or has no agent."""
+    """Raise `ConfigurationError` unless there is one default, with an agent if that is needed."""
+    if (named := os.environ.get(DIRECTORY_VARIABLE)) and not host_directory().is_dir():
+        raise ConfigurationError(f"{DIRECTORY_VARIABLE}: there is no directory {named!r}")
     own, host = files[0], files[-1]
     is_beside_host = own is not host
     if is_beside_host and host.http_addr:

@@ -193,6 +193,10 @@ def _times(fields: Fields) -> dict[str, str]:
     return found
 
 
+#: Names by which a client may mean less than the whole node.
+_PARTS_OF_NODE = ("ServiceID", "CheckID", "ID", "Service", "ServiceName", "Check", "Name")
+
+
 def catalog_deregistration(obj: object) -> Deregister:
     """Read the body of PUT /v1/catalog/deregister.
 
@@ -204,7 +208,7 @@ def catalog_deregistration(obj: object) -> Deregister:
     if not node:
         raise InvalidRequest("Must provide node")
     # Consul's Go client means the node by sending both fields empty.
-    sent = () if service_id or check_id else fields.sent_like(("ServiceID", "CheckID", "ID"))
-    if len(sent) == 1:
+    sent = () if service_id or check_id else fields.sent_like(_PARTS_OF_NODE)
+    if sent and not {"ServiceID", "CheckID"}.issubset(sent):
         raise InvalidRequest(f"{sent[0]} is empty: leave it out to remove the whole node")
     return Deregister(node=node, service_id=service_id, check_id=check_id)

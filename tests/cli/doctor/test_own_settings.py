@@ -19,3 +19,18 @@ def test_the_settings_are_checked_unless_another_process_is_asked(tmp_path):
     other = runner.invoke(cli, ["doctor", "--http-addr", f"127.0.0.1:{free_port()}"])
     assert "raft-access" not in other.output
     assert other.exit_code != 0
+
+
+def test_definition_files_are_checked_before_a_start(tmp_path):
+    """An upgrade may refuse a file that the running version has accepted."""
+    check = {"id": "c", "ttl": "10m"}
+    services = [{"name": name, "check": check} for name in ("m", "n")]
+    (tmp_path / "web.json").write_text(json.dumps({"services": services}))
+    config = tmp_path / "agent.toml"
+    config.write_text(
+        f'config_dir = "{tmp_path}"\ndata_dir = "{tmp_path}/data"\nhttp_port = {free_port()}\n'
+        'join = ["127.0.0.1:1"]\n'
+    )
+    ran = CliRunner().invoke(cli, ["doctor", "--json", "--config", str(config)])
+    assert ran.exit_code == 1
+    assert "web.json: services[1]: the check 'c' is also in" in json.dumps(json.loads(ran.stdout))

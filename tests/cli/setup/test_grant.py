@@ -75,4 +75,5 @@ async def test_neither_a_user_nor_another_host_grants(cluster, grants):
     for secret in (secret_of(grants), other.secret(), ""):
         for method, end in (("PUT", ""), ("GET", ""), ("DELETE", f"/{USER}")):
             path = f"/v1/acl/hosts/h1/grants{end}"
-            assert (await cluster.api.ask(method, path, json=body, **by(secret)))[0] == 403
+            sent = {"json": body} if method == "PUT" else {}
+            assert (await cluster.api.ask(method, path, **sent, **by(secret)))[0] == 403

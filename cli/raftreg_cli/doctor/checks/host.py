@@ -89,6 +89,12 @@ def _settings(facts: Facts) -> Iterator[Finding]:
             fix=f"Correct {found.path or 'the environment variables'}; "
             "docs/reference/settings.md lists all settings.",
         )
+    if found.definitions_error:
+        yield Finding(
+            what=f"A definition can't be used: {found.definitions_error}",
+            why="The process will not start again with it.",
+            fix="Correct that file; docs/guides/services.md describes the form.",
+        )
     for warning in found.warnings:
         yield Finding(
             what=f"{warning}.",
@@ -119,7 +125,7 @@ def _process(facts: Facts) -> Iterator[Finding]:
 def _has_own_check(facts: Facts, problem: HostProblem) -> bool:
     """Return whether another check shows a problem of the process."""
     if problem.code == "start_file_unusable" and isinstance(facts.settings, SettingsFile):
-        return bool(facts.settings.error)
+        return bool(facts.settings.error or facts.settings.definitions_error)
     if problem.remedy == MORE_FILES:
         return isinstance(facts.process, Process) and facts.process.files_open is not None
     return problem.code in {*_OF_REGISTRATION, _EXPIRY}
