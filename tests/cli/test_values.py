@@ -20,6 +20,7 @@ REFUSED = {
     "services register --name web --check-http ''": "it is empty",
     "services register --name web --check-http http://a --check-http http://b": "given twice",
     "services register --name web --check-tcp a:1 --check-tcp b:1": "given twice",
+    "services register --name web --port 80 --check-tcp 7008": "write HOST:7008",
     "services register web.json --port 99": "need its --name",
     "snapshot save -": "can't be stdout",
 }

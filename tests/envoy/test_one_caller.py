@@ -86,7 +86,7 @@ async def test_a_broken_page_causes_no_failover(
     assert (await caller.call(api)).status == 200
 
 
-@pytest.mark.parametrize("path", ["/report", "/report/{n}?page={n}", "/report/{word}"])
+@pytest.mark.parametrize("path", ["/report", "/v1/report/{n}?page={n}", "/v1/report/{word}"])
 async def test_a_broken_page(caller: Sidecar, env: Environment, api: str, path: str) -> None:
     """It opens the breaker only for itself, and ejects no instance."""
     await http(env, api)
@@ -96,6 +96,8 @@ async def test_a_broken_page(caller: Sidecar, env: Environment, api: str, path: 
         url = path.format(n=n, word="".join(chr(97 + int(digit)) for digit in str(n)[::-1]))
         reasons.add((await caller.call(api, url, method="POST", x_want_status="502")).reason)
     assert "circuit-open" in reasons
+    other = url.replace("/v1/", "/v2/")
+    assert other == url or (await caller.call(api, other, method="POST")).status == 200
     assert {each.by for each in await calls(caller, api, 40)} == names
 
 

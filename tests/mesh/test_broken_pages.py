@@ -104,6 +104,20 @@ def test_one_broken_id_or_method_leaves_the_others(url, method, keys):
     assert not caller.told(Ejected)
 
 
+@pytest.mark.parametrize("form", ["id", "inner id", "slug"])
+@pytest.mark.parametrize(("bad", "good"), [("v1", "v2"), ("t/1", "t/2")])
+def test_a_broken_version_or_tenant_leaves_the_others(bad, good, form):
+    caller, url, number = Caller("abc"), URLS[form], count()
+
+    def behaviour(_, asked):
+        return BAD if f"/{bad}/" in f"{asked}/" else OK
+
+    for _ in range(10):
+        found = {caller.ask(url(bad, next(number)), behaviour) for _ in range(100)}
+        assert caller.ask(url(good, next(number)), behaviour) is OK
+    assert Reason.CIRCUIT_OPEN in found
+
+
 def test_a_broken_page_makes_no_success_rate_stand_out():
     caller, rng = Caller("abcdefghij", pause_s=0.005), random.Random(1)
     for _ in range(12_000):
@@ -229,7 +243,7 @@ def test_the_failures_of_an_instance_take_bounded_memory():
     for number in range(3000):
         name = "".join(rng.choices("abc/", k=12))
         failures.add(page_of(call_of(f"/{number % 7}{name * 100}?q={number}")), BAD)
-        assert len(repr([getattr(failures, each) for each in Failures.__slots__])) < 10_000
+        assert len(repr([getattr(failures, each) for each in Failures.__slots__])) < 16_000
 
 
 class Mix:

@@ -136,6 +136,8 @@ def _tcp_target(service: ServiceOptions) -> str:
             host, port = split_host_port(service.check_tcp, service.port)
         except ConfigurationError as problem:
             raise click.BadParameter(problem.message, param_hint="--check-tcp") from None
+        if host.isdigit():
+            raise click.BadParameter(f"write HOST:{host}", param_hint="--check-tcp")
         return join_host_port(host, port)
     if not service.port:
         raise click.UsageError("--check-tcp needs --port, or an address: --check-tcp HOST:PORT")

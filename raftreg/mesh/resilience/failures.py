@@ -2,7 +2,7 @@
 
     evidence                                   covers
     a URL failed                               that URL with that method
-    5 URLs failed that differ only in ids      all such URLs: `/item/*?size=*`
+    5 URLs failed that differ only in ids      any value of the ids that differed: `/v1/item/*`
     20 such patterns failed                    the longest prefix that 10 of them share
     the last request was not even begun        all pages
 
@@ -27,17 +27,28 @@ _ID: Final = re.compile(r"(?<![^/?&=])[^/?&=\d]*+\d[^/?&=]*")
 
 
 class Page(NamedTuple):
-    """URL and method of a call: their hash, and their text with `*` for each id."""
+    """URL and method of a call: their hash, the URL, both with 0 for each id, and the ids."""
 
     url: int
+    text: str
     pattern: str
+    ids: list[str]
+
+
+class _Failed(NamedTuple):
+    """Failed pages of one pattern: their hashes, the first URL, and the ids that all share."""
+
+    urls: set[int]
+    text: str
+    ids: dict[int, str]
 
 
 def page_of(call: Call) -> Page:
     """Return the page of a call. All TCP connections have the same page."""
     url = f"{call.path}?{'&'.join(map('='.join, call.query.items()))}"
-    pattern = _ID.sub("*", url[:_PATTERN_LENGTH_MAX])
-    return Page(hash((url, call.method)), f"{pattern} {call.method[:16]}")
+    text = url[:_PATTERN_LENGTH_MAX]
+    pattern = f"{_ID.sub('0', text)} {call.method[:16]}"
+    return Page(hash((url, call.method)), text, pattern, _ID.findall(text))
 
 
 def _common_prefix(first: str, second: str) -> str:
@@ -53,7 +64,7 @@ class Failures:
         unreachable: Whether the instance did not begin the last one.
     """
 
-    __slots__ = ("_prefixes", "_urls", "count", "unreachable")
+    __slots__ = ("_failed", "_prefixes", "count", "unreachable")
 
     def __init__(self) -> None:
         self.count = 0
@@ -62,7 +73,7 @@ class Failures:
     def uncover(self) -> None:
         """Forget which pages have failed, but not how often."""
         self.unreachable = False
-        self._urls: dict[str, set[int]] = {}
+        self._failed: dict[str, _Failed] = {}
         self._prefixes: tuple[str, ...] = ()
 
     def add(self, page: Page, outcome: Outcome) -> None:
@@ -71,17 +82,24 @@ class Failures:
         self.unreachable = outcome.unbegun or outcome.failure in NOT_BEGUN
         if self.covers(page):
             return
-        self._urls.setdefault(page.pattern, set()).add(page.url)
-        if len(self._urls) >= _PATTERNS_MAX:
-            patterns = sorted(self._urls)
-            ends = zip(patterns, patterns[_PATTERNS_MAX // 2 - 1 :], strict=False)
+        first = _Failed(set(), page.text, dict(enumerate(page.ids)))
+        urls, text, ids = self._failed.get(page.pattern, first)
+        shared = dict(ids.items() & first.ids.items())
+        self._failed[page.pattern] = _Failed(urls | {page.url}, text, shared)
+        if len(self._failed) >= _PATTERNS_MAX:
+            texts = sorted(each.text for each in self._failed.values())
+            ends = zip(texts, texts[_PATTERNS_MAX // 2 - 1 :], strict=False)
             prefix = max(starmap(_common_prefix, ends), key=len)
             self._prefixes = (prefix, *self._prefixes)[:_PREFIXES_MAX]
-            self._urls = {k: urls for k, urls in self._urls.items() if not k.startswith(prefix)}
+            self._failed = {k: v for k, v in self._failed.items() if not v.text.startswith(prefix)}
 
     def covers(self, page: Page | None) -> bool:
         """Return whether these failures show that a page fails; None: that all pages fail."""
         if self.unreachable or page is None:
             return self.unreachable
-        urls = self._urls.get(page.pattern, ())
-        return page.url in urls or len(urls) >= _URLS_MAX or page.pattern.startswith(self._prefixes)
+        if page.text.startswith(self._prefixes):
+            return True
+        if (failed := self._failed.get(page.pattern)) is None:
+            return False
+        is_like = all(page.ids[at] == each for at, each in failed.ids.items())
+        return page.url in failed.urls or (is_like and len(failed.urls) >= _URLS_MAX)

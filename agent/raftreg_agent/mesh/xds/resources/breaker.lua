@@ -62,53 +62,66 @@ local function of_deadline(breaker, headers, context)
   return breaker.by_deadline[class]
 end
 
--- Return the URL of a call with its method, and the same with "*" for each id.
+-- Return the URL of a call, the same with its method and with 0 for each id, and the ids.
 local function page_of(call)
-  local path = call.path:sub(1, URL_LENGTH_MAX)
-  local pattern = path:gsub("[^/?&=]+", function(part) return part:find("%d") and "*" end)
-  return path .. " " .. call.method, pattern .. " " .. call.method
+  local url, ids = call.path:sub(1, URL_LENGTH_MAX), {}
+  local pattern = url:gsub("[^/?&=]+", function(part)
+    if not part:find("%d") then return nil end
+    ids[#ids + 1] = part
+    return "0"
+  end)
+  return url, pattern .. " " .. call.method, ids
 end
 
 -- Return whether the failures since the last success show that the page of a call fails.
 local function covers(failures, call)
   if failures == nil then return false end
   if failures.unreachable then return true end
-  local url, pattern = page_of(call)
+  local url, pattern, ids = page_of(call)
   for _, prefix in ipairs(failures.prefixes) do
-    if pattern:sub(1, #prefix) == prefix then return true end
+    if url:sub(1, #prefix) == prefix then return true end
   end
-  local urls = failures.urls[pattern]
-  return urls ~= nil and (urls[url] or urls.count >= URLS_MAX)
+  local failed = failures.patterns[pattern]
+  if failed == nil then return false end
+  for at, id in pairs(failed.ids) do
+    if ids[at] ~= id then return false end
+  end
+  return failed.urls[url] or failed.count >= URLS_MAX
 end
 
 -- If there are too many patterns, replace half of them by the longest prefix that they share.
 local function generalize(failures)
-  local patterns, prefix = {}, ""
-  for pattern in pairs(failures.urls) do patterns[#patterns + 1] = pattern end
-  if #patterns < PATTERNS_MAX then return end
-  table.sort(patterns)
-  for at = PATTERNS_MAX / 2, #patterns do
-    local first, last, length = patterns[at - PATTERNS_MAX / 2 + 1], patterns[at], 0
-    while first:byte(length + 1) == last:byte(length + 1) do length = length + 1 end
+  local urls, prefix = {}, ""
+  for _, failed in pairs(failures.patterns) do urls[#urls + 1] = failed.first end
+  if #urls < PATTERNS_MAX then return end
+  table.sort(urls)
+  for at = PATTERNS_MAX / 2, #urls do
+    local first, last, length = urls[at - PATTERNS_MAX / 2 + 1], urls[at], 0
+    while length < #first and first:byte(length + 1) == last:byte(length + 1) do
+      length = length + 1
+    end
     if length > #prefix then prefix = first:sub(1, length) end
   end
   table.insert(failures.prefixes, 1, prefix)
   failures.prefixes[PREFIXES_MAX + 1] = nil
-  for _, pattern in ipairs(patterns) do
-    if pattern:sub(1, #prefix) == prefix then failures.urls[pattern] = nil end
+  for pattern, failed in pairs(failures.patterns) do
+    if failed.first:sub(1, #prefix) == prefix then failures.patterns[pattern] = nil end
   end
 end
 
 local function add_failure(breaker, call, headers)
-  local failures = breaker.failures or {urls = {}, prefixes = {}}
+  local failures = breaker.failures or {patterns = {}, prefixes = {}}
   breaker.failures = failures
   failures.unreachable = headers:get("x-raftreg-unbegun")
     or headers:get("x-raftreg-detail") == "connect-failure"
       and headers:get("x-envoy-upstream-service-time") == nil
   if covers(failures, call) then return end
-  local url, pattern = page_of(call)
-  local urls = failures.urls[pattern] or {count = 0}
-  failures.urls[pattern], urls[url], urls.count = urls, true, urls.count + 1
+  local url, pattern, ids = page_of(call)
+  local failed = failures.patterns[pattern] or {urls = {}, count = 0, first = url, ids = ids}
+  failures.patterns[pattern], failed.urls[url], failed.count = failed, true, failed.count + 1
+  for at, id in pairs(failed.ids) do
+    if ids[at] ~= id then failed.ids[at] = nil end
+  end
   generalize(failures)
 end
 
