@@ -112,12 +112,12 @@ def _with_program_apart(command: click.Command, words: list[str]) -> list[str]:
     arguments = [each for each in command.params if isinstance(each, click.Argument)]
     if not arguments or arguments[-1].type is not click.UNPROCESSED:
         return words
-    options = [each for each in command.params if isinstance(each, click.Option)]
-    values = {name: each.nargs for each in options if not each.is_flag for name in each.opts}
-    at, missing = 0, len(arguments)
-    while at < len(words) and words[at] != "--":
-        missing -= words[at] == "-" or not words[at].startswith("-")
-        if not missing:
-            return [*words[:at], "--", *words[at:]]
-        at += 1 + values.get(words[at], 0)
-    return words
+    options = click.Command(None, params=[each for each in command.params if each not in arguments])
+    context = click.Context(options, resilient_parsing=True, allow_interspersed_args=False)
+    parse, at = options.make_parser(context).parse_args, -1
+    for _ in arguments:  # the parser stops at each one; after an error it returns no words
+        start, at = at + 1, len(words) - len(parse(words[at + 1 :])[1])
+        has_dashes = parse([*words[start:at], "--"])[1]  # a further `--` is then a word
+        if at == len(words) or has_dashes:
+            return words
+    return [*words[:at], "--", *words[at:]]

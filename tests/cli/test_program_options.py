@@ -78,3 +78,9 @@ def test_lock_has_its_own_options_before_and_after_its_key(line, limit, program)
     context = parsed(f"lock {line}")
     found = context.params["prefix"], context.params["limit"], program_of(context)
     assert found == ("jobs/a", limit, program)
+
+
+@pytest.mark.parametrize("tail", ["--", "--tag a", "--tag a --", "a:1", "a:1 --"])
+def test_an_option_whose_value_is_optional(tail):
+    context = parsed(f"run --name web --port 1 --check-tcp {tail} python3 -m http.server -- a")
+    assert program_of(context) == "python3 -m http.server -- a"
