@@ -65,6 +65,7 @@ async def test_targets_follow_the_registry(
 
     async def targets() -> dict[str, dict[str, Any]]:
         async with http.get(f"http://{where}/api/v1/targets?state=active") as answer:
+            assert answer.ok  # Prometheus listens before it is ready
             rows = (await answer.json(content_type=None))["data"]["activeTargets"]
         return {row["labels"]["instance"]: row for row in rows}
 

@@ -177,7 +177,7 @@ def _of_agents() -> Iterator[Request]:
 
 
 def _queries() -> Iterator[Request]:
-    yield from listing("GET /v1/query", "Name")
+    yield from listing("GET /v1/query")
     yield from listing("GET /v1/query/query-0/execute?near=_agent")
     for verb in ("execute", "explain"):
         line = f"GET /v1/query/{'q' * 60_000}/{verb}"

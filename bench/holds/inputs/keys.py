@@ -22,11 +22,11 @@ def inputs(size: Size) -> Iterator[Request]:
     yield from _sessions(size)
     fire = Request("PUT /v1/event/fire/deploy", b"x" * events.EVENT_PAYLOAD_BYTES_MAX)
     yield fire.but(before=[fire] * events.EVENTS_MAX)
-    yield from listing("GET /v1/event/list", "Name")
+    yield from listing("GET /v1/event/list")
 
 
 def _keys() -> Iterator[Request]:
-    yield from listing("GET /v1/kv/?recurse", "Key")
+    yield from listing("GET /v1/kv/?recurse")
     yield from listing("GET /v1/kv/?keys")
     yield from listing("GET /v1/kv/?keys&separator=/")
     yield Request("GET /v1/kv/app/?keys&separator=9", token=Token.WIDE)
@@ -96,7 +96,7 @@ def _transactions() -> Iterator[Request]:
 
 
 def _sessions(size: Size) -> Iterator[Request]:
-    yield from listing("GET /v1/session/list", "Node")
+    yield from listing("GET /v1/session/list")
     yield from listing("GET /v1/session/node/locker")
     yield Request("GET /v1/session/info/{session-0}")
     yield Request("PUT /v1/session/renew/{session-0}")

@@ -32,7 +32,7 @@ def templated(name, **more):
 async def test_the_token_of_a_host_has_no_right_on_a_namesake(west, grants, statuses):
     caller = by((await west.admin("PUT", "/v1/acl/token", grants))["SecretID"])
     path = "session/create" if "sessions" in str(grants) else "catalog/deregister"
-    body = {"Node": "n1", "Checks": []}
+    body = {"Node": "n1"} | ({"Checks": []} if path == "session/create" else {})
     found = [
         (await west.ask("PUT", f"/v1/{path}?dc={name}", json=body, **caller))[0]
         for name in ("west", "east")
