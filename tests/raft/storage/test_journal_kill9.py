@@ -33,10 +33,8 @@ def no_loop(_call: Callable[[], None]) -> None:
     """Nothing is done in the background while a journal is only read."""
 
 
-@pytest.mark.parametrize(("mode", "segments_max"), [("append", 10_000), ("compact", 12)])
-def test_sigkill_loses_nothing_that_was_reported_durable(
-    tmp_path: Path, mode: str, segments_max: int
-) -> None:
+@pytest.mark.parametrize("mode", ["append", "compact"])
+def test_sigkill_loses_nothing_that_was_reported_durable(tmp_path: Path, mode: str) -> None:
     """Killed during appends or compactions, again and again: all that was durable is there."""
     for round_number in range(1, 5):
         term, durable = run_until_killed(tmp_path, mode, reports=3 + round_number * 7)
@@ -49,5 +47,11 @@ def test_sigkill_loses_nothing_that_was_reported_durable(
         expected = range(journal.first_index, journal.last_index + 1)
         assert [index for _, index, _ in journal[:]] == list(expected)
         assert all(command == b"\x00%d" % index * 20 for command, index, _ in journal[:])
-        assert len(disk.list()) <= segments_max
+        if mode == "compact":  # segments are removed in the background, which the kill has ended
+            index = journal.last_index + 1
+            journal.add(b"\x00%d" % index * 20, index, term)
+            journal.compact_to(index - 800)
+            journal.close()
+            disk.wait_idle()
+            assert len(disk.list()) <= 4
         disk.close()
