@@ -25,6 +25,8 @@ from typing import Final
 
 #: Level of a log that has raised no level yet: release 0.1.
 FIRST: Final = 0
+#: Lowest level at which this version writes: that of release 0.5. Lower ones occur in stored logs.
+OLDEST: Final = 4
 #: Highest level that this version knows. New clusters start with it.
 NEWEST: Final = 5
 #: What a cluster lacks below each level, for a sentence to operators.
