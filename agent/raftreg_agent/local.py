@@ -268,7 +268,7 @@ class LocalAgent:
                 meta=server_meta(self.settings),
             )
             self.state.put_service(ServiceDefinition(row), Source.BUILTIN, self._clock.monotonic())
-        # Servers of earlier versions would let the host return with the statuses that they have.
+        # After a forgotten status the registry holds an outdated one, whose lease is not renewed.
         if self.settings.data_dir and not self.state.forgot_status:
             self.lease.resume()
         for name, run in self._all_loops(tasks).items():

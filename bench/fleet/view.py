@@ -17,7 +17,7 @@ from raftreg.client.transport.request import Request
 from raftreg.errors import ConnectionLost
 from raftreg.model import Node
 from raftreg.remote.view.catalog_view import SILENCE_S, CatalogView
-from raftreg.schema.view_frames import DECIDES
+from raftreg.schema.view_frames import ACL_ROWS
 
 _GZIP_HEAD_BYTES = 10  #: RFC 1952, section 2.3
 
@@ -151,7 +151,7 @@ class FeedClient(WireClient):
     async def stream(self, path: str, **options: Any) -> AsyncIterator[Stream]:
         """See `Requester.stream`."""
         options["silence_s"] = None  # `Feed` watches it: the stream sees few of the bytes
-        options["params"] |= {DECIDES: ""}  # the view has no rows to count
+        options["params"] |= {ACL_ROWS: ""}  # the view has no rows to count
         async with super().stream(path, **options) as stream:
             yield stream
 

@@ -19,12 +19,10 @@ from raftreg.core.view.delta import CatalogDelta, ConfigDelta, encode_config, en
 from raftreg.errors import TooLarge
 from raftreg.model import Check, Node, ServiceInstance
 
-#: Query parameter of agents that decide by the tables of access control; its value is `acl_rows`.
-DECIDES = "acl"
-#: Query parameter of agents that report which tokens of logins are in use.
-REPORTS_USES = "uses"
-#: Query parameter of agents that apply the entries of gateways.
-KNOWS_GATEWAYS = "gateways"
+#: Query parameter of a view's stream; its value is `acl_rows`.
+ACL_ROWS = "acl"
+#: Further query parameters. A server of 0.5 takes an agent without them for an outdated one.
+CAPABILITIES = {"uses": "", "gateways": ""}
 #: Rows in a frame of the whole content.
 ROWS_PER_FRAME = 256
 #: A frame of entries, of ACL rows or of the whole content ends with the row that reaches this size.

@@ -237,7 +237,9 @@ class Server:
         await response.prepare(request)
         feed, state = self.history.feed, self.history.machine.state
         index = feed.resumes_at(
-            int(request.query.get("index", "0")), request.query.get("epoch", "")
+            int(request.query.get("index", "0")),
+            request.query.get("epoch", ""),
+            int(request.query.get("acl", "0")),
         )
         if index is None:
             index, frames = feed.index, whole_content(state, feed.epoch())

@@ -80,8 +80,7 @@ async def denials(call: Call, accessor: str | None, since: str | None, clear: bo
 async def enforce(call: Call, off: bool, force: bool) -> None:
     """Deny requests without permission, on all servers and agents at once.
 
-    This fails while an agent is too old to check permissions, since it would allow all requests,
-    and while an agent lacks a permission for its host or for one of its services.
+    This fails while an agent lacks a permission for its host or for one of its services.
     """
     if not off and (found := [row for row in await call.get(_PATH) if not row.get("Lasting")]):
         confirm(

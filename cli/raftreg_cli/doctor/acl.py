@@ -7,7 +7,7 @@ from raftreg.client.options import segment
 from raftreg.core.access.records import ANONYMOUS_ID
 from raftreg.core.access.rights import Level
 from raftreg.core.access.rules import parse_rules
-from raftreg.errors import NotFound, RaftregError
+from raftreg.errors import RaftregError
 from raftreg_cli.doctor.facts import Access, Unknown
 from raftreg_cli.doctor.remote import ANSWER_S
 
@@ -16,8 +16,6 @@ async def access_of(client: RegistryClient) -> Access | Unknown:
     """Return the state of access control; parts that the token may not read are `Unknown`."""
     try:
         state = await _get(client, "mode")
-    except NotFound:  # version 0.1 has no access control
-        return Access(mode="off", old_agents=Unknown("the servers run version 0.1"))
     except RaftregError as error:
         return Unknown(error.message)
     mode, denials = state["Mode"], None
@@ -33,7 +31,6 @@ async def access_of(client: RegistryClient) -> Access | Unknown:
         allows_by_default=state["DefaultPolicy"] == "allow",
         denials=denials,
         anonymous_writes=writes,
-        old_agents=tuple(state["OldAgents"]),
     )
 
 

@@ -79,14 +79,12 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
         allows_by_default: A token may do everything that its rules do not mention.
         denials: Requests that were denied, or would be in enforce mode; None if unknown.
         anonymous_writes: Kinds of objects that can be changed without a token.
-        old_agents: Agents of a version that checks no permissions.
     """
 
     mode: str
     allows_by_default: bool = False
     denials: int | None = None
     anonymous_writes: tuple[str, ...] | Unknown = ()
-    old_agents: tuple[str, ...] | Unknown = ()
 
 
 class File(msgspec.Struct, frozen=True, kw_only=True):

@@ -15,7 +15,6 @@ from raftreg.core.config.outside_services import listed_services
 from raftreg.errors import Conflict, RaftregError
 from raftreg.mesh.outside import scheme_of
 from raftreg.model import OUTSIDE_NODE_PREFIX
-from raftreg.wording import listed
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.config import editing
@@ -199,11 +198,7 @@ async def _rows(call: Call, name: str) -> list[Json]:
 async def _require_possible(call: Call, wanted: plan.Wanted) -> None:
     """Raise the errors that would otherwise follow the first write, or that no write has."""
     node = OUTSIDE_NODE_PREFIX + wanted.name
-    old = (await editing.require_new_servers(call, node=node, service=wanted.name)).old_agents
-    if old and wanted.target.has_tls:
-        raise Conflict(
-            f"{wanted.target.scheme} needs raftreg 0.5 on all agents: upgrade {listed(old)}"
-        )
+    await editing.require_new_servers(call, node=node, service=wanted.name)
     found = await call.get(f"/v1/catalog/node/{segment(node)}")
     if found and plan.has_agent(found["Node"]):
         raise Conflict(f"the node {node} is a host of the cluster: use another NAME")

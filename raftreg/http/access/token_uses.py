@@ -1,7 +1,7 @@
 """Reports the tokens of logins that a process sees in use. Tokens without a report expire."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from itertools import count
 from typing import Final
 
@@ -17,16 +17,13 @@ _REMEMBERED_MAX: Final = 50_000
 
 
 async def report_uses(
-    authorizer: Authorizer,
-    send: Callable[[Sequence[str]], Awaitable[object]],
-    more: Callable[[], Iterable[str]] = tuple,
+    authorizer: Authorizer, send: Callable[[Sequence[str]], Awaitable[object]]
 ) -> None:
     """Report until cancelled. A process without such tokens sends nothing.
 
     Args:
         authorizer: Sees the requests, and knows the secrets that the process holds.
         send: Sends accessors. After an error they are sent again.
-        more: Returns further accessors.
     """
     principals, reported = authorizer.principals, set[str]()
     for period in count():
@@ -36,7 +33,7 @@ async def report_uses(
             authorizer.default_token_changed()  # the fast path looks its tokens up again
             for secret in authorizer.held_secrets():
                 principals.find(secret, authorizer.now_ms())
-        new = sorted({*principals.take_used(), *more()} - reported)
+        new = sorted(set(principals.take_used()) - reported)
         try:
             for at in range(0, len(new), REPORT_TOKENS_MAX):
                 await send(batch := new[at : at + REPORT_TOKENS_MAX])

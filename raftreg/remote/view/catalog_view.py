@@ -33,7 +33,7 @@ from raftreg.http.reads.watch import WatchHub
 from raftreg.remote.view.packed_frames import restore_frame
 from raftreg.runtime.clock import Clock
 from raftreg.schema.servers import IDENTITY_PATH, Identity, ListedServer
-from raftreg.schema.view_frames import DECIDES, KNOWS_GATEWAYS, REPORTS_USES, acl_rows
+from raftreg.schema.view_frames import ACL_ROWS, CAPABILITIES, acl_rows
 
 VIEW_PATH = "/v1/internal/view"
 #: Topics of which one is published with every change of the catalog.
@@ -296,7 +296,7 @@ class CatalogView:
             raise ConnectionLost(f"{stream.address}: the view stream ended")
 
     def _query(self) -> dict[str, ParamValue]:
-        return {DECIDES: acl_rows(self.acl), REPORTS_USES: "", KNOWS_GATEWAYS: ""}
+        return {ACL_ROWS: acl_rows(self.acl), **CAPABILITIES}
 
     async def _receive(self, data: bytes, address: str) -> Frame:
         self._take(frame := _frames.decode(data), address)

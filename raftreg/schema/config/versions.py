@@ -1,4 +1,4 @@
-"""The response by which commands see whether all processes apply the entries of gateways."""
+"""The response that commands ask for before they write the entries of gateways."""
 
 from typing import Final
 
@@ -12,7 +12,7 @@ class Versions(msgspec.Struct, frozen=True, rename="pascal"):
 
     Attributes:
         feature_level: Level that all servers know.
-        old_agents: Nodes of connected agents that know no outside services.
+        old_agents: Always empty.
     """
 
     feature_level: int

@@ -67,7 +67,7 @@ class AccessModes(Endpoints):
 
     Args:
         context: The parts of the server.
-        reports: Denials and old agents of the cluster.
+        reports: Denials of the cluster.
     """
 
     def __init__(self, context: Context, reports: AccessReports) -> None:
@@ -119,14 +119,14 @@ class AccessModes(Endpoints):
     async def mode(self, request: web.Request) -> Reply:
         """Shows the mode of access control.
 
-        `OldAgents` names the nodes of agents that are too old to check permissions.
+        `OldAgents` is always empty.
         """
-        known = await self._reports.known()
+        await self._context.reads.read_index()
         present = self._context.machine.state.acl.settings
         body: StateJson = {
             "Mode": present.mode.value,
             "DefaultPolicy": "allow" if present.allow_by_default else "deny",
-            "OldAgents": list(known.old_agents),
+            "OldAgents": [],  # `raftreg doctor` of 0.5 requires the field
         }
         if counts := self._context.machine.state.logins.subjects.values():
             body["LoginTokens"], body["MostLoginTokensOfASubject"] = sum(counts), max(counts)
@@ -138,23 +138,20 @@ class AccessModes(Endpoints):
         query=[Param("force", "enforce although agents lack permissions", Flag)],
         body=ModeJson,
         answer=bool,
-        also={401: "ACL support disabled", 409: "an agent is too old, or lacks a permission"},
+        also={401: "ACL support disabled", 409: "an agent lacks a permission"},
     )
     async def switch(self, request: web.Request) -> Reply:
         """Switches between audit mode and enforcement.
 
-        The mode applies to the whole cluster. `enforce` is refused while a connected agent is too
-        old to check permissions, since it would allow all requests, and while a live agent would
-        lose registrations.
+        The mode applies to the whole cluster. `enforce` is refused while a live agent would lose
+        registrations.
         """
         self._check(request)
         wanted = Mode(typed(ModeJson, await json_body(request))["Mode"])
         await self._access(request)
         present = self._context.machine.state.acl.settings.mode
-        if wanted is Mode.ENFORCE and present is not wanted:
-            await self._reports.require_new_agents()
-            if "force" not in query_of(request):
-                await self._reports.require_permitted_agents()
+        if wanted is Mode.ENFORCE and present is not wanted and "force" not in query_of(request):
+            await self._reports.require_permitted_agents()
         command = AclConfigure(mode=wanted, expected_mode=present)
         outcome = await self._context.writes.run(request, command)
         if outcome.result is not True:

@@ -1,17 +1,16 @@
-"""Denials of all processes, and agents that are too old for access control, at the leader.
+"""Collects the denials of all processes at the leader.
 
-Each server reports its own denials and those agents that follow its feed. Agents report theirs to
-any server. A report is complete: it replaces the earlier one of the same process. So a new leader
-soon knows everything again.
+Each server reports its own denials. Agents report theirs to any server. A report is complete: it
+replaces the earlier one of the same process. So a new leader soon knows everything again.
 
 Most denials count requests. A *lasting* one is a permission that the next registration of a host
 would lack. It is listed while that host is alive and repeats it.
 """
 
 import asyncio
-from collections import Counter, OrderedDict
-from collections.abc import Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections import OrderedDict
+from collections.abc import Iterable
+from contextlib import suppress
 from heapq import nlargest
 from typing import Final
 
@@ -32,7 +31,7 @@ from raftreg.wording import with_and
 PERIOD_S: Final = 10.0
 #: Changes within this time are reported together.
 GATHER_S: Final = 0.2
-#: A server without a report for this long may have old agents that the leader does not know.
+#: A lasting denial is no longer listed after this time without a report.
 SILENT_S: Final = 3 * PERIOD_S
 #: Wait for the report of an agent whose token was corrected just before the switch to enforcement.
 MENDED_WAIT_S: Final = 3.0
@@ -42,7 +41,7 @@ ROWS_MAX: Final = 50 * GROUPS_MAX
 #: Limit for the denials in a response.
 SHOWN_MAX: Final = 2 * GROUPS_MAX
 
-_log = structlog.get_logger("raftreg.server.access_reports")
+_log = structlog.get_logger(__name__)
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,18 +50,14 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         node: Name of its node.
         denials: Its denials.
-        old_agents: Nodes of agents without access control that follow the feed of this server.
         server: Id of the server; "" for an agent.
         cleared_ms: Time at which an operator has cleared the list at this server; -1: never.
-        without_gateways: Nodes of agents at this server that apply no entries of gateways.
     """
 
     node: str
     denials: tuple[Denial, ...] = ()
-    old_agents: tuple[str, ...] = ()
     server: str = ""
     cleared_ms: int = -1
-    without_gateways: tuple[str, ...] = ()
 
 
 class Known(msgspec.Struct, frozen=True):
@@ -70,16 +65,14 @@ class Known(msgspec.Struct, frozen=True):
 
     Attributes:
         denials: Denials with the names of their nodes: lasting ones, then the newest first.
-        old_agents, without_gateways: See `Report`.
-        silent: Names of servers without a recent report.
         denied_agents: Nodes of agents with lasting denials.
+        old_agents, silent: Always empty. Servers of 0.5 require these fields.
     """
 
     denials: tuple[tuple[str, Denial], ...]
-    old_agents: tuple[str, ...]
-    silent: tuple[str, ...]
-    denied_agents: tuple[str, ...] = ()
-    without_gateways: tuple[str, ...] = ()
+    denied_agents: tuple[str, ...]
+    old_agents: tuple[str, ...] = ()
+    silent: tuple[str, ...] = ()
 
 
 _REPORT: Final = LeaderRequest(b"access-report\n", Report, bool)
@@ -90,15 +83,12 @@ class AccessReports:
     """Sends reports to the leader, and keeps them while this server leads.
 
     Args:
-        replica: Knows the servers.
+        replica: Knows the id of this server.
         leader: Carries the reports.
         denials: Denials of this server.
-        machine: Tells whether access control is on. Otherwise only old agents are reported.
+        machine: Tells whether access control is on. Otherwise nothing is reported.
         clock: Source of time.
         node: Name of this server's node.
-
-    Attributes:
-        agents_without_uses: Number of agents at this server that report no uses of tokens.
     """
 
     def __init__(
@@ -110,7 +100,6 @@ class AccessReports:
         clock: Clock,
         node: str,
     ) -> None:
-        self.agents_without_uses = 0
         self._replica = replica
         self._leader = leader
         self._denials = denials
@@ -118,9 +107,6 @@ class AccessReports:
         self._wake = asyncio.Event()
         self._clock = clock
         self._node = node
-        #: Streams of old agents at this server, by node.
-        self._old_agents: Counter[str] = Counter()
-        self._without_gateways: Counter[str] = Counter()
         #: Reports by node, with the time of their arrival; the oldest first.
         self._reports: OrderedDict[str, tuple[float, Report]] = OrderedDict()
         self._cleared_ms = -1
@@ -132,39 +118,6 @@ class AccessReports:
     def _changed(self, topics: tuple[Topic, ...], *_: object) -> None:
         if ACCESS_SETTINGS in topics:
             self._wake.set()
-
-    def followed_by_old_agent(self, node: str) -> AbstractContextManager[None]:
-        """Note that an agent without access control follows the feed, until the block ends.
-
-        Args:
-            node: Its node, or its address if the node is unknown.
-        """
-        return self._counted(self._old_agents, node)
-
-    def followed_without_gateways(self, node: str) -> AbstractContextManager[None]:
-        """Note an agent that applies no entries of gateways, as `followed_by_old_agent`."""
-        return self._counted(self._without_gateways, node)
-
-    @contextmanager
-    def _counted(self, streams: Counter[str], node: str) -> Iterator[None]:
-        streams[node] += 1
-        self._wake.set()
-        try:
-            yield
-        finally:
-            streams[node] -= 1
-            if not streams[node]:
-                del streams[node]
-            self._wake.set()
-
-    @contextmanager
-    def followed_without_uses(self) -> Iterator[None]:
-        """Count an agent in `agents_without_uses`, until the block ends."""
-        self.agents_without_uses += 1
-        try:
-            yield
-        finally:
-            self.agents_without_uses -= 1
 
     async def send(self, report: Report) -> None:
         """Send a report to the leader.
@@ -205,35 +158,16 @@ class AccessReports:
                 return
             await asyncio.sleep(GATHER_S)
         raise Conflict(
-            f"refused: {_listed('agent', denied)} would lose registrations; `raftreg acl denials` "
+            f"refused: {_agents(denied)} would lose registrations; `raftreg acl denials` "
             "lists the missing permissions, and --force enforces anyway"
         )
 
-    async def require_new_agents(self) -> None:
-        """Check that all agents know access control, and would enforce it.
-
-        Raises:
-            Conflict: Some do not; the text names them.
-            NoLeader: No leader answered.
-        """
-        known = await self.known()
-        if old := known.old_agents:
-            verb = "is" if len(old) == 1 else "are"
-            raise Conflict(
-                f"refused: {_listed('agent', old)} {verb} too old to enforce; upgrade first"
-            )
-        if known.silent:
-            names = _listed("server", known.silent)
-            raise Conflict(f"refused: no report from {names} about old agents yet; try again soon")
-
     async def run(self) -> None:
-        """Report regularly, and soon after old agents have come or gone, until cancelled."""
-        had_old = False
+        """Report regularly, and soon after a change of the mode, until cancelled."""
         while True:
             self._wake.clear()
             self._forget_old()
-            if self._machine.state.acl.is_on or self._without_gateways or had_old:
-                had_old = bool(self._without_gateways)
+            if self._machine.state.acl.is_on:
                 try:
                     await self.send(self._own())
                 except RaftregError as error:
@@ -247,10 +181,8 @@ class AccessReports:
         return Report(
             node=self._node,
             denials=tuple(self._denials.all()),
-            old_agents=tuple(sorted(self._old_agents)),
             server=self._replica.status().id,
             cleared_ms=self._cleared_ms,
-            without_gateways=tuple(sorted(self._without_gateways)),
         )
 
     # -- on the leader ---------------------------------------------------------------------------
@@ -281,7 +213,6 @@ class AccessReports:
         now_s = self._clock.monotonic()
         self._forget_old()
         recent = {key for key, (at_s, _) in self._reports.items() if now_s - at_s <= SILENT_S}
-        servers = self._replica.status().servers
         reports = [report for _, report in self._reports.values()]
         cleared_ms = max((report.cleared_ms for report in reports), default=-1)
         counted = [
@@ -292,13 +223,8 @@ class AccessReports:
         ]
         lasting = self._lasting(self._reports[key][1] for key in recent)
         newest = nlargest(SHOWN_MAX, counted, key=lambda row: row[1].last_ms)
-        old = {name for key in recent for name in self._reports[key][1].old_agents}
-        without = {name for key in recent for name in self._reports[key][1].without_gateways}
         return Known(
-            without_gateways=tuple(sorted(without)),
             denials=tuple([*lasting, *newest][:SHOWN_MAX]),
-            old_agents=tuple(sorted(old)),
-            silent=tuple(sorted(server.name for server in servers if server.id not in recent)),
             denied_agents=tuple(dict.fromkeys(node for node, _ in lasting)),
         )
 
@@ -317,10 +243,10 @@ def _size(report: Report) -> int:
     return len(report.denials) + 1
 
 
-def _listed(noun: str, names: tuple[str, ...]) -> str:
+def _agents(names: tuple[str, ...]) -> str:
     """Return "agent a", or "agents a, b and c"."""
     if len(names) == 1:
-        return f"{noun} {names[0]}"
+        return f"agent {names[0]}"
     if len(names) > _NAMES_SHOWN_MAX:
         names = (*names[:_NAMES_SHOWN_MAX], f"{len(names) - _NAMES_SHOWN_MAX} more")
-    return f"{noun}s {with_and(names)}"
+    return f"agents {with_and(names)}"

@@ -33,7 +33,7 @@ from raftreg.model import Node
 from raftreg.schema.catalog.node_sync import FAILURE, NodeSyncReply, NodeSyncRequest
 from raftreg.schema.json import dumps
 from raftreg.schema.servers import IDENTITY_PATH
-from raftreg.schema.view_frames import DECIDES, KNOWS_GATEWAYS, REPORTS_USES
+from raftreg.schema.view_frames import ACL_ROWS
 from raftreg.server.access.absent_hosts import wait_for_return
 from raftreg.server.access.sync_permissions import FindDenial, permitted, without_hidden_checks
 from raftreg.server.expiry.routes import MSGPACK
@@ -118,19 +118,11 @@ class Internal(Endpoints):
             self._context.feed.resumes_at,
             parse_uint(params.get("index", "0"), "Invalid index"),
             params.get("epoch", ""),
-            parse_uint(params[DECIDES] or "0", "Invalid acl") if DECIDES in params else None,
+            parse_uint(params.get(ACL_ROWS) or "0", "Invalid acl"),
         )
         if resumes_at() is None:
             await self._confirm_state(has_content=bool(params.get("epoch")))
-        reports = self._context.access_reports
-        with contextlib.ExitStack() as stack:
-            if DECIDES not in params:
-                stack.enter_context(reports.followed_by_old_agent(node))
-            if KNOWS_GATEWAYS not in params:
-                stack.enter_context(reports.followed_without_gateways(node))
-            if REPORTS_USES not in params:
-                stack.enter_context(reports.followed_without_uses())
-            return await self._views.respond(request, self._context.reads.hub, check, resumes_at)
+        return await self._views.respond(request, self._context.reads.hub, check, resumes_at)
 
     @internal_route("GET /v1/internal/view-index", needs=BY_HANDLER, head=False)
     async def view_index(self, request: web.Request) -> Reply:

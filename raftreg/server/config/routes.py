@@ -157,17 +157,16 @@ class ConfigEntries(Endpoints):
         answer=Versions,
     )
     async def versions(self, request: web.Request) -> Reply:
-        """Shows whether all processes know edges and outside services.
+        """Shows the feature level, and checks the permissions for a later write.
 
         Not in Consul. `raftreg edge add` and `raftreg external` ask before their first write.
-        `OldAgents` are the nodes of connected agents before version 0.5.
+        `OldAgents` is always empty.
         """
         for resource in (Resource.NODE, Resource.SERVICE):
             if name := query_of(request).get(resource.value):
                 authorization_of(request).require(resource, name, Level.WRITE)
         await self._context.reads.ready(options_of(request))
-        known = await self._context.access_reports.known()
-        return Reply(json.dumps(Versions(self._context.reads.state.level, known.without_gateways)))
+        return Reply(json.dumps(Versions(self._context.reads.state.level)))
 
     def _spelling(self, kind: str, name: str) -> str:
         """Return the stored name that equals a name in any letter case; else the name itself."""

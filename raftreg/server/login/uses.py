@@ -6,7 +6,7 @@ from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.history.origin import Actor
-from raftreg.core.login.records import ANY_TOKEN, LoginUse
+from raftreg.core.login.records import LoginUse
 from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.access.token_uses import USES_PATH, report_uses
 from raftreg.http.operation import internal_route
@@ -29,11 +29,7 @@ class TokenUses(Endpoints):
 
     async def run(self) -> None:
         """Record the uses at this server until cancelled."""
-        await report_uses(
-            self._context.authorizer,
-            self._record,
-            lambda: [ANY_TOKEN] if self._context.access_reports.agents_without_uses else [],
-        )
+        await report_uses(self._context.authorizer, self._record)
 
     async def _record(self, accessors: Sequence[str]) -> None:
         context = self._context

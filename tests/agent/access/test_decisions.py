@@ -265,17 +265,6 @@ async def test_a_saved_view_from_before_enforcement_opens_nothing(
         assert not app._dns_view.catalog().instances("consul")
 
 
-async def test_only_agents_that_ignore_access_control_count_as_old(found: Registry) -> None:
-    """Enforcement waits for them, as they answer everybody."""
-    reports = found.server.access_reports
-    url = f"http://{found.address}/v1/internal/view"
-    async with agent(found, MANAGEMENT), aiohttp.ClientSession() as session:
-        assert (await reports.known()).old_agents == ()
-        async with session.get(url, headers={"X-Consul-Token": MANAGEMENT}) as answer:
-            assert answer.status == 200
-            assert len((await reports.known()).old_agents) == 1
-
-
 async def test_a_new_cluster_without_an_epoch_feeds_agents() -> None:
     """The leader writes the epoch a moment after its election, and a feed may begin before."""
     acl = AccessSettings(tokens=AclTokens(agent=MANAGEMENT))

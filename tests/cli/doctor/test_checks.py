@@ -163,12 +163,6 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
             "may change data (key, service)",
         ),
         (
-            _with(access=Access(mode="audit", old_agents=("h7", "h9"))),
-            "agents-version",
-            Severity.PROBLEM,
-            "Agents of an older version are in use: h7, h9.",
-        ),
-        (
             _with(
                 listing=_listing(
                     Problem("subject_tokens_limit", "It has 8,000 tokens.", "Delete some.")
@@ -416,7 +410,7 @@ def test_each_mistake_is_found_by_its_check_alone(
 ) -> None:
     """With the severity that decides about the exit code."""
     found = _found(facts)
-    also = {"api-access": {"api-tls"}, "agents-version": {"acl-enforced"}}.get(check, set())
+    also = {"api-access": {"api-tls"}}.get(check, set())
     assert set(found) - also == {check}
     first = found[check].findings[0]
     assert text in first.what
@@ -432,7 +426,7 @@ def test_each_mistake_is_found_by_its_check_alone(
     ("facts", "untrue"),
     [
         (_asked(http=(Listener("http", "127.0.0.1", 8500),)), "api-tls"),
-        (_with(access=Access(mode="off")), "api-access acl-default acl-anonymous agents-version"),
+        (_with(access=Access(mode="off")), "api-access acl-default acl-anonymous"),
         (_with(access=Access(mode="audit")), "api-access acl-anonymous"),
         (_with(access=Access(mode="enforce", allows_by_default=True)), "api-access acl-anonymous"),
         (_with(access=Access(mode="enforce", anonymous_writes=("key",))), "api-access"),

@@ -42,7 +42,7 @@ def test_a_running_server_is_checked_without_its_settings(
     assert found["node"] == "dev-1"
     assert [each["check"] for each in found["findings"]] == ["servers-number"]
     assert {"api-access", "disk-space", "data-files", "open-files"} <= set(found["passed"])
-    assert {"api-tls", "agents-version"} <= set(found["skipped"])
+    assert "api-tls" in found["skipped"]
     assert "keeps no data" in found["skipped"]["disk-kind"]  # /tmp is in memory on many systems
     assert "--config" in found["skipped"]["settings"]
     assert no_resolver == [(dev.address, 8600)]

@@ -12,7 +12,6 @@ from raftreg.core.access.records import Mode
 from raftreg.core.config.outside_services import listed_services
 from raftreg.errors import InvalidRequest, NoLeader
 from raftreg.mesh import outside
-from raftreg.schema.view_frames import DECIDES, KNOWS_GATEWAYS
 from raftreg.tls.own_certificates import HTTPS_CA, new_authority
 from raftreg_cli.external import plan
 from tests.cli.access.test_commands import Shell
@@ -297,21 +296,6 @@ async def test_trusted_files(sh, tmp_path):
     for encoding in ("ascii", "utf-8-sig", "utf-16"):
         file.write_bytes(pem.replace("\n", "\r\n").encode(encoding))
         assert "ca.pem" not in (await sh.ok(*trust)).err
-
-
-async def test_https_waits_for_old_agents(sh):
-    async with RegistryClient([sh.api.url]) as client:
-        view, new = "/v1/internal/view", {DECIDES: "0", KNOWS_GATEWAYS: ""}
-        async with client.stream(view, params=new):
-            async with client.stream(view, params={DECIDES: "0"}):
-                assert "0.5 on all agents: upgrade 127.0.0.1" in await sh.refused(*HTTPS)
-                await sh.ok(*HTTP)
-
-            async def is_gone():
-                return not (await sh.api.json("GET", "/v1/mesh/versions"))["OldAgents"]
-
-            await eventually(is_gone)
-            await sh.ok(*HTTPS)
 
 
 async def test_missing_permissions_are_found_before_the_first_write(sh):

@@ -8,7 +8,6 @@ from raftreg.http.access.denials import Denial, encode_report
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.server.access import reports as access_reports
 from tests.server.access_rig import MANAGEMENT, by, token, turn_on
-from tests.support.waiting import eventually
 
 
 def denial(name="a", last_ms=1, **fields):
@@ -80,33 +79,15 @@ async def switch(api, mode, secret=MANAGEMENT):
     return status, text
 
 
-async def test_enforcement_waits_for_old_agents(api):
+async def test_the_mode_is_shown_and_switched(api):
     await turn_on(api, Mode.AUDIT)
-    reports = api.server.access_reports
-    with reports.followed_by_old_agent("host-9"), reports.followed_by_old_agent("host-7"):
-        status, text = await switch(api, "enforce")
-        assert status == 409
-        status, mode, _ = await api.ask("GET", "/v1/acl/mode", **by(MANAGEMENT))
-        expected = {"Mode": "audit", "DefaultPolicy": "deny", "OldAgents": ["host-7", "host-9"]}
-        assert (status, mode) == (200, expected)
-        assert text == "refused: agents host-7 and host-9 are too old to enforce; upgrade first"
+    status, mode, _ = await api.ask("GET", "/v1/acl/mode", **by(MANAGEMENT))
+    assert (status, mode) == (200, {"Mode": "audit", "DefaultPolicy": "deny", "OldAgents": []})
     assert (await api.ask("GET", "/v1/kv/a"))[0] == 404
     assert await switch(api, "enforce") == (200, True)
     assert (await api.ask("GET", "/v1/kv/a"))[0] == 403
     assert await switch(api, "audit") == (200, True)
     assert (await api.ask("GET", "/v1/kv/a"))[0] == 404
-
-
-async def test_enforcement_waits_for_the_reports_of_all_servers(api, monkeypatch):
-    await turn_on(api, Mode.AUDIT)
-    monkeypatch.setattr(access_reports, "SILENT_S", -1.0)
-    removed = access_reports.Report(node="s9", server="9", old_agents=("host-7",))
-    await api.server.access_reports.send(removed)
-    status, text = await switch(api, "enforce")
-    assert (status, text) == (
-        409,
-        "refused: no report from server s1 about old agents yet; try again soon",
-    )
 
 
 @pytest.mark.parametrize("mode", [Mode.AUDIT, Mode.ENFORCE])
@@ -121,15 +102,3 @@ async def test_audit_mode_does_not_open_the_switch(api, mode):
 async def test_without_access_control_there_is_nothing_to_switch(api):
     assert (await switch(api, "enforce"))[0] == 401
     assert (await api.ask("GET", "/v1/acl/denials"))[0] == 401
-
-
-async def test_agents_without_gateways_are_reported_without_access_control(api, monkeypatch):
-    reports, sent = api.server.access_reports, []
-
-    async def send(report):
-        sent.append(report.without_gateways)
-
-    monkeypatch.setattr(reports, "send", send)
-    with reports.followed_without_gateways("host-7"):
-        await eventually(lambda: sent == [("host-7",)])
-    await eventually(lambda: sent[-1] == ())

@@ -150,9 +150,9 @@ async def test_the_feed_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> 
         server.run(Register(node=NODE, checks=(row,)))
     index = server.feed.index
     assert len(server.changes(index - 3)) == 3
-    assert server.feed.resumes_at(index - 4, "epoch") is None
+    assert server.feed.resumes_at(index - 4, "epoch", 0) is None
     server.run(Register(node=NODE, service=web(tags=("new",))))
-    assert server.feed.resumes_at(index, "epoch") is None
+    assert server.feed.resumes_at(index, "epoch", 0) is None
     whole = whole_content(server.machine.state, "epoch")
     assert max(map(len, whole)) < 400_000
     assert tags_of_checks(await view_of(whole)) == {("new",)}

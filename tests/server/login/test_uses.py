@@ -55,20 +55,5 @@ async def test_after_31_days_only_unused_tokens_are_gone(acl):
     assert await after_upkeep(acl) == used | {limited["AccessorID"]}
 
 
-async def test_the_time_starts_when_the_last_older_agent_has_gone(acl):
-    await set_up(acl)
-    await log_in(acl)
-    api, headers = acl.api, {"X-Consul-Token": acl.token, "X-Raftreg-Agent": "old"}
-    async with api.http.get(f"{api.url}/v1/internal/view?acl=", headers=headers) as stream:
-        assert stream.status == 200
-        api.advance(40 * DAY_S)
-        await eventually(lambda: api.machine.state.logins.any_used_ms > 39_000 * DAY_S)
-    await eventually(lambda: not api.server.access_reports.agents_without_uses)
-    api.advance(30 * DAY_S)
-    assert await after_upkeep(acl)
-    api.advance(DAY_S)
-    assert not await after_upkeep(acl)
-
-
 async def test_only_an_agent_reports(acl):
     assert (await Acl(acl.api).ask(f"PUT {token_uses.USES_PATH}", ["*"]))[0] == 403

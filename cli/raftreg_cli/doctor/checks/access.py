@@ -10,8 +10,6 @@ from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
 from raftreg_cli.doctor.facts import Access, Facts, Listener, SettingsFile, Skip, known
 from raftreg_cli.doctor.listed import listed
 
-_NAMES_SHOWN_MAX: Final = 20
-
 
 def _open_listeners(facts: Facts) -> list[Listener]:
     return [each for each in known(facts.process).http if each.is_open]
@@ -138,22 +136,6 @@ def _anonymous(facts: Facts) -> Iterator[Finding]:
     _enforced(facts)
 
 
-def _old_agents(facts: Facts) -> Iterator[Finding]:
-    """Look for agents that would answer callers without permission."""
-    access = known(facts.access)
-    names = known(access.old_agents)
-    if names:
-        yield Finding(
-            what=f"Agents of an older version are in use: {', '.join(names[:_NAMES_SHOWN_MAX])}"
-            f"{', …' if len(names) > _NAMES_SHOWN_MAX else '.'}",
-            why="They check no permissions: they answer everybody who can reach them.",
-            fix="Upgrade them.",
-            severity=Severity.WARNING if access.mode == "off" else Severity.PROBLEM,
-        )
-    if access.mode == "off":
-        raise Skip("access control is off")
-
-
 def _raft_port(facts: Facts) -> Iterator[Finding]:
     """Look for a Raft port that authenticates no peer."""
     if not known(facts.process).is_server:
@@ -186,7 +168,6 @@ CHECKS: Final = (
     Check("acl-enforced", "Access control is enforced.", _audit_mode),
     Check("acl-default", "The default policy is `deny`.", _default_policy),
     Check("acl-anonymous", "Requests without a token change nothing.", _anonymous),
-    Check("agents-version", "All agents have a version that checks permissions.", _old_agents),
     Check(
         "login-tokens",
         "The tokens of logins are well below their limits.",
