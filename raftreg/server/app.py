@@ -188,7 +188,7 @@ class RegistryServer:
 
     Attributes:
         authorizer: Finds the rights of callers.
-        access_reports: Denials of the cluster, and agents without access control.
+        access_reports: Denials of the cluster.
         backups: Writes the scheduled backups.
         datacenters: The other datacenters.
         hub: Wakes blocking queries.
@@ -346,7 +346,6 @@ class RegistryServer:
         self._context = Context(
             settings=settings,
             authorizer=self.authorizer,
-            access_reports=self.access_reports,
             replica=replica,
             machine=machine,
             reads=self.reads,

@@ -26,7 +26,6 @@ from raftreg.http.reply import Reply, value_reply
 from raftreg.http.request_options import options_of
 from raftreg.raft.api import ReplicaAPI
 from raftreg.runtime.clock import Clock
-from raftreg.server.access.reports import AccessReports
 from raftreg.server.cluster.leader_channel import LeaderChannel
 from raftreg.server.expiry.renewals import RenewalQueue
 from raftreg.server.machine import RegistryMachine
@@ -46,7 +45,6 @@ class Context:
 
     settings: ServerSettings
     authorizer: Authorizer
-    access_reports: AccessReports
     replica: ReplicaAPI
     machine: RegistryMachine
     reads: Reads
