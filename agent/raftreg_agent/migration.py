@@ -45,7 +45,7 @@ _PORT_TRIED_S: Final = 0.005
 _SOCKET_TRIED_S: Final = 0.05  #: each try is a connection to Consul's agent
 _ANSWER_S_MAX: Final = 2.0
 
-log = structlog.get_logger("raftreg_agent.replace_consul")
+log = structlog.get_logger(__name__)
 
 
 class ConsulAgent:

@@ -17,7 +17,7 @@ ACCEPTED_PER_TURN_MAX: Final = 128
 #: Pause after an error, such as a lack of descriptors. Clients wait in the kernel's queue.
 RETRY_S: Final = 0.1
 
-_log = structlog.get_logger("raftreg.http.fastpath.acceptor")
+_log = structlog.get_logger(__name__)
 
 
 class Acceptor:

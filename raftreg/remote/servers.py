@@ -60,7 +60,7 @@ CURRENT_S: Final = 1.75
 SEARCH_BACKOFF: Final = Backoff(first_s=1.0, max_s=5.0)
 CONFIRM_BACKOFF: Final = Backoff(first_s=1.0, max_s=60.0)
 
-log = structlog.get_logger("raftreg_agent.servers")
+log = structlog.get_logger(__name__)
 
 
 class _Saved(msgspec.Struct, frozen=True):

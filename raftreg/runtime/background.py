@@ -24,7 +24,7 @@ RESTART_AFTER_S: Final = 1.0
 _QUIET_S: Final = 90.0
 
 
-_log = structlog.get_logger("raftreg.background")
+_log = structlog.get_logger(__name__)
 _crashes: ContextVar[Failures[str] | None] = ContextVar("crashes", default=None)
 
 

@@ -32,7 +32,7 @@ _WARN_EVERY: Final = datetime.timedelta(days=1)
 
 _State = list[tuple[int, int, int] | None]
 
-_log = structlog.get_logger("raftreg.http.certificates")
+_log = structlog.get_logger(__name__)
 
 
 class CertificateFiles:

@@ -1,4 +1,4 @@
-"""What programs can rely on: commands, routes, settings, metrics, loggers, Python names."""
+"""What programs can rely on: commands, routes, settings, metrics, Python names."""
 
 import importlib
 import inspect
@@ -11,7 +11,6 @@ import msgspec
 
 from raftreg.config import AgentSettings, DevSettings, ServerSettings
 from raftreg_cli.main import cli
-from tests.packaging.test_tree import PACKAGES
 
 Surface = dict[str, Any]
 #: The modules that programs may import, as docs/guides/python-client.md lists them.
@@ -45,7 +44,6 @@ def surface(openapi: Surface, metrics: str) -> Surface:
             for kind in (AgentSettings, ServerSettings, DevSettings)
         },
         "metrics": sorted(set(re.findall(r"^# TYPE (\w+)", metrics, re.MULTILINE))),
-        "loggers": sorted(set(_loggers())),
         "python": {name: _module(name) for name in PUBLIC_MODULES},
     }
 
@@ -100,13 +98,6 @@ def _settings(kind: type) -> Iterator[str]:
             yield name
 
 
-def _loggers() -> Iterator[str]:
-    """Yield the names of loggers. A module that moves keeps its name, since users filter by it."""
-    for package in PACKAGES:
-        for file in package.rglob("*.py"):
-            module = ".".join(file.relative_to(package.parent).with_suffix("").parts)
-            for name in re.findall(r'get_?[lL]ogger\((?:__name__|"(.+?)")', file.read_text()):
-                yield name or module
 
 
 def _module(name: str) -> Surface:

@@ -45,7 +45,7 @@ _CLUSTER_IS_OPEN: Final = Problem(
     public=True,
 )
 
-log = structlog.get_logger("raftreg_agent.access")
+log = structlog.get_logger(__name__)
 
 
 class Demand(enum.Enum):

@@ -27,7 +27,7 @@ POLL_S: Final = 5.0
 #: What can be sent in a header field.
 _SECRET: Final = re.compile(r"[!-~]{1,256}")
 
-log = structlog.get_logger("raftreg_agent.tokens")
+log = structlog.get_logger(__name__)
 
 
 class TokenKind(enum.Enum):

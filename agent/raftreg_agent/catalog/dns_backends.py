@@ -33,7 +33,7 @@ INDEX_PATH = "/v1/internal/view-index"
 #: Longest wait for one wake-up of the view's hub: a missed one delays `confirm` by no more.
 WAIT_S = 1.0
 
-log = structlog.get_logger("raftreg_agent.dns_backends")
+log = structlog.get_logger(__name__)
 
 
 class PreparedQueryClient:

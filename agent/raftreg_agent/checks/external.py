@@ -49,7 +49,7 @@ from raftreg_agent.checks.scheduler import CheckScheduler
 TICK_S = 0.5
 WRITES_MAX = 32  #: writes in flight at once
 
-_log = structlog.get_logger("raftreg_agent.external")
+_log = structlog.get_logger(__name__)
 
 
 class ExternalRegistry(Protocol):

@@ -20,7 +20,7 @@ _QUIET_FACTOR: Final = 60
 _OLD_SERVER_S: Final = 60.0
 _JUMP_S: Final = 1.0
 
-_log = structlog.get_logger("raftreg_agent.lease")
+_log = structlog.get_logger(__name__)
 
 
 async def report_problems(

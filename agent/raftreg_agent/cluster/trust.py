@@ -23,7 +23,7 @@ PERIOD_S: Final = 10.0
 REQUESTS_PER_S: Final = 25
 _PROBLEM: Final = "ca_not_followed"
 
-log = structlog.get_logger("raftreg_agent.trust")
+log = structlog.get_logger(__name__)
 
 
 def period_s(hosts: int) -> float:

@@ -46,7 +46,7 @@ _PAUSE_SHARE_MIN: Final = 0.05
 #: Longest time by which the extension of the lease delays a restart.
 EXTEND_DEADLINE_S: Final = 5.0
 
-log = structlog.get_logger("raftreg_agent.lease")
+log = structlog.get_logger(__name__)
 
 
 class _Answer(msgspec.Struct, frozen=True):

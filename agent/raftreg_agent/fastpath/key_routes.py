@@ -31,7 +31,7 @@ _TXN_PATH: Final = "/v1/txn"
 _TXN_OPTIONS: Final = frozenset({"dc"})
 _WATCH_OPTIONS: Final = _OPTIONS["GET"] | {"index", "wait", "recurse", "keys", "separator"}
 
-_log = structlog.get_logger("raftreg_agent.key_routes")
+_log = structlog.get_logger(__name__)
 
 
 class KeyRoutes:

@@ -56,7 +56,7 @@ _QUERY = re.compile(r"(?:[A-Za-z0-9=&._~:/+-]|%[2-7][0-9A-Fa-f])*")
 #: Number of different rights that a route remembers.
 _WRITERS_MAX: Final = 32
 
-_log = structlog.get_logger("raftreg_agent.fastpath")
+_log = structlog.get_logger(__name__)
 
 
 def agent_router(

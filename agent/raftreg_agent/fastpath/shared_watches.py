@@ -34,7 +34,7 @@ _TIMEOUT_SHARE: Final = 0.9
 #: The rest of a wait is rounded up to this, since servers cache their routes by request line.
 _WAIT_STEP_S: Final = 0.05
 
-_log = structlog.get_logger("raftreg_agent.shared_reads")
+_log = structlog.get_logger(__name__)
 
 Outcome = SharedResponse | RaftregError
 

@@ -51,7 +51,7 @@ REST_SHARE, REST_S_MAX = 0.1, 60.0
 BACKOFF = Backoff(first_s=0.1, max_s=5.0)
 ROOTS_CHANGED: Topic = ("roots", "")
 
-log = structlog.get_logger("raftreg_agent.certificates")
+log = structlog.get_logger(__name__)
 
 
 class Leaf(msgspec.Struct, frozen=True):

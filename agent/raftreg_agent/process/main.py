@@ -28,7 +28,7 @@ _ENDING_SIGNALS = (signal.SIGTERM, signal.SIGINT, RESTART_SIGNAL)
 #: Above this number of instances, the limits of caches grow in proportion.
 _INSTANCES = 100
 
-log = structlog.get_logger("raftreg_agent.main")
+log = structlog.get_logger(__name__)
 
 
 async def run_agent(

@@ -37,7 +37,7 @@ _SHOWN_AS: Final = {"found_address": "advertise"}
 #: Gets the new settings. It may raise `ConfigurationError`; the next reload calls it again.
 Apply = Callable[[ProcessSettings], Awaitable[None] | None]
 
-log = structlog.get_logger("raftreg_agent.reloading")
+log = structlog.get_logger(__name__)
 
 
 def changed_names(old: msgspec.Struct, new: msgspec.Struct, prefix: str = "") -> Iterator[str]:

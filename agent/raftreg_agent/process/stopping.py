@@ -23,7 +23,7 @@ from raftreg.runtime import stderr
 _LOG_S: Final = 1.0
 _TASKS_MAX: Final = 20
 
-_log = structlog.get_logger("raftreg_agent.stopping")
+_log = structlog.get_logger(__name__)
 _watching: list[StopDeadline] = []
 
 

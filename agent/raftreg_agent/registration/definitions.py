@@ -21,7 +21,7 @@ from raftreg.schema.coerce import suggestion
 from raftreg.schema.definition_files import Defined, definitions_in
 from raftreg.schema.fields import Fields
 
-log = structlog.get_logger("raftreg_agent.definitions")
+log = structlog.get_logger(__name__)
 
 #: The first definition of each instance and check, and its place.
 type _Places = dict[str, tuple[object, str]]

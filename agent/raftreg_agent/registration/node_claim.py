@@ -34,7 +34,7 @@ COPY_REMEDY: Final = (
     "`join`, run `sudo raftreg leave` on the copy, and join it anew"
 )
 
-log = structlog.get_logger("raftreg_agent.admission")
+log = structlog.get_logger(__name__)
 
 
 class ClaimRefused(ConfigurationError):

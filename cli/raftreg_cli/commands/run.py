@@ -28,7 +28,7 @@ RESTART_S_MIN = 1.0
 RESTART_S_MAX = 30.0
 #: Exit codes of success, and of a program that can't be started.
 FINAL_CODES = frozenset({0, 126, 127})
-_log = structlog.get_logger("raftreg_cli.run")
+_log = structlog.get_logger(__name__)
 
 
 @click.command()

@@ -42,7 +42,7 @@ _PAUSE_S_MAX: Final = 5.0
 _ROUND: Final = 3  #: of the backoff after failures
 _NO_MARK: Final = Mark(seen=0)
 
-_log = structlog.get_logger("raftreg_cli.bridge.key_copies")
+_log = structlog.get_logger(__name__)
 
 
 class KeyCopier:

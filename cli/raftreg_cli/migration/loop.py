@@ -38,7 +38,7 @@ _NEW_LIST_S_MAX: Final = 1.0
 _EQUAL_WRITES_MAX: Final = 5
 _COMPARED_AFTER_S: Final = 10.0  # without a change, for instances that are held
 
-_log = structlog.get_logger("raftreg_cli.bridge.loop")
+_log = structlog.get_logger(__name__)
 
 
 async def forget(client: RegistryClient, name: str) -> None:

@@ -38,7 +38,7 @@ _ROUND: Final = 3  #: of the backoff after failures
 _ELECTION_ROUNDS_MAX: Final = 20  #: of the backoff
 _RESOURCES: Final = ("node", "service")
 
-_log = structlog.get_logger("raftreg_cli.bridge.registry")
+_log = structlog.get_logger(__name__)
 
 
 class ConsulUnreachable(RaftregError):

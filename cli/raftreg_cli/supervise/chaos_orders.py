@@ -29,7 +29,7 @@ KILLED_MAX: Final = 100
 #: Interval at which the program is searched for parts of raftreg.
 SEARCH_S: Final = 10.0
 
-_log = structlog.get_logger("raftreg_cli.chaos_orders")
+_log = structlog.get_logger(__name__)
 
 
 class OrderFollower:

@@ -29,7 +29,7 @@ RETRY_S: Final = 0.5
 #: A hold must outlast any pause of the agent, which takes a closed connection for death.
 _HOLD_LIMIT_S: Final = 86_400.0
 
-_log = structlog.get_logger("raftreg_cli.run")
+_log = structlog.get_logger(__name__)
 
 
 class Instance:

@@ -7,7 +7,7 @@ import structlog
 
 from raftreg_cli.supervise import pause_guard
 
-_log = structlog.get_logger("raftreg_cli.chaos_orders")
+_log = structlog.get_logger(__name__)
 
 
 class Pause:

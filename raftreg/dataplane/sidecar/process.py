@@ -43,7 +43,7 @@ from raftreg.runtime.clock import Clock, new_id
 #: Time for which the start waits for the first configuration and certificate.
 START_S: Final = 5.0
 
-_log = get_logger("raftreg.dataplane.sidecar.app")  # the released name
+_log = get_logger(__name__)
 
 
 class ProxyProcess(abc.ABC):

@@ -9,7 +9,7 @@ import structlog
 CLIENTS_MAX: Final = 100
 OTHERS: Final = "others"
 
-_log = structlog.get_logger("raftreg.http.url_tokens")
+_log = structlog.get_logger(__name__)
 
 
 class UrlTokens:

@@ -72,7 +72,7 @@ _ANY: Final = Flow()
 Groups = set[Kind | Flow]
 Handler = Callable[[Any], Awaitable[web.StreamResponse]]
 
-_log = structlog.get_logger("raftreg.http.admission")
+_log = structlog.get_logger(__name__)
 
 
 class Waiting(Protocol):

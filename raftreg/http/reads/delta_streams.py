@@ -49,7 +49,7 @@ RETRY_MS: Final = 1_000
 IDLE_BYTES_MAX: Final = BY_CATALOG.limit(256 * KIB, 64 * MIB)
 IDLE_ROWS_MAX: Final = 2_000
 
-_log = structlog.get_logger("raftreg.http.delta_streams")
+_log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, kw_only=True)

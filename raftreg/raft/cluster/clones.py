@@ -28,7 +28,7 @@ from raftreg.raft.network.transport import PeerTransport
 from raftreg.raft.node_runner import NodeRunner
 from raftreg.raft.storage.disk import Disk
 
-log = structlog.get_logger("raftreg.raft.copies")
+log = structlog.get_logger(__name__)
 
 Hello = Mapping[str, Any]
 

@@ -25,7 +25,7 @@ from raftreg.raft.network.transport import PeerTransport
 from raftreg.raft.node import CAUGHT_UP_ENTRIES
 from raftreg.raft.node_runner import NodeRunner
 
-log = structlog.get_logger("raftreg.raft.membership_changes")
+log = structlog.get_logger(__name__)
 
 #: Channel of the requests for membership changes.
 CHANNEL = "cluster"

@@ -40,7 +40,7 @@ from raftreg.raft.node_runner import NodeRunner
 from raftreg.raft.settings import RAFT_PORT, ReplicaSettings
 from raftreg.raft.storage.disk import Disk
 
-log = structlog.get_logger("raftreg.raft.cluster")
+log = structlog.get_logger(__name__)
 
 PIN_FILE = "bootstrap"
 #: Time after the start in which a server of another cluster means a wrong --join.

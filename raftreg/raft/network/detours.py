@@ -33,7 +33,7 @@ RECENT_TICKS: Final = 3
 #: A detour ends after this time without a report: its peer has gone.
 GONE_TICKS: Final = 25
 
-log = structlog.get_logger("raftreg.raft.detours")
+log = structlog.get_logger(__name__)
 
 
 @dataclass(slots=True)

@@ -100,7 +100,7 @@ _FORWARDED = (
     REQUEST_ID_HEADER,
 )
 
-log = structlog.get_logger("raftreg_agent.proxy")
+log = structlog.get_logger(__name__)
 
 #: Has the arguments of `Forwarder.watch`, and sends equal queries once.
 ShareWatch = Callable[[SharedRead, Headers, int, float], Awaitable[SharedResponse]]

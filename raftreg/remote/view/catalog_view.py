@@ -61,7 +61,7 @@ AT_ONCE_S = 0.05
 SLICE_BYTES = 32 * 1024
 PAUSE_S = 0.001
 
-log = structlog.get_logger("raftreg_agent.view")
+log = structlog.get_logger(__name__)
 
 
 class Frame(msgspec.Struct):

@@ -42,7 +42,7 @@ _MAGIC: Final = b"raftreg view 2\n"
 _FORMER_MAGIC: Final = b"raftreg view 1\n"
 _TIME_BYTES: Final = 12
 
-log = structlog.get_logger("raftreg_agent.saved_view")
+log = structlog.get_logger(__name__)
 
 
 class SavedView:

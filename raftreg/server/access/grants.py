@@ -23,7 +23,7 @@ from raftreg.server.access.base import AclEndpoints, acl_route
 
 _OWN: Final = "The request needs the token that this host got when it joined."
 
-_log = structlog.get_logger("raftreg.server.acl.grants")
+_log = structlog.get_logger(__name__)
 
 
 class HostGrants(AclEndpoints):

@@ -46,7 +46,7 @@ from raftreg.tls.rotation import rotation_of
 #: Hosts join rarely, and try only once.
 _QUIET_S: Final = 300.0
 
-_log = structlog.get_logger("raftreg.server.acl.joining")
+_log = structlog.get_logger(__name__)
 
 
 class TooManyRefusals(RaftregError):

@@ -16,7 +16,7 @@ from raftreg.server.writes import propose_in_term
 #: Also the time before the first date of a new registry.
 CHECK_EVERY_S: Final = 3600.0
 
-_log = structlog.get_logger("raftreg.server.dates")
+_log = structlog.get_logger(__name__)
 
 
 class DateKeeper:

@@ -58,7 +58,7 @@ TICK_S: Final = 1.0
 EXPERIMENTS_MAX: Final = 500
 MINUTE_S: Final = 60.0
 
-_log = structlog.get_logger("raftreg.server.chaos")
+_log = structlog.get_logger(__name__)
 
 
 class _Run(msgspec.Struct):

@@ -35,7 +35,7 @@ SILENT_S: Final = 4 * PERIOD_S
 PERIODS: Final = 12
 _QUANTILE: Final = 0.99
 
-_log = structlog.get_logger("raftreg.server.disks")
+_log = structlog.get_logger(__name__)
 
 
 class DiskReport(msgspec.Struct, frozen=True, kw_only=True):

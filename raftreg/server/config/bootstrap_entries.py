@@ -21,7 +21,7 @@ from raftreg.server.writes import propose_in_term
 
 BOOTSTRAP_AUTHOR = "first entries"  #: shown in the history of the entries
 
-_log = structlog.get_logger("raftreg.server.maintenance")
+_log = structlog.get_logger(__name__)
 
 
 class BootstrapEntries:

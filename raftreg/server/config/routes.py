@@ -36,7 +36,7 @@ from raftreg.server.config.json import config_entry_json
 from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.writes import write_head
 
-_log = structlog.get_logger("raftreg.server.api.config_entry")
+_log = structlog.get_logger(__name__)
 _CAS = Param(
     "cas", "only if the entry has this ModifyIndex; 0: only if it does not exist", Unsigned
 )

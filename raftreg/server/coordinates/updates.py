@@ -33,7 +33,7 @@ BATCH_ROWS_MAX = 128
 BATCHES_MAX = 4
 PENDING_MAX = 16_384
 
-_log = structlog.get_logger("raftreg.server.coordinates")
+_log = structlog.get_logger(__name__)
 
 
 class CoordinateQueue:

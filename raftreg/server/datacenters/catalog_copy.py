@@ -36,7 +36,7 @@ CONFIRMED: Final[Topic] = ("confirmed", "")
 PAUSE_S_MAX: Final = 60.0
 _POLLS_KEPT_MAX: Final = 256
 
-_log = structlog.get_logger("raftreg.server.datacenters")
+_log = structlog.get_logger(__name__)
 
 
 class _Frame(msgspec.Struct):

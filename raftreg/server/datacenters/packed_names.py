@@ -35,7 +35,7 @@ _AT_ONCE_MAX: Final = 200
 #: Rows of this age are sent while newer ones are packed: a large service may never stop changing.
 _RECENT_S: Final = 1.0
 
-_log = structlog.get_logger("raftreg.server.datacenters")
+_log = structlog.get_logger(__name__)
 _encode = msgspec.msgpack.Encoder().encode
 
 

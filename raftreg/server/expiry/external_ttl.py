@@ -36,7 +36,7 @@ PROPOSAL_TIMEOUT_S = 5.0
 ATTEMPTS_MAX = 4  #: writes for one heartbeat, when its check changes at the same time
 DEREGISTER_CHECK_S = 5.0  #: interval of the search for services that were critical for too long
 
-_log = structlog.get_logger("raftreg.server.external_ttl")
+_log = structlog.get_logger(__name__)
 
 
 class Heartbeat(msgspec.Struct, frozen=True):

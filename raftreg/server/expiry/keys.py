@@ -29,7 +29,7 @@ RETRY_S = 0.5
 TOO_EARLY_S = 0.05
 IDLE_S = 60.0
 
-_log = structlog.get_logger("raftreg.server.key_expiry")
+_log = structlog.get_logger(__name__)
 
 
 class KeyExpiry:

@@ -31,7 +31,7 @@ ADDRESS_CHARS_MAX = 1024
 
 LeaseStatus = Literal["ok", "sync", "unknown"]
 
-_log = structlog.get_logger("raftreg.server.renewals")
+_log = structlog.get_logger(__name__)
 
 
 class NodeRenewal(msgspec.Struct, frozen=True):

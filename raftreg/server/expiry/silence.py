@@ -17,7 +17,7 @@ CENSUS_EVERY_S: Final = 0.25
 #: A server is reported as overloaded after this time. A single stall is nothing to act on.
 OVERLOAD_REPORTED_S: Final = 10.0
 
-_log = structlog.get_logger("raftreg.server.leases")
+_log = structlog.get_logger(__name__)
 
 
 class HoldReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -27,7 +27,7 @@ KEPT_S: Final = 86_400.0
 
 Spawn = Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
 
-_log = structlog.get_logger("raftreg.server.login")
+_log = structlog.get_logger(__name__)
 
 
 class _Discovery(msgspec.Struct):

@@ -62,7 +62,7 @@ _ERRORS: Final = {
 #: Errors with details that callers without a token don't get.
 _DETAILED: Final = (BadJwt, Unavailable)
 
-_log = structlog.get_logger("raftreg.server.login")
+_log = structlog.get_logger(__name__)
 
 
 class Repeated(Conflict):

@@ -36,7 +36,7 @@ IDLE_S: Final = 1.0
 #: The thread plans retries for at most 1 / (1 + REST_SHARE) of the time.
 REST_SHARE: Final = 9
 
-_log = structlog.get_logger("raftreg.server.call_records")
+_log = structlog.get_logger(__name__)
 
 
 class _Request(msgspec.Struct, frozen=True):

@@ -32,7 +32,7 @@ REST_S_MAX: Final = 0.5
 #: Share of the time that regular passes may take.
 _SHARE_MAX: Final = 0.02
 
-_log = structlog.get_logger("raftreg.server.problems")
+_log = structlog.get_logger(__name__)
 
 
 class _HostReport(msgspec.Struct, frozen=True):

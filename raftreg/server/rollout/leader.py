@@ -51,7 +51,7 @@ KEPT_MS: Final = 24 * 3600 * 1000
 #: Reports that wait for the next tick. The oldest ones are dropped.
 REPORTS_MAX: Final = 10_000
 
-_log = structlog.get_logger("raftreg.server.rollouts")
+_log = structlog.get_logger(__name__)
 
 
 class _Seen(msgspec.Struct, frozen=True):

@@ -29,7 +29,7 @@ GRACE_S: Final = 600.0
 #: The flags of such a key are the Unix time since which a revision of a rollout is an orphan.
 _SINCE_KEY: Final = ROLLOUTS + "{0.service}/unused-{0.index}"
 
-_log = structlog.get_logger("raftreg.server.rollouts")
+_log = structlog.get_logger(__name__)
 
 
 class OrphanedRollouts:

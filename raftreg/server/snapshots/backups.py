@@ -36,7 +36,7 @@ CHANGES_S: Final = 10.0
 #: Largest share of the time for backups after changes of rights, which may never end.
 _EXTRA_SHARE: Final = 0.01
 
-_log = structlog.get_logger("raftreg.server.backups")
+_log = structlog.get_logger(__name__)
 
 
 class BackupReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -58,7 +58,7 @@ _RESTORE_QUERY = (
     Param("report", "answer with a report instead of an empty body", Flag),
 )
 
-_log = structlog.get_logger("raftreg.server.snapshots")
+_log = structlog.get_logger(__name__)
 
 
 class Snapshots(Endpoints):

@@ -36,7 +36,7 @@ FILES_S: Final = 2.0
 GONE_S: Final = 30.0
 ENVOYS_MAX: Final = 256
 
-_log = structlog.get_logger("raftreg_agent.xds.session")
+_log = structlog.get_logger(__name__)
 
 
 class EnvoyNode(msgspec.Struct, frozen=True):
