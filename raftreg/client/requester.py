@@ -1,15 +1,10 @@
-"""Requests with retries over several servers: everything that the API classes build on.
+"""Requests, watches and streams: everything that the API classes build on.
 
-A request has a deadline. It is sent to the server that answered last, then to the others, then
-again after a backoff, as long as a repetition is safe (see `failures.repeatable`): reads and writes
-with a request id always are, other requests only after a definite failure. The error that is
-raised at the end says what the caller may assume: once an attempt may have taken effect, a later
-definite failure of a repetition does not hide it.
+This module builds a request and judges its response. `transport.retries` tries the servers.
 """
 
 import asyncio
 import io
-import itertools
 from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
@@ -40,21 +35,18 @@ from raftreg.client.options import Params, encode_params
 from raftreg.client.records import duration_text
 from raftreg.client.retry import AddressPool, Backoff
 from raftreg.client.stream import Stream
-from raftreg.client.transport.hedge import Hedge, Late
 from raftreg.client.transport.progress import Progress
 from raftreg.client.transport.request import SAFE_METHODS, Body, Request, failure_of
 from raftreg.client.transport.request_ids import RequestIds
+from raftreg.client.transport.retries import Attempts, Retries, within
 from raftreg.client.watch import Change, Cursor
 from raftreg.errors import (
-    DeadlineExceeded,
     Forbidden,
     InvalidRequest,
     RaftregError,
     UnknownOutcome,
-    Unreachable,
 )
 from raftreg.runtime.clock import Clock, new_id
-from raftreg.runtime.tracebacks import without_frames
 
 REQUEST_ID_HEADER = "X-Raftreg-Request-Id"
 _REFUSED = 429
@@ -77,120 +69,8 @@ ANY_STATUS: Container[int] = _AnyStatus()
 #: leader refuses a write after 4 s; a client that gave up earlier would not know the outcome.
 _READ_ATTEMPT_S = 3.0
 _WRITE_ATTEMPT_S = 5.0
-#: A write is repeated only with this much time left, in seconds.
-_LAST_ATTEMPT_S = 1.0
 #: Servers prolong a blocking query by a random part of up to a sixteenth (Consul's rule).
 _WAIT_FACTOR = 17 / 16
-
-
-class _Attempts:
-    """All attempts of one request: their time limits and their failures.
-
-    Args:
-        limit_s: Time limit of all attempts together, in seconds.
-        attempt_s: Time limit of each attempt while there is another server to try, in seconds.
-        repeat_s: Seconds after which no further attempt begins; None: `limit_s`.
-        reads: The request changes nothing.
-
-    Attributes:
-        wait_s: The part of both limits for which a server may hold the response back.
-        is_extended: Progress postpones `limit_s`. It always postpones `attempt_s`.
-    """
-
-    def __init__(
-        self, limit_s: float, attempt_s: float, repeat_s: float | None, *, reads: bool
-    ) -> None:
-        now = _now()
-        self.limit_s = limit_s
-        self.attempt_s = attempt_s
-        self.wait_s = 0.0
-        self.is_extended = False
-        self.server = ""  # URL of the server whose response is awaited
-        self._repeats_until = now + (limit_s if repeat_s is None else repeat_s)
-        self._reads = reads
-        self._ends_at = now + limit_s
-        self._began_at = now
-        self._longest_s = 0.0
-        self._last: RaftregError | None = None
-        self._indefinite: RaftregError | None = None
-
-    @property
-    def is_in_doubt(self) -> bool:
-        """True if a failed attempt may have taken effect."""
-        return self._indefinite is not None
-
-    def deadline(self, progress: Progress) -> asyncio.Timeout:
-        """Return the time limit of all attempts."""
-        limit = asyncio.timeout(self.limit_s)
-        if self.is_extended:
-            progress.limits = {limit: self.limit_s - self.wait_s}
-        return limit
-
-    def begin(self, server: str, *, is_limited: bool) -> None:
-        """Record the start of an attempt.
-
-        Args:
-            server: URL of its server.
-            is_limited: It ends after `attempt_s`, so it needs no more time than that.
-
-        Raises:
-            RaftregError: The request's final error, when the time for repetitions is over, or when
-                the deadline would probably interrupt this attempt of a write. In the second case
-                all earlier attempts were refused, so it is still certain that nothing happened.
-        """
-        now = _now()
-        if self._last is not None and now >= self._repeats_until:
-            raise self.final_error()
-        refused = not self._reads and self._last is not None and self._indefinite is None
-        needed_s = max(min(_LAST_ATTEMPT_S, self.limit_s / 4), self._longest_s * 1.25)
-        if is_limited:
-            needed_s = min(needed_s, self.attempt_s)
-        if refused and self._ends_at - now < needed_s:
-            raise self.final_error()
-        self.server = server
-        self._began_at = now
-
-    def fail(self, error: RaftregError) -> None:
-        """Record the failure of the current attempt, and mark the error as that of a read."""
-        self.server = ""
-        self._longest_s = max(self._longest_s, _now() - self._began_at)
-        without_frames(error).of_read = self._reads
-        if self._last is None or not isinstance(error, Unreachable):
-            self._last = error  # a server's own error tells more than an unreachable server
-        if error.may_have_taken_effect:
-            self._indefinite = error
-
-    def end_round(self) -> None:
-        """Raise the final error if the issuer of a login is down: each server is asked once."""
-        if isinstance(self._last, IssuerDown):
-            raise self.final_error()
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, *_: object) -> None:
-        """Forget the errors, whose tracebacks refer to this object. `final_error` is then wrong."""
-        without_frames(self._last)
-        self._last = self._indefinite = None
-
-    def final_error(self) -> RaftregError:
-        """Return the error to raise when no further attempt is possible."""
-        if self._last is None:
-            return Unreachable("no attempt could be made in time")
-        if self._indefinite is None or self._indefinite is self._last:
-            return self._last
-        return UnknownOutcome(
-            f"{self._indefinite.message}; it may have taken effect (last: {self._last.message})"
-        )
-
-    def timeout_error(self) -> RaftregError:
-        """Return the error to raise when the deadline has passed."""
-        if not self.server or (self._reads and self._last is not None):
-            return self.final_error()  # for a read, the earlier failure tells more
-        before = f"; before: {self._last.message}" if self._last else ""
-        error = DeadlineExceeded(f"{self.server}: no answer within {self.limit_s:g} s{before}")
-        error.of_read = self._reads
-        return error
 
 
 class Requester:
@@ -235,6 +115,7 @@ class Requester:
         self._hedges = hedges
         self._transport = transport
         self._pool = pool
+        self._retries = Retries(pool, clock, rng, backoff, hedges)
         self._headers: Callable[[], Mapping[str, str]] = lambda: headers
         self._file: ClientFile | None = None
         self.refuse_hidden = False
@@ -343,7 +224,7 @@ class Requester:
             progress=progress or Progress(),
         )
         longest_wait_s = wait_s * _WAIT_FACTOR
-        attempts = _Attempts(
+        attempts = Attempts(
             self.timeout_s + longest_wait_s if deadline_s is None else deadline_s,
             self._attempt_s(reads=reads) + longest_wait_s,
             repeat_s,
@@ -378,16 +259,14 @@ class Requester:
         finally:
             self._ids.release(request_id)
 
-    async def _send(
-        self, request: Request, attempts: _Attempts, accept: Container[int]
-    ) -> Response:
+    async def _send(self, request: Request, attempts: Attempts, accept: Container[int]) -> Response:
         """Send a request until a server returns one of the accepted statuses."""
 
         async def send(server: str) -> Response:
-            limited = self._limits_attempts(request)
             sent = self._transport.send(server, request)
             request.progress.begin(server)
-            response = await (_within(attempts, request, server, sent) if limited else sent)
+            limited = attempts.is_limited
+            response = await (within(attempts, request, server, sent) if limited else sent)
             self.was_filtered |= FILTERED_HEADER in response.headers
             self.last_age_s = response.age_s
             self.age_s = max(self.age_s, self.last_age_s)
@@ -405,7 +284,7 @@ class Requester:
             return response
 
         try:
-            return await self._try_servers(send, request, attempts)
+            return await self._retries.run(send, request, attempts)
         except Forbidden as error:
             is_session = request.path == "/v1/session/create" and isinstance(request.body, bytes)
             words = request.body.decode(errors="replace") if is_session else ""
@@ -415,78 +294,6 @@ class Requester:
 
     def _classify(self, status: int, body: bytes, headers: Mapping[str, str]) -> RaftregError:
         return classify(status, body, headers)
-
-    def _try_servers[Answer: (Response, Stream)](
-        self, send: Callable[[str], Awaitable[Answer]], request: Request, attempts: _Attempts
-    ) -> Awaitable[Answer]:
-        """Call `send` with servers until it returns a result."""
-        if self._hedges and request.idempotent:
-            return self._try_hedged(send, request, attempts)
-        return self._try_in_turn(send, request, attempts)
-
-    async def _try_hedged[Answer: (Response, Stream)](
-        self, send: Callable[[str], Awaitable[Answer]], request: Request, attempts: _Attempts
-    ) -> Answer:
-        """Do as `_try_in_turn`, but let each late attempt go on beside the next ones."""
-        hedge = Hedge(send, _is_final, self._hedges)
-
-        async def add(server: str) -> Answer:
-            try:
-                return await hedge.add(server, attempts.attempt_s)
-            except Late:
-                late = f"{server}: no answer within {attempts.attempt_s:g} s"
-                raise DeadlineExceeded(late) from None
-
-        async with hedge:
-            return await self._try_in_turn(add, request, attempts)
-
-    async def _try_in_turn[Answer: (Response, Stream)](
-        self, send: Callable[[str], Awaitable[Answer]], request: Request, attempts: _Attempts
-    ) -> Answer:
-        """Call `send` with one server after the other, in rounds, until it returns a result."""
-        try:
-            async with attempts.deadline(request.progress):
-                for round_number in itertools.count():
-                    servers = [*request.progress.begun, *self._pool.order(self.clock.monotonic())]
-                    if not servers:
-                        attempts.fail(Unreachable("no server is known yet"))
-                    for server in dict.fromkeys(servers):
-                        attempts.begin(server, is_limited=self._limits_attempts(request))
-                        try:
-                            result = await send(server)
-                        except RaftregError as error:
-                            self._failed(error, request, attempts)
-                        else:
-                            self._pool.succeeded(result.address)
-                            return result
-                    attempts.end_round()
-                    await self.pause(round_number)
-        except TimeoutError as error:
-            if attempts.server:
-                self._pool.failed(attempts.server, self.clock.monotonic(), silent=True)
-            raise attempts.timeout_error() from without_frames(error)
-        raise AssertionError("rounds never end")
-
-    def _failed(self, error: RaftregError, request: Request, attempts: _Attempts) -> None:
-        """Record a failed attempt.
-
-        Raises:
-            RaftregError: The request's final error, when it must not be repeated.
-        """
-        server = attempts.server
-        attempts.fail(error)
-        if isinstance(error, IssuerDown):
-            return  # the server is healthy, but another one may reach the issuer
-        if not transient(error):
-            raise error
-        silent = isinstance(error, DeadlineExceeded)
-        self._pool.failed(server, self.clock.monotonic(), silent=silent)
-        if not request.may_repeat(error):
-            raise attempts.final_error() from error
-
-    def _limits_attempts(self, request: Request) -> bool:
-        """Return whether a late attempt is given up for one at another server."""
-        return request.idempotent and len(self._pool) > 1 and not self._hedges
 
     def _attempt_s(self, *, reads: bool) -> float:
         """Return the time limit of one attempt."""
@@ -607,7 +414,7 @@ class Requester:
             headers={**self._headers(), **(headers or {})},
             idempotent=True,
         )
-        attempts = _Attempts(
+        attempts = Attempts(
             self.timeout_s if deadline_s is None else deadline_s,
             self._attempt_s(reads=True) if attempt_s is None else attempt_s,
             repeat_s,
@@ -632,41 +439,17 @@ class Requester:
 
         def attempt(server: str) -> Awaitable[Stream]:
             opened = connect(server)
-            return opened if self._hedges else _within(attempts, request, server, opened)
+            return opened if self._hedges else within(attempts, request, server, opened)
 
         async with AsyncExitStack() as stack:
             with attempts:
-                stream = await self._try_servers(attempt, request, attempts)
+                stream = await self._retries.run(attempt, request, attempts)
             try:
                 yield stream
             except RaftregError as error:
                 if transient(error):
                     self._pool.failed(stream.address, self.clock.monotonic())
                 raise
-
-
-async def _within[T](attempts: _Attempts, request: Request, server: str, result: Awaitable[T]) -> T:
-    """Await the result of one attempt.
-
-    Raises:
-        DeadlineExceeded: The attempt made no progress within its time limit.
-    """
-    limit_s, limits = attempts.attempt_s, request.progress.limits
-    scope = asyncio.timeout(limit_s)
-    limits[scope] = limit_s - attempts.wait_s
-    try:
-        async with scope:
-            return await result
-    except TimeoutError as error:
-        if not scope.expired():
-            raise  # the deadline of the whole request
-        raise DeadlineExceeded(f"{server}: no answer within {limit_s:g} s") from error
-    finally:
-        del limits[scope]
-
-
-def _is_final(error: Exception) -> bool:
-    return not (isinstance(error, RaftregError) and transient(error))
 
 
 def _body(data: object) -> Body:
@@ -684,10 +467,6 @@ def _body(data: object) -> Body:
     if data is None or isinstance(data, bytes | AsyncIterable):
         return data
     raise InvalidRequest(f"a body must be bytes, not {type(data).__name__}; send JSON with `json`")
-
-
-def _now() -> float:
-    return asyncio.get_running_loop().time()
 
 
 def _is_json(response: Response) -> bool:

@@ -1,1 +1,1 @@
-"""Connections and single attempts, on which `client.http` and `client.requester` build."""
+"""Connections, attempts and retries, on which `client.http` and `client.requester` build."""

@@ -12,8 +12,8 @@ from aiohttp import web
 
 from raftreg.client.failures import ERROR_HEADER, classify
 from raftreg.client.http import Response
-from raftreg.client.requester import _Attempts
 from raftreg.client.transport.request import Request
+from raftreg.client.transport.retries import Attempts
 from raftreg.config import HttpLimits
 from raftreg.errors import InvalidRequest, RaftregError, UnknownOutcome
 from raftreg.http.datacenters import datacenter_of
@@ -61,9 +61,7 @@ class DatacenterClient(ForwardingClient):
         is_final = status == 429 or code in (UnknownOutcome.code, NoPathToDatacenter.code)
         return _Final(error.message, status, code) if is_final else error
 
-    async def _send(
-        self, request: Request, attempts: _Attempts, accept: Container[int]
-    ) -> Response:
+    async def _send(self, request: Request, attempts: Attempts, accept: Container[int]) -> Response:
         """Send a request. The refusal of a retry must not hide that a write may have happened.
 
         If a server says at once that it has no path or no copy, one other server is asked.
