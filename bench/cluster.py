@@ -11,7 +11,6 @@ from pathlib import Path
 
 import aiohttp
 import msgspec
-import orjson
 import psutil
 
 from bench.children import generate
@@ -243,13 +242,13 @@ class Cluster:
         """
         agent = self.layout.agents[0]
         for port in range(1, 10):
-            body = orjson.dumps({"Name": "first", "Port": port})
+            body = msgspec.json.encode({"Name": "first", "Port": port})
             await self.put(agent, "/v1/agent/service/register", body)
         syncs = {name: await self._syncs_at(host) for name, host in self.servers.items()}
         chosen = self.servers[max(syncs, key=syncs.__getitem__)]
         if chosen.name != await self.leader():
             _, body, _ = await self.get(chosen, "/v1/operator/raft/configuration")
-            ids = {server["Node"]: server["ID"] for server in orjson.loads(body)["Servers"]}
+            ids = {server["Node"]: server["ID"] for server in msgspec.json.decode(body)["Servers"]}
             path = f"/v1/operator/raft/transfer-leader?id={ids[chosen.name]}"
             if not await self.put(chosen, path, b"", READY_S_MAX):
                 raise BenchFailure(f"{chosen.name} does not take over{self.log_tails()}")
@@ -269,7 +268,7 @@ class Cluster:
         status, body = 0, b""
         while time.perf_counter() < deadline:
             status, body, _ = await self.get(host, path)
-            if status == 200 and len(orjson.loads(body)) == rows:
+            if status == 200 and len(msgspec.json.decode(body)) == rows:
                 return
             await asyncio.sleep(_PAUSE_S * 10)
         raise BenchFailure(

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
-import orjson
+import msgspec
 
 from bench.failure import BenchFailure
 from bench.systems import Raftreg
@@ -47,7 +47,7 @@ class Mesh:
             BenchFailure: It was rejected.
         """
         url = f"http://{self._agent}{path}"
-        async with self._session.put(url, data=orjson.dumps(body)) as answer:
+        async with self._session.put(url, data=msgspec.json.encode(body)) as answer:
             text = await answer.text()
             if answer.status != 200:
                 raise BenchFailure(f"PUT {path}: {answer.status} {text}")

@@ -5,10 +5,18 @@ The decoders here turn both into `msgspec.DecodeError`, so that a caller can't f
 and be stopped by a few bytes of input.
 """
 
-import json
-from typing import Any
+import json  # noqa: TID253 - msgspec does not detect encodings
+import re
+from typing import Any, Final
 
 import msgspec
+
+#: The integers that msgpack can store, in the log and in snapshots.
+_INTEGERS: Final = range(-(2**63), 2**64)
+#: With all digits replaced by zeros, a search for an integer outside of `_INTEGERS` is fast.
+_DIGITS_TO_ZEROS: Final = bytes.maketrans(b"123456789", b"000000000")
+_LONG_NUMBER: Final = b"0" * len(str(2**63))
+_POSITION: Final = re.compile(r"\(byte (\d+)\)$")
 
 
 def file_text(data: bytes) -> str:
@@ -29,6 +37,45 @@ def file_text(data: bytes) -> str:
         raise ValueError(f"line {line} is not {name}: save the file as UTF-8") from error
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     return text.lstrip("\ufeff").replace("\n\ufeff", "\n")
+
+
+def json_value(data: bytes) -> Any:
+    """Decode JSON of any shape. An integer that needs more than 64 bits becomes a float.
+
+    Raises:
+        msgspec.DecodeError: The bytes are not JSON, a number is too large for a float, or the
+            nesting exhausts the stack. A syntax error names its line and column.
+    """
+    try:
+        value = msgspec.json.decode(data)
+        return _storable(value) if _LONG_NUMBER in data.translate(_DIGITS_TO_ZEROS) else value
+    except msgspec.DecodeError as error:
+        raise msgspec.DecodeError(_with_line(str(error), data)) from error
+    except UnicodeDecodeError as error:
+        raise msgspec.DecodeError(f"invalid UTF-8: {error.reason}") from error
+    except OverflowError as error:
+        raise msgspec.DecodeError("Number out of range") from error
+    except RecursionError as error:
+        raise msgspec.DecodeError("nested too deeply") from error
+
+
+def _storable(value: Any) -> Any:
+    """Return a decoded value in which floats replace the integers outside of `_INTEGERS`."""
+    if type(value) is dict:
+        return {name: _storable(member) for name, member in value.items()}
+    if type(value) is list:
+        return [_storable(item) for item in value]
+    return float(value) if type(value) is int and value not in _INTEGERS else value
+
+
+def _with_line(message: str, data: bytes) -> str:
+    """Replace the byte offset at the end of a message of msgspec by line and column."""
+    found = _POSITION.search(message)
+    if found is None:
+        return message
+    before = data[: int(found[1])].decode(errors="replace")
+    line, column = before.count("\n") + 1, len(before) - before.rfind("\n")
+    return f"{message[: found.start()]}at line {line}, column {column}"
 
 
 class _Strict[T]:

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from typing import Final, Literal, NamedTuple
 
 import msgspec
-import orjson
 
 from bench.generator import requests
 from bench.generator.dns_queries import query_of
@@ -54,12 +53,12 @@ def _put(path: str, body: bytes = b"") -> Callable[[int], bytes]:
 
 
 def _registration(n: int) -> bytes:
-    body = orjson.dumps({"Name": "many", "ID": f"many-{n % 500}", "Port": n + 1})
+    body = msgspec.json.encode({"Name": "many", "ID": f"many-{n % 500}", "Port": n + 1})
     return requests.put("x", "/v1/agent/service/register", body)
 
 
 def _xds(_: int) -> bytes:
-    body = orjson.dumps({"node": {"id": "app-sidecar-proxy", "cluster": "app"}})
+    body = msgspec.json.encode({"node": {"id": "app-sidecar-proxy", "cluster": "app"}})
     return b"POST" + requests.put("x", "/v3/discovery:clusters", body).removeprefix(b"PUT")
 
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import count, cycle
 from typing import Any
 
-import orjson
+import msgspec
 
 from bench.generator.jobs import Job
 
@@ -114,7 +114,7 @@ def _transactions(job: Job, connection: int) -> list[bytes]:
             {"KV": {"Verb": "set", "Key": f"bench/txn/{connection}/{key}", "Value": value}}
             for key in range(TRANSACTION_KEYS)
         ]
-        made.append(put(job.address, "/v1/txn", orjson.dumps(operations)))
+        made.append(put(job.address, "/v1/txn", msgspec.json.encode(operations)))
     return made
 
 
@@ -144,7 +144,7 @@ def catalog_registrations(host: str, connection: int, salt: str) -> list[bytes]:
     earlier run.
     """
     return [
-        put(host, "/v1/catalog/register", orjson.dumps(_catalog_body(connection, i, salt)))
+        put(host, "/v1/catalog/register", msgspec.json.encode(_catalog_body(connection, i, salt)))
         for i in range(REQUESTS_PER_CONNECTION)
     ]
 
@@ -180,7 +180,7 @@ def agent_registrations(host: str, connection: int, salt: str) -> list[bytes]:
         put(
             host,
             "/v1/agent/service/register",
-            orjson.dumps(
+            msgspec.json.encode(
                 {
                     "ID": f"app-{connection}-{i % INSTANCES_PER_CONNECTION}",
                     "Name": f"app-{connection}",
@@ -201,7 +201,7 @@ def ttl_registrations(host: str, connections: int) -> list[bytes]:
         put(
             host,
             "/v1/agent/service/register",
-            orjson.dumps(
+            msgspec.json.encode(
                 {
                     "ID": f"beat-{connection}-{i}",
                     "Name": f"beat-{connection}",
@@ -228,7 +228,7 @@ def service_fill(host: str, name: str, instances: int) -> list[bytes]:
     passing check.
     """
     return [
-        put(host, "/v1/catalog/register", orjson.dumps(instance(name, number)))
+        put(host, "/v1/catalog/register", msgspec.json.encode(instance(name, number)))
         for number in range(instances)
     ]
 
@@ -267,7 +267,7 @@ def catalog_fill(host: str, instances: int, per_service: int) -> list[bytes]:
     for number in range(instances):
         operations += _instance_operations(number, per_service)
     return [
-        put(host, "/v1/txn", orjson.dumps(operations[start : start + OPERATIONS_MAX]))
+        put(host, "/v1/txn", msgspec.json.encode(operations[start : start + OPERATIONS_MAX]))
         for start in range(0, len(operations), OPERATIONS_MAX)
     ]
 
@@ -293,7 +293,7 @@ def kv_fill(host: str, keys: int, value_bytes: int, keys_per_request: int = 64) 
             {"KV": {"Verb": "set", "Key": f"fill/{number:08}", "Value": value}}
             for number in range(start, min(start + keys_per_request, keys))
         ]
-        requests.append(put(host, "/v1/txn", orjson.dumps(operations)))
+        requests.append(put(host, "/v1/txn", msgspec.json.encode(operations)))
     return requests
 
 

@@ -11,7 +11,7 @@ import select
 import socket
 import time
 
-import orjson
+import msgspec
 
 from bench.generator import bursts, http_response, requests
 from bench.generator.closed_loop import READ_BYTES, connect
@@ -141,7 +141,7 @@ def change_of(job: WatchJob, mark: str) -> tuple[bytes, bytes]:
     if job.path.startswith("/v1/kv/"):
         value = mark.encode()
         return requests.put(job.change_address, job.path, value), base64.b64encode(value)
-    body = orjson.dumps(requests.instance(SERVICE, 0, mark))
+    body = msgspec.json.encode(requests.instance(SERVICE, 0, mark))
     return requests.put(job.change_address, "/v1/catalog/register", body), mark.encode()
 
 

@@ -6,7 +6,6 @@ from typing import Any
 from uuid import NAMESPACE_OID, uuid5
 
 import msgspec
-import orjson
 
 from raftreg.config.http import HttpLimits
 from raftreg.schema.json import VALUES_MAX
@@ -96,14 +95,14 @@ class Request(msgspec.Struct, frozen=True):
     def encoded(self, kept: Kept) -> bytes | None:
         """Return the body as it is sent; None for a request without one."""
         body = self.body(kept) if callable(self.body) else self.body
-        return body if body is None or isinstance(body, bytes) else orjson.dumps(body)
+        return body if body is None or isinstance(body, bytes) else msgspec.json.encode(body)
 
 
 def filling(item: Callable[[int], Any], size_bytes: int = BODY_BYTES_MAX) -> list[Any]:
     """Return as many numbered items as fit into a body, with a little room for the rest of it."""
     items: list[Any] = []
     left = size_bytes - 1024
-    while (left := left - len(orjson.dumps(each := item(len(items)))) - 1) > 0:
+    while (left := left - len(msgspec.json.encode(each := item(len(items)))) - 1) > 0:
         items.append(each)
     return items
 

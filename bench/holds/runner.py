@@ -14,7 +14,6 @@ import dns.asyncquery
 import dns.exception
 import dns.message
 import msgspec
-import orjson
 import psutil
 from yarl import URL
 
@@ -171,7 +170,7 @@ class Runner:
         await servers.until_rows(servers.host(_AGENT), "/v1/health/service/none", 0)
         status, body, _ = await servers.get(servers.host(self._leader), _HEALTH)
         if status in {200, 429}:
-            self._term = max(each["LastTerm"] for each in orjson.loads(body)["Servers"])
+            self._term = max(each["LastTerm"] for each in msgspec.json.decode(body)["Servers"])
 
     async def _holds_ms(self) -> dict[str, float]:
         """Return the longest hold of each process since the last call."""
@@ -192,7 +191,7 @@ class Runner:
         if field == INDEX:
             self._kept[name] = response.headers[INDEX]
         else:
-            self._kept[name] = orjson.loads(body)[field] if field else body
+            self._kept[name] = msgspec.json.decode(body)[field] if field else body
 
     async def _ask_http(self, host: Host, request: Request) -> tuple[int, bytes]:
         method, target = request.line.format_map(self._kept).split(" ", 1)
@@ -273,7 +272,7 @@ async def longest_holds_ms(prober: asyncio.subprocess.Process) -> list[float]:
     assert prober.stdin is not None
     assert prober.stdout is not None
     prober.stdin.write(b"\n")
-    return list(orjson.loads(await prober.stdout.readline()))
+    return list(msgspec.json.decode(await prober.stdout.readline()))
 
 
 @contextlib.asynccontextmanager

@@ -14,7 +14,7 @@ from functools import partial
 import dns.asyncquery
 import dns.exception
 import dns.message
-import orjson
+import msgspec
 
 from bench.busy_host.floods import FLOODS, LARGE_VALUE, FloodJob
 from bench.children import run_module
@@ -93,7 +93,9 @@ class _Host:
         app: dict[str, object] = {"Name": "app", "Port": 1, "Connect": {"SidecarService": {}}}
         await must_put(servers, agent, "/v1/agent/service/register", app)
         await must_put(servers, agent, "/v1/session/create", {"TTL": "1h", "Checks": []})
-        self._session = orjson.loads((await servers.get(agent, "/v1/session/list"))[1])[0]["ID"]
+        self._session = msgspec.json.decode((await servers.get(agent, "/v1/session/list"))[1])[0][
+            "ID"
+        ]
         await servers.until_rows(agent, f"/v1/health/service/s{self._connections - 1}?cached", 1)
         await servers.until_rows(agent, '/v1/health/state/any?filter=Name==port and Output!=""', 1)
 
@@ -146,7 +148,7 @@ class _Host:
         """Return the index of the last change of the host's lease, and of its TCP check."""
         path = f"/v1/health/node/{self._agent.name}"
         _, body, _ = await self._servers.get(self._server, path, READY_S_MAX)
-        indexes = {check["CheckID"]: check["ModifyIndex"] for check in orjson.loads(body)}
+        indexes = {check["CheckID"]: check["ModifyIndex"] for check in msgspec.json.decode(body)}
         return {name: indexes[name] for name in ("serfHealth", "port")}
 
     def _neighbour(self) -> dict[str, Callable[[], Awaitable[bool]]]:
@@ -184,14 +186,14 @@ class _Host:
 
     async def _change_keys(self) -> None:
         """Delete all watched keys, which wakes their watches at once, and write them again."""
-        deletion = orjson.dumps([{"KV": {"Verb": "delete-tree", "Key": "w/"}}])
+        deletion = msgspec.json.encode([{"KV": {"Verb": "delete-tree", "Key": "w/"}}])
         await self._servers.put(self._server, "/v1/txn", deletion, READY_S_MAX)
         await self._for_each(lambda n: {"KV": {"Verb": "set", "Key": f"w/{n}/k"}})
 
     async def _for_each(self, operation: Callable[[int], object]) -> None:
         """Apply an operation of a transaction for each connection of a flood."""
         for first in range(0, self._connections, _OPERATIONS_MAX):
-            body = orjson.dumps([operation(first + n) for n in range(_OPERATIONS_MAX)])
+            body = msgspec.json.encode([operation(first + n) for n in range(_OPERATIONS_MAX)])
             await self._servers.put(self._server, "/v1/txn", body, READY_S_MAX)
 
 

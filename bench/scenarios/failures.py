@@ -5,7 +5,7 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-import orjson
+import msgspec
 
 from bench.cluster import Cluster
 from bench.failure import BenchFailure
@@ -116,7 +116,7 @@ async def _kill_host(servers: Cluster, number: int) -> Sequence[Figures]:
 
 async def _register(servers: Cluster, host: Host) -> None:
     """Register the service at an agent, which may still be starting."""
-    body = orjson.dumps({"Name": SERVICE, "Port": 80})
+    body = msgspec.json.encode({"Name": SERVICE, "Port": 80})
     deadline = time.perf_counter() + GONE_S_MAX
     while not await servers.put(host, "/v1/agent/service/register", body, 6.0):
         if time.perf_counter() > deadline:
@@ -130,7 +130,7 @@ async def _passing(servers: Cluster, server: Host, count: int, index: int = 0) -
     while time.perf_counter() < deadline:
         path = f"/v1/health/service/{SERVICE}?passing&index={index}&wait=10s"
         status, body, index = await servers.get(server, path, 15.0)
-        if status == 200 and len(orjson.loads(body)) == count:
+        if status == 200 and len(msgspec.json.decode(body)) == count:
             return index
     raise BenchFailure(f"after {GONE_S_MAX:.0f} s there are not {count} passing instances")
 
@@ -167,7 +167,7 @@ async def _liveness(servers: Cluster, server: Host, hosts: int) -> dict[str, tup
     deadline = time.perf_counter() + GONE_S_MAX
     while time.perf_counter() < deadline:
         _, body, _ = await servers.get(server, "/v1/health/state/any")
-        checks: list[dict[str, Any]] = orjson.loads(body or b"[]")
+        checks: list[dict[str, Any]] = msgspec.json.decode(body or b"[]")
         found = {
             check["Node"]: (check["Status"], check["ModifyIndex"])
             for check in checks

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Protocol
 
-import orjson
+import msgspec
 
 from bench.cluster import Cluster
 from bench.failure import BenchFailure
@@ -94,7 +94,7 @@ async def session_for(kind: str, servers: Cluster, host: Host) -> str:
         body = await answer.read()
     if answer.status != 200:
         raise BenchFailure(f"{servers.system.name}: {host.name} creates no session: {body!r}")
-    return str(orjson.loads(body)["ID"])
+    return str(msgspec.json.decode(body)["ID"])
 
 
 async def puts(settings: RunSettings) -> list[Row]:

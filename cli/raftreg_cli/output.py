@@ -100,9 +100,9 @@ def show_line(output: Output, data: Any, text: str) -> None:
     sys.stdout.flush()
 
 
-def json_text(data: Any) -> str:
-    """Return indented JSON."""
-    return msgspec.json.format(msgspec.json.encode(data), indent=2).decode()
+def json_text(data: Any, *, indent: int = 2) -> str:
+    """Return indented JSON. An `indent` of 0 gives one line, with spaces between the items."""
+    return msgspec.json.format(msgspec.json.encode(data), indent=indent).decode()
 
 
 def show_columns(table: Columns) -> None:

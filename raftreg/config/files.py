@@ -5,11 +5,11 @@ import tomllib
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-import orjson
+import msgspec
 
 from raftreg.config import hcl
 from raftreg.config.text_files import read_bytes
-from raftreg.decoding import file_text
+from raftreg.decoding import file_text, json_value
 from raftreg.errors import ConfigurationError
 from raftreg.runtime.durable import exists
 
@@ -113,8 +113,8 @@ def _json(text: str) -> Any:
     if not text.strip():
         return {}
     try:
-        return orjson.loads(text)
-    except orjson.JSONDecodeError:
+        return json_value(text.encode())
+    except msgspec.DecodeError:
         try:
             return hcl.loads_json(text)
         except ValueError:

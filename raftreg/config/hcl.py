@@ -10,7 +10,7 @@ lists; of other values of one name the last one counts. HCL does not tell a sing
 of one: `raftreg.schema.coerce` decides that by the type of the field.
 """
 
-import json
+import json  # noqa: TID253 - msgspec refuses raw tabs in a string, which HCL allows
 import re
 from textwrap import dedent
 from typing import Any, Final, NamedTuple, NoReturn

@@ -4,11 +4,12 @@ They are the part of go-sockaddr's templates that agent files use: a source of a
 pipeline of functions. See https://pkg.go.dev/github.com/hashicorp/go-sockaddr/template.
 """
 
-import json
 import re
 from collections.abc import Callable, Iterable, Mapping
 from ipaddress import ip_network
 from typing import Any, Final
+
+import msgspec
 
 from raftreg.config import interfaces
 from raftreg.config.interfaces import InterfaceAddress
@@ -99,7 +100,7 @@ def _evaluated(template: str, here: Addresses) -> str:
         if word == "|":
             stages.append([])
         else:
-            stages[-1].append(json.loads(word) if word[0] == '"' else word.strip("`"))
+            stages[-1].append(msgspec.json.decode(word) if word[0] == '"' else word.strip("`"))
     value: Addresses | str = here
     for number, stage in enumerate(stages):
         name, *arguments = stage or [""]

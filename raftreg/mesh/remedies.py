@@ -1,6 +1,6 @@
 """Command lines for remedies. Users choose the names in them, so these are quoted. Pure."""
 
-import json
+import json  # noqa: TID253 - msgspec can't escape characters outside of ASCII
 import shlex
 from collections.abc import Iterable, Mapping
 

@@ -4,15 +4,15 @@ Long values are encoded in `pieces`. In such a value an iterator stands for a li
 made on demand, and `Members` for an object. Either may yield None instead of a row: that is left
 out, and lets the caller pause. `Groups` is a list that is encoded many rows at a time.
 
-msgspec encodes structs, and writes their bytes as base64.
+Bytes are written as base64, and floats that are not finite as null.
 """
 
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 import msgspec
-import orjson
 
+from raftreg.decoding import json_value
 from raftreg.errors import InvalidRequest, TooLarge
 
 DEPTH_MAX = 64
@@ -22,6 +22,7 @@ _SHORT_MAX: Final = 32
 _FLAT_MAX: Final = 1_024
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 _INDENT: Final = b"    "
+_encode: Final = msgspec.json.encode
 
 
 class Members(NamedTuple):
@@ -36,20 +37,14 @@ class Groups(NamedTuple):
     groups: Iterable[list[msgspec.Struct]]
 
 
-def _struct(value: object) -> orjson.Fragment:
-    """Encode a value that orjson does not know. Raise TypeError if it is no struct."""
-    if not isinstance(value, msgspec.Struct):
-        raise TypeError
-    return orjson.Fragment(msgspec.json.encode(value))
-
-
 def dumps(value: object, *, pretty: bool = False) -> bytes:
     """Encode a value. `pretty` indents by four spaces and adds a line feed, as Consul does.
 
     Raises:
         TypeError: The value has no JSON form.
+        UnicodeEncodeError: A string has a lone surrogate.
     """
-    data = orjson.dumps(value, _struct)
+    data = _encode(value)
     return prettified(data) if pretty else data
 
 
@@ -75,14 +70,14 @@ def _pieces(value: Any, newline: bytes) -> Iterator[bytes]:
         return _items(value.items(), b"{}", newline, skips=False)
     if isinstance(value, list | tuple | Iterator) and not _is_flat(value):
         return _items(value, b"[]", newline, skips=isinstance(value, Iterator))
-    return iter((_indented(orjson.dumps(value, _struct), newline),))
+    return iter((_indented(_encode(value), newline),))
 
 
 def _groups(groups: Iterable[list[msgspec.Struct]], newline: bytes) -> Iterator[bytes]:
     """Encode the rows of a list, a group at a time."""
     before = b"["
     for group in groups:
-        yield before + _indented(msgspec.json.encode(group), newline)[1 : -len(newline) - 1]
+        yield before + _indented(_encode(group), newline)[1 : -len(newline) - 1]
         before = b","
     yield newline + b"]" if before == b"," else b"[]"
 
@@ -96,12 +91,12 @@ def _items(items: Iterable[Any], ends: bytes, newline: bytes, *, skips: bool) ->
             yield b""
             continue
         value = item[1] if has_names else item
-        start = before + orjson.dumps(item[0]) + colon if has_names else before
+        start = before + _encode(item[0]) + colon if has_names else before
         if _is_long(value):
             yield start
             yield from _pieces(value, inner)
         else:
-            data = orjson.dumps(value, _struct)
+            data = _encode(value)
             yield start + (_indented(data, inner) if newline else data)
         before = comma
     yield newline + ends[1:] if before is comma else ends
@@ -136,7 +131,7 @@ def _indented(data: bytes, newline: bytes) -> bytes:
 
 
 def loads(body: bytes) -> Any:
-    """Decode a JSON body.
+    """Decode a JSON body. An integer that needs more than 64 bits becomes a float.
 
     Raises:
         InvalidRequest: It is empty, malformed, or nested deeper than `DEPTH_MAX`.
@@ -148,8 +143,8 @@ def loads(body: bytes) -> Any:
     if brackets > VALUES_MAX:
         raise _too_many_values()  # making lists and objects takes longest
     try:
-        value = orjson.loads(body)
-    except orjson.JSONDecodeError as error:
+        value = json_value(body)
+    except msgspec.DecodeError as error:
         raise InvalidRequest(f"Request decode failed: {error}") from error
     if brackets >= DEPTH_MAX or len(body) > VALUES_MAX:
         _check_size(value)

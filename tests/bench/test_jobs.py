@@ -3,7 +3,6 @@ import dns.message
 import dns.rcode
 import dns.rrset
 import msgspec
-import orjson
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -75,7 +74,7 @@ def test_catalog_fill_makes_every_node_before_its_instances(instances: int) -> N
     nodes: set[str] = set()
     services, checks = [], []
     for request in requests.catalog_fill("h:1", instances, 100):
-        operations = orjson.loads(request.partition(b"\r\n\r\n")[2])
+        operations = msgspec.json.decode(request.partition(b"\r\n\r\n")[2])
         assert len(operations) <= requests.OPERATIONS_MAX
         for operation in operations:
             match operation:

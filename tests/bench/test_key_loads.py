@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-import orjson
+import msgspec
 import pytest
 
 from bench.cluster import cluster
@@ -18,7 +18,7 @@ async def test_each_load_has_its_effect(tmp_path: Path) -> None:
         load = {"address": agent.http, "connections": 2, "seconds": 0.1, "warmup_s": 0}
 
         async def entries(path: str) -> list[dict]:
-            return orjson.loads((await servers.get(agent, path))[1])
+            return msgspec.json.decode((await servers.get(agent, path))[1])
 
         created = await servers.load(Job(kind="cas", **load))
         assert len(await entries("/v1/kv/bench/cas?recurse")) == created.answers_total

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-import orjson
+import msgspec
 
 from tests.compat.requests import Request
 from tests.compat.sides import Answer, Side
@@ -47,7 +47,6 @@ _NEWER = {
 }
 #: Values that mean the same as a missing field.
 _UNSET = (None, "", "0s", 0, [], {})
-_KEYS = orjson.OPT_SORT_KEYS
 
 ABSENT = "(absent)"
 
@@ -100,13 +99,15 @@ def plain(side: Side, request: Request, answer: Answer) -> dict[str, Any]:
 
 def _decoded(kind: str, body: bytes) -> Any:
     if kind == "application/json" and body:
-        return orjson.loads(body)
+        return msgspec.json.decode(body)
     return body.decode("utf-8", "backslashreplace").rstrip("\n")
 
 
 def _sorted(value: Any) -> Any:
     if isinstance(value, list):
-        return sorted(map(_sorted, value), key=lambda each: orjson.dumps(each, option=_KEYS))
+        return sorted(
+            map(_sorted, value), key=lambda each: msgspec.json.encode(each, order="sorted")
+        )
     if isinstance(value, dict):
         return {name: _sorted(each) for name, each in value.items()}
     return value

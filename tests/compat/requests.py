@@ -4,7 +4,6 @@ from collections.abc import Mapping
 from typing import Any
 
 import msgspec
-import orjson
 
 #: Intended differences, for `Request.meant`.
 BAD_ID = {"*": "a malformed id is treated as unknown; Consul returns 500"}
@@ -48,7 +47,9 @@ class Request(msgspec.Struct, frozen=True):
         if self.body is None:
             body = None
         else:
-            text = self.body if isinstance(self.body, str) else orjson.dumps(self.body).decode()
+            text = (
+                self.body if isinstance(self.body, str) else msgspec.json.encode(self.body).decode()
+            )
             body = _filled(text, kept).encode()
         return self.method, _filled(self.path, kept), body
 

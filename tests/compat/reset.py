@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 from urllib.parse import quote
 
-import orjson
+import msgspec
 
 from tests.compat.sides import NODE, Side
 
@@ -56,7 +56,7 @@ def reset(side: Side) -> None:
 def _removals(side: Side) -> Iterator[tuple[str, str, bytes | None]]:
     yield "PUT", "/v1/agent/reload", None
     yield "PUT", "/v1/agent/maintenance?enable=false", None
-    yield "PUT", "/v1/operator/autopilot/configuration", orjson.dumps(_AUTOPILOT)
+    yield "PUT", "/v1/operator/autopilot/configuration", msgspec.json.encode(_AUTOPILOT)
     yield "DELETE", "/v1/kv/?recurse", None
     for listed, method, path in _LISTED:
         found = _read(side, listed)
@@ -65,7 +65,7 @@ def _removals(side: Side) -> Iterator[tuple[str, str, bytes | None]]:
             yield method, path + quote(key, safe=""), None
     for node in _read(side, "/v1/catalog/nodes"):
         if node["Node"] != NODE:
-            yield "PUT", "/v1/catalog/deregister", orjson.dumps({"Node": node["Node"]})
+            yield "PUT", "/v1/catalog/deregister", msgspec.json.encode({"Node": node["Node"]})
 
 
 def _key(row: dict[str, Any]) -> str:
@@ -76,4 +76,4 @@ def _key(row: dict[str, Any]) -> str:
 def _read(side: Side, path: str) -> Any:
     answer = side.request("GET", path)
     assert answer.status == 200, (side.name, path, answer)
-    return orjson.loads(answer.body)
+    return msgspec.json.decode(answer.body)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-import orjson
+import msgspec
 import pytest
 
 from bench.issuer import RULE, Issuer
@@ -221,7 +221,7 @@ def secured(tmp_path: Path) -> Iterator[tuple[Side, Side]]:
 def _is_bootstrapped(side: Side) -> bool:
     answer = side.request("PUT", "/v1/acl/bootstrap")
     if answer.status == 200:
-        side.kept["secret"] = orjson.loads(answer.body)["SecretID"]
+        side.kept["secret"] = msgspec.json.decode(answer.body)["SecretID"]
     return answer.status == 200
 
 
@@ -240,7 +240,7 @@ def compared(sides: tuple[Side, Side], request: Request) -> Iterator[str]:
         headers = {"X-Consul-Token": side.kept["secret"], **request.headers}
         answers.append(side.request(method, path, body, headers))
         if request.keep:
-            side.kept[request.keep] = orjson.loads(answers[-1].body)["ID"]
+            side.kept[request.keep] = msgspec.json.decode(answers[-1].body)["ID"]
     lines = list(differences(sides, request, (answers[0], answers[1])))
     places = tuple(request.meant)
     for line in lines:
@@ -255,7 +255,7 @@ def test_commands_do_the_same(secured: tuple[Side, Side], tmp_path: Path) -> Non
     """Exit code and output of each `consul acl` command, one after the other."""
     found, accessors = [], ["", ""]
     (tmp_path / "rules.hcl").write_text(KEYS)
-    (tmp_path / "ci.json").write_bytes(orjson.dumps(ISSUER.method()["Config"]))
+    (tmp_path / "ci.json").write_bytes(msgspec.json.encode(ISSUER.method()["Config"]))
     (tmp_path / "jwt").write_text(ISSUER.sign())
     for command in COMMANDS:
         begun = [
@@ -280,5 +280,5 @@ def test_commands_do_the_same(secured: tuple[Side, Side], tmp_path: Path) -> Non
 def _newest_token(side: Side) -> str:
     """Return the accessor of the token that was created last."""
     answer = side.request("GET", "/v1/acl/tokens", headers={"X-Consul-Token": side.kept["secret"]})
-    newest = max(orjson.loads(answer.body), key=lambda row: row["CreateIndex"])
+    newest = max(msgspec.json.decode(answer.body), key=lambda row: row["CreateIndex"])
     return str(newest["AccessorID"])

@@ -7,7 +7,7 @@ import dns.message
 import dns.query
 import dns.rcode
 import dns.rdatatype
-import orjson
+import msgspec
 
 from tests.compat.sides import Side
 
@@ -86,7 +86,9 @@ def test_dns_answers_are_the_same(sides: tuple[Side, Side]) -> None:
     """Code, flags and records, in whatever order."""
     for side in sides:
         for body in REGISTERED:
-            assert side.request("PUT", "/v1/catalog/register", orjson.dumps(body)).status == 200
+            assert (
+                side.request("PUT", "/v1/catalog/register", msgspec.json.encode(body)).status == 200
+            )
     found = []
     for query, reason in QUERIES.items():
         real, ours = (_asked(side, *query.split(" ")) for side in sides)

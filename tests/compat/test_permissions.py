@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-import orjson
+import msgspec
 import pytest
 
 from tests.compat.sides import Side, both
@@ -78,12 +78,12 @@ WRITES: Final[tuple[tuple[str, str, Any], ...]] = (
 
 def ask(side: Side, method: str, path: str, body: Any = None, secret: str = "") -> tuple[int, Any]:
     """Send a request with a token, or with that of the administrator; return status and body."""
-    data = None if body is None else orjson.dumps(body)
+    data = None if body is None else msgspec.json.encode(body)
     headers = {"X-Consul-Token": secret or side.kept["secret"]}
     answer = side.request(method, f"/v1/{path}", data, headers)
     try:
-        return answer.status, orjson.loads(answer.body)
-    except orjson.JSONDecodeError:
+        return answer.status, msgspec.json.decode(answer.body)
+    except msgspec.DecodeError:
         return answer.status, None
 
 
@@ -91,7 +91,7 @@ def _is_enforced(side: Side) -> bool:
     """Bootstrap a side."""
     answer = side.request("PUT", "/v1/acl/bootstrap")
     if answer.status == 200:
-        side.kept["secret"] = orjson.loads(answer.body)["SecretID"]
+        side.kept["secret"] = msgspec.json.decode(answer.body)["SecretID"]
     return "secret" in side.kept
 
 

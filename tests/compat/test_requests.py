@@ -7,7 +7,7 @@ are removed from the table when the difference is gone: this test says so.
 from collections.abc import Iterator, Sequence
 from fnmatch import fnmatchcase
 
-import orjson
+import msgspec
 import pytest
 
 from tests.compat.compare import differences
@@ -39,7 +39,7 @@ def _compared(sides: Sides, request: Request) -> Iterator[str]:
 def _asked(side: Side, request: Request) -> Answer:
     answer = side.request(*request.sent(side.kept), request.headers)
     if request.keep:
-        side.kept[request.keep] = orjson.loads(answer.body)["ID"]
+        side.kept[request.keep] = msgspec.json.decode(answer.body)["ID"]
     return answer
 
 

@@ -6,7 +6,7 @@ Programs do that: they read an object, change a field, and send all of it back.
 from collections.abc import Iterator
 from typing import Any
 
-import orjson
+import msgspec
 
 from tests.compat.reset import KINDS
 from tests.compat.sides import NODE, Side
@@ -45,7 +45,7 @@ def _fill(side: Side) -> None:
 
 def _refusals(side: Side, objects: list[Write]) -> Iterator[str]:
     for path, body in objects:
-        answer = side.request("PUT", path, orjson.dumps(body))
+        answer = side.request("PUT", path, msgspec.json.encode(body))
         if answer.status != 200:
             yield f"{side.name}: {path} {body}: {answer.status} {answer.body.decode()}"
 
@@ -88,7 +88,7 @@ def _as_registration(service: dict[str, Any]) -> dict[str, Any]:
 
 
 def _read(side: Side, path: str) -> Any:
-    return _without_indexes(orjson.loads(side.request("GET", path).body))
+    return _without_indexes(msgspec.json.decode(side.request("GET", path).body))
 
 
 def _without_indexes(value: Any) -> Any:

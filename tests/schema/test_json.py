@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.errors import TooLarge
+from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.schema import json as encoder
 from raftreg.schema.json import Members, dumps, pieces
 
@@ -46,3 +46,32 @@ def test_a_body_of_tiny_values_is_refused():
     for item in (0, []):
         with pytest.raises(TooLarge, match="more than 65536 values"):
             encoder.loads(dumps({"Checks": [item] * encoder.VALUES_MAX}))
+
+
+@pytest.mark.parametrize(
+    ("body", "reason"),
+    [
+        ('{\n "é": x}'.encode(), "invalid character at line 2, column 7"),
+        (b'{"a": NaN}', "invalid character"),
+        (b'{"a": "\\udc00"}', "surrogate"),
+        (b'{"a": "\xff"}', "UTF-8"),
+        (b"1e999", "out of range"),
+        (b"1" * 400, "out of range"),
+        (b"1" * 500_000, "out of range"),
+        (b"[" * 65 + b"]" * 65, "nested"),
+        (b"[" * 5_000 + b"1" * 30 + b"]" * 5_000, "nested"),
+        (b"[" * 65_000 + b"]" * 65_000, "nested"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else f"{len(value)} bytes",
+)
+def test_a_bad_body_is_refused_with_the_reason(body, reason):
+    with pytest.raises(InvalidRequest, match=f"Request decode failed: .*{reason}"):
+        encoder.loads(body)
+
+
+@pytest.mark.parametrize(
+    ("number", "kind"), [(2**64 - 1, int), (2**64, float), (-(2**63), int), (-(2**63) - 1, float)]
+)
+def test_an_integer_that_the_log_cannot_store_becomes_a_float(number, kind):
+    (found,) = encoder.loads(b'{"a": [%d]}' % number)["a"]
+    assert (found, type(found)) == (kind(number), kind)

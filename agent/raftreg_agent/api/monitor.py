@@ -6,7 +6,7 @@ the stream states their number. Writing a log line never waits for a client.
 """
 
 import asyncio
-import json
+import json  # noqa: TID253 - msgspec refuses lone surrogates, which log fields may have
 import logging
 import threading
 from collections import deque

@@ -1,7 +1,6 @@
 """`raftreg services`: registration and state of services."""
 
 import asyncio
-import json
 import re
 import shlex
 from collections.abc import Iterable, Mapping
@@ -9,6 +8,7 @@ from contextlib import aclosing, suppress
 from typing import Any
 
 import click
+import msgspec
 
 from raftreg.client.options import Read, segment
 from raftreg.client.records import HealthEntry
@@ -178,7 +178,7 @@ async def _others(call: Call, word: str, node: str) -> list[str]:
     Letter case does not count. With a `node`, only the instances of that host count.
     """
     rows: list[_Entry] = []
-    text = json.dumps(f"(?i)^{re.escape(word)}$", ensure_ascii=False)
+    text = msgspec.json.encode(f"(?i)^{re.escape(word)}$").decode()
     query = {"filter": f"ServiceID matches {text} or ServiceName matches {text}", "stale": ""}
     with suppress(RaftregError, KeyError):
         for name in [*await call.get("/v1/catalog/services", **query)][:_NAMED_MAX]:

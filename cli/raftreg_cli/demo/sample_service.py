@@ -10,7 +10,7 @@ library.
 """
 
 import argparse
-import json
+import json  # noqa: TID253 - only the standard library, see above
 import os
 import signal
 import sys

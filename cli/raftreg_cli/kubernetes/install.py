@@ -1,7 +1,6 @@
 """`raftreg kubernetes secret` and `setup`: the keys and tokens that the Helm chart needs."""
 
 import base64
-import json
 from pathlib import Path
 from typing import Final
 
@@ -16,7 +15,7 @@ from raftreg.tls.own_certificates import new_authority
 from raftreg_cli.call import Call, with_output, with_patient_client
 from raftreg_cli.harms import harmless
 from raftreg_cli.kubernetes.rules import node_of, registrar_rules
-from raftreg_cli.output import Output, columns, show
+from raftreg_cli.output import Output, columns, json_text, show
 
 _TOKENS: Final = ("management-token", "dns-token", "registrar-token")
 _FILE: Final = click.Path(path_type=Path, dir_okay=False)
@@ -43,7 +42,7 @@ def secret(name: str, output: Output) -> None:
     data = {key: base64.b64encode(value).decode() for key, value in items.items()}
     head = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "immutable": True}
     lines = (
-        *(f"{key}: {json.dumps(value)}" for key, value in head.items()),
+        *(f"{key}: {json_text(value, indent=0)}" for key, value in head.items()),
         "data:",
         *(f"  {key}: {value}" for key, value in data.items()),
     )

@@ -1,6 +1,5 @@
 """`raftreg acl auth-method`."""
 
-import json
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -10,6 +9,7 @@ import click
 
 from raftreg.client.options import Read, segment
 from raftreg.config.text_files import PEM_BYTES_MAX, read_text
+from raftreg.decoding import json_value
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
 from raftreg_cli.access.rows import Row, fields_text, given_text
@@ -17,7 +17,7 @@ from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.durations import DURATION
 from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
-from raftreg_cli.output import columns, printable
+from raftreg_cli.output import columns, json_text, printable
 
 _PATH: Final = "/v1/acl/auth-method"
 #: Endings of the fields of `Config` that may be given as `@FILE`.
@@ -137,7 +137,7 @@ async def _write(call: Call, path: str, body: Row) -> None:
 def _show(call: Call, row: Row) -> None:
     config = {k: "<hidden>" if k.lower().endswith("jwt") else v for k, v in row["Config"].items()}
     head = fields_text({**row, "Config": ""})
-    call.show(row, f"{head}\nConfig:\n{json.dumps(config, indent=2)}")
+    call.show(row, f"{head}\nConfig:\n{json_text(config)}")
 
 
 def _fields(given: Row) -> Row:
@@ -149,8 +149,8 @@ def _fields(given: Row) -> Row:
 def _config(given: str) -> Row:
     text, place = given_text(given)
     try:
-        config = json.loads(text)
-    except (ValueError, RecursionError) as error:
+        config = json_value(text.encode())
+    except ValueError as error:
         advice = "" if place else "; to read a file, write --config @FILE"
         raise InvalidRequest(f"{place or '--config'} is not JSON: {error}{advice}") from None
     if not isinstance(config, dict):

@@ -1,6 +1,5 @@
 """`raftreg mesh breaker test`: simulation of a service's circuit breaker."""
 
-import json
 from collections.abc import Iterable
 from random import Random
 from typing import Any
@@ -10,6 +9,7 @@ import click
 import msgspec
 
 from raftreg.core.config.entries.mesh_settings import BreakerSettings
+from raftreg.decoding import json_value
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.mesh.resilience.breaker_trial import Segment, TrialPlan, run_trial
 from raftreg.mesh.settings_reader import service_settings
@@ -205,7 +205,7 @@ def _change(text: str) -> tuple[str, Any]:
     if not (name and mark):
         raise InvalidRequest(f"--set {text}: write FIELD=VALUE, for example ErrorRateMax=0.3")
     try:
-        return name, json.loads(value)
+        return name, json_value(value.encode())
     except ValueError:
         return name, value
 

@@ -1,6 +1,6 @@
 """The text of the settings files that `raftreg init` and `raftreg join` write. Pure."""
 
-import json
+import json  # noqa: TID253 - msgspec refuses lone surrogates, which arguments may have
 import tomllib
 from collections.abc import Mapping, Sequence
 from pathlib import Path

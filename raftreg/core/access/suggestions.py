@@ -1,8 +1,9 @@
 """Rules that would give missing permissions, as text. Pure."""
 
-import json
 from collections.abc import Iterable
 from typing import Final, NamedTuple
+
+import msgspec
 
 from raftreg.core.access.rights import FOLDED, UNNAMED, Level, Resource
 from raftreg.core.changes import fold
@@ -74,4 +75,4 @@ def _compared(resource: Resource, name: str) -> str:
 
 def _block(resource: Resource, name: str, policies: str, *, below: bool) -> str:
     kind = f"{resource.value}_prefix" if below else resource.value
-    return f"{kind} {json.dumps(name, ensure_ascii=False)} {{ {policies} }}"
+    return f"{kind} {msgspec.json.encode(name).decode()} {{ {policies} }}"

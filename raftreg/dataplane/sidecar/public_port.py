@@ -1,11 +1,12 @@
 """Choice of the address and port at which a sidecar accepts calls."""
 
 import asyncio
-import json
 import socket
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final
+
+import msgspec
 
 from raftreg.client.options import segment
 from raftreg.config.addresses import is_address
@@ -36,7 +37,7 @@ async def abandoned_ports(agent: AgentClient, service: str) -> list[int]:
     try:
         async with asyncio.timeout(_LOOKUP_S):
             node = (await agent.ask("GET", HOST_PATH)).json(dict[str, str])["Node"]
-            params = {"stale": "", "filter": f"Node.Node == {json.dumps(node)}"}
+            params = {"stale": "", "filter": f"Node.Node == {msgspec.json.encode(node).decode()}"}
             known = await agent.ask("GET", f"/v1/health/connect/{segment(service)}", params=params)
             present = await agent.ask("GET", "/v1/agent/services")
     except RaftregError, TimeoutError:

@@ -1,6 +1,6 @@
 """Verifies a JWT by known keys, and maps its claims. Pure; PyJWT does the cryptography."""
 
-import json
+import json  # noqa: TID253 - msgspec refuses lone surrogates, which claims may have
 import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

@@ -2,7 +2,7 @@
 
 import asyncio
 
-import orjson
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -80,7 +80,7 @@ async def test_a_body_that_arrives_later_changes_nothing(end, monkeypatch):
             await made.settle()
             admitted.clear()
             before = {}
-            async with send(made, request, data=late(orjson.dumps(body), accessor)) as got:
+            async with send(made, request, data=late(msgspec.json.encode(body), accessor)) as got:
                 await got.read()
             if before and (tables(made) != before or (end is delete and got.status < 400)):
                 wrong.add((request.route, got.status))

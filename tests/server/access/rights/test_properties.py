@@ -5,7 +5,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-import orjson
+import msgspec
 import pytest
 
 from tests.server.access.rights.oracle import forbidden, tables
@@ -186,8 +186,8 @@ def normalised(request: Request, response: Response) -> tuple[int, Any]:
     # These lists are shuffled, or sorted by random ids.
     is_ordered = not re.search("/query|/session", request.route)
     try:
-        body = orjson.loads(text)
-    except orjson.JSONDecodeError:
+        body = msgspec.json.decode(text)
+    except msgspec.DecodeError:
         return response.status, text
     if request.route == "GET /v1/problems":  # each host reports its own ones by a timer
         body["Problems"] = [each for each in body["Problems"] if not each["Host"]]

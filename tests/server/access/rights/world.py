@@ -15,7 +15,7 @@ from unittest.mock import patch
 from uuid import NAMESPACE_OID, uuid5
 
 import aiohttp
-import orjson
+import msgspec
 
 from raftreg.config import AccessSettings, ExternalCheckSettings
 from raftreg.config.acl import AclTokens
@@ -135,7 +135,7 @@ class Request(NamedTuple):
     @property
     def text(self) -> str:
         """Everything that the request names."""
-        return f"{self.path} {self.node} {orjson.dumps(self.body).decode()}"
+        return f"{self.path} {self.node} {msgspec.json.encode(self.body).decode()}"
 
 
 class Response(NamedTuple):
