@@ -31,12 +31,6 @@ OLDEST: Final = 4
 NEWEST: Final = 5
 #: What a cluster lacks below each level, for a sentence to operators.
 FEATURES: Final = {
-    1: "access control",
-    2: "invitations, limits of rows, request ids by token",
-    3: "grants, access for people, login, undo, datacenters, lock delays for semaphores and "
-    "restores",
-    4: "deadlines of replaced mesh roots that outlast downtime, times of absent hosts, restores "
-    "that keep the mesh CA, intentions by datacenter, grants that hide services",
     5: "restores that keep protections, outside services that keep their TLS",
 }
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.

@@ -11,7 +11,6 @@ from contextlib import suppress
 
 import structlog
 
-from raftreg.core import levels
 from raftreg.core.changes import ALL, Topic, fold
 from raftreg.core.commands import (
     Command,
@@ -130,7 +129,7 @@ class Upkeep:
             self._wake.clear()
             try:
                 await self._step()
-                wait_s = RETRY_S if self._access.waits_for_level else MARK_EVERY_S
+                wait_s = MARK_EVERY_S
             except RaftregError as error:
                 _log.info("upkeep_later", reason=error.message)
                 wait_s = RETRY_S
@@ -219,9 +218,7 @@ class Upkeep:
                 return
 
     def _has_too_many_versions(self) -> bool:
-        state = self._machine.state
-        is_over = state.config_history.former_bytes > self._quota.versions_bytes_max
-        return is_over and state.level >= levels.TRIMMED_VERSIONS
+        return self._machine.state.config_history.former_bytes > self._quota.versions_bytes_max
 
     async def _propose(self, command: Command, term: int) -> Outcome:
         return await propose_in_term(

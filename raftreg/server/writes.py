@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import math
+from contextlib import suppress
 from uuid import UUID
 
 from aiohttp import web
@@ -14,7 +15,7 @@ from raftreg.core.commands import Command
 from raftreg.core.history.origin import Actor, Origin, RowActors, signed
 from raftreg.core.limits.effort import ENTRY_MAX
 from raftreg.core.results import Outcome, Refused
-from raftreg.errors import InvalidRequest, RaftregError, Rejected, UnknownOutcome
+from raftreg.errors import InvalidRequest, NotProposed, RaftregError, Rejected, UnknownOutcome
 from raftreg.http.access.permissions import Authorization, authorization_of
 from raftreg.http.overload.admission import BURST_S, WAITING_KEPT
 from raftreg.http.overload.signs import Overloaded
@@ -32,7 +33,10 @@ PROPOSER_CHARS_MAX = 64
 #: Time limit for the changes that a leader makes by itself.
 PROPOSAL_TIMEOUT_S = 5.0
 #: As long as a proposal waits for a leader.
-_LEVEL_WAIT_S = 4.0
+_LEADER_WAIT_S = 4.0
+#: Time for a new leader to raise the feature level to `levels.OLDEST`.
+_RAISE_WAIT_S = 1.0
+_RAISE_POLL_S = 0.01
 #: Log entries that the writes in flight may fill. Each takes a round of replication.
 ENTRIES_MAX = 4.0
 
@@ -136,30 +140,25 @@ class Writes:
             NoLeader, NotProposed, Overloaded, StoreFull, TooLarge: Nothing was proposed.
             UnknownOutcome: The command was proposed and may still take effect.
         """
-        request_id = await self.id_of(request, attempt)
+        request_id = self.id_of(request, attempt)
         return await self.propose(command, actor_of(request), request_id, urgent=urgent, rows=rows)
 
-    async def id_of(self, request: web.Request, attempt: int = 0) -> RequestId | None:
+    def id_of(self, request: web.Request, attempt: int = 0) -> RequestId | None:
         """Return the `request_id` of a request; None if it has none."""
         if (text := request.headers.get(REQUEST_ID_HEADER)) is None:
             return None
-        return await self.request_id(text, authorization_of(request), attempt)
+        return self.request_id(text, authorization_of(request), attempt)
 
-    async def request_id(self, text: str, access: Authorization, attempt: int = 0) -> RequestId:
+    def request_id(self, text: str, access: Authorization, attempt: int = 0) -> RequestId:
         """Return the id for `propose`, from the header of a request; see `run`.
 
-        The id belongs to the caller's token, once all servers agree on that.
+        The id belongs to the caller's token.
         """
         request_id = parse_request_id(text)
         proposer = request_id.proposer
         if attempt:
             proposer = f"{proposer[: PROPOSER_CHARS_MAX - 4]}+{attempt}"
-        if self._machine.state.level < levels.LIMITS:
-            # This server may lag, and another one may have bound the id of the first attempt.
-            await self._replica.read_index(min(self._timeout_s, _LEVEL_WAIT_S))
-        if self._machine.state.level >= levels.LIMITS:
-            proposer = owned(id_owner(access), proposer)
-        return replace(request_id, proposer=proposer)
+        return replace(request_id, proposer=owned(id_owner(access), proposer))
 
     async def propose(
         self,
@@ -180,15 +179,12 @@ class Writes:
             rows: Actors of single rows.
 
         Raises:
-            Rejected: Some server of the cluster is too old for this command; nothing was proposed.
+            Rejected: The cluster's feature level is too low for this command; nothing was proposed.
         """
-        state, declared = self._machine.state, DECLARATIONS[type(command)]
-        needed, level = declared.level_of(command), state.level
-        if needed > level:
-            raise Rejected(
-                f"this request needs feature level {needed}, but the cluster is at {level}: "
-                "upgrade all servers, and remove feature_level_max from their settings"
-            )
+        declared = DECLARATIONS[type(command)]
+        if self._machine.state.level < levels.NEWEST:
+            await self._require_level(declared.level_of(command))
+        state = self._machine.state
         refused = declared.refusal(state, command) or declared.flaw_refusal(state, command)
         if refused is not None:
             raise RefusedByRules(refused)
@@ -214,6 +210,35 @@ class Writes:
             raise RefusedByRules(outcome.result)
         return outcome
 
+    async def _require_level(self, needed: int) -> None:
+        """Refuse a write below a feature level, and any write below `levels.OLDEST`.
+
+        A server that has just started may not have applied the cluster's level yet, and a new
+        leader raises it. The write waits briefly for both.
+        """
+        machine = self._machine
+        if machine.state.level < levels.OLDEST:
+            await self._replica.read_index(min(self._timeout_s, _LEADER_WAIT_S))
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(self._timeout_s, _RAISE_WAIT_S)):
+                    while machine.state.level < levels.OLDEST:  # noqa: ASYNC110 - once per cluster
+                        await asyncio.sleep(_RAISE_POLL_S)
+        _require_oldest_level(level := machine.state.level)
+        if needed > level:
+            raise Rejected(
+                f"this request needs feature level {needed}, but the cluster is at {level}: "
+                "upgrade all servers, and remove feature_level_max from their settings"
+            )
+
+
+def _require_oldest_level(level: int) -> None:
+    """Raise `NotProposed` below `levels.OLDEST`: those rules exist only to replay stored logs."""
+    if level < levels.OLDEST:
+        raise NotProposed(
+            f"the cluster is at feature level {level}, and this server writes from level "
+            f"{levels.OLDEST} on; try again. If this lasts, see `raftreg status`"
+        )
+
 
 async def propose_in_term(
     replica: ReplicaAPI,
@@ -230,6 +255,8 @@ async def propose_in_term(
     Raises:
         RaftregError: The command was perhaps not applied.
     """
+    # The leader's log has the entry with this level, so the command comes after it.
+    _require_oldest_level(replica.status().level)
     data = signed(commands.encode(command), origin)
     outcome: Outcome = await replica.propose(
         data, timeout_s=timeout_s, in_term=term, load=work / ENTRY_MAX

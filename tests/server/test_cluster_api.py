@@ -169,8 +169,6 @@ async def test_get_or_empty_returns_a_missing_key_without_a_value(api: Running) 
         0,
     )
     assert after["KV"]["Value"] == "MQ=="
-    api.machine.state.level = 3
-    assert "needs feature level 4" in (await api.ask("PUT", "/v1/txn", json=body))[1]
     assert (await api.json("PUT", "/v1/txn", json=[read]))["Results"] == [after]
 
 

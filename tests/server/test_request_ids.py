@@ -4,7 +4,6 @@ import base64
 
 import pytest
 
-from raftreg.core import levels
 from raftreg.core.results import Outcome, TxnItem, TxnResult, encode_outcome
 from raftreg.model import KVEntry, Node
 from raftreg.raft.snapshots.chunks import snapshot_chunks
@@ -39,16 +38,6 @@ async def test_another_token_does_not_get_the_result(api):
     own = {"KV": {"Verb": "set", "Key": "own"}}
     answer = await api.json("PUT", "/v1/txn", json=[own], **named(narrow))
     assert [row["KV"]["Key"] for row in answer["Results"]] == ["own"]
-
-
-async def test_a_repetition_after_an_upgrade_takes_effect_once(api):
-    """Until then the id is proposed as servers of the version before do it."""
-    api.machine.raise_level(levels.LIMITS - 1)
-    await api.json("PUT", "/v1/kv/k", data=b"first", **named())
-    assert [row.proposer for row in api.replica._applied.rows(encode_outcome)] == ["p"]
-    api.machine.raise_level(levels.LIMITS)
-    await api.json("PUT", "/v1/kv/k", data=b"repeated", **named())
-    assert api.machine.state.kv.rows["k"].value == b"first"
 
 
 async def test_large_results_fit_into_a_snapshot(api):

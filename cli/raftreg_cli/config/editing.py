@@ -6,7 +6,6 @@ from random import SystemRandom
 from typing import Final
 
 from raftreg.client.options import Read, segment
-from raftreg.core import levels
 from raftreg.core.config.entries import PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_INTENTIONS
 from raftreg.core.config.entry_table import GLOBAL, Key
 from raftreg.core.config.intentions import WILDCARD
@@ -43,18 +42,8 @@ def keys_of(service: str) -> tuple[Key, ...]:
 
 async def versions(call: Call, **writes: str) -> Versions:
     """Return the versions. Raises `Forbidden` without write on a `node` or `service`."""
-    response = await call.client.request("GET", VERSIONS_PATH, params=writes, accept=(200, 404))
-    return response.json(Versions) if response.status == 200 else Versions(levels.FIRST)
-
-
-async def require_new_servers(call: Call, **writes: str) -> Versions:
-    """Return `versions`. Raises `Conflict` unless all servers send gateway entries to agents."""
-    found = await versions(call, **writes)
-    if found.feature_level < levels.GATEWAYS:
-        raise Conflict(
-            "this needs raftreg 0.5 on all servers: upgrade them, and remove feature_level_max "
-            "from their settings"
-        )
+    response = await call.client.request("GET", VERSIONS_PATH, params=writes)
+    found: Versions = response.json(Versions)
     return found
 
 

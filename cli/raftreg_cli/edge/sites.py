@@ -70,7 +70,6 @@ async def add(
         host="" if tcp else plan.host_of(words[0]),
         service=service_name(words[-1], "SERVICE"),
     )
-    await editing.require_new_servers(call)
     callers = await _callers(call, site)
 
     async def planned() -> Draft:

@@ -198,7 +198,7 @@ async def _rows(call: Call, name: str) -> list[Json]:
 async def _require_possible(call: Call, wanted: plan.Wanted) -> None:
     """Raise the errors that would otherwise follow the first write, or that no write has."""
     node = OUTSIDE_NODE_PREFIX + wanted.name
-    await editing.require_new_servers(call, node=node, service=wanted.name)
+    await editing.versions(call, node=node, service=wanted.name)
     found = await call.get(f"/v1/catalog/node/{segment(node)}")
     if found and plan.has_agent(found["Node"]):
         raise Conflict(f"the node {node} is a host of the cluster: use another NAME")

@@ -7,10 +7,8 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from raftreg.core import levels
 from raftreg.core.access.host_tokens import accessors_of, host_of
 from raftreg.core.access.invitations import AbsentForget
-from raftreg.errors import Conflict
 from raftreg.http.access.authorizer import WaitingCaller
 from raftreg.http.access.permissions import authorization_of
 from raftreg.http.reply import Reply
@@ -22,16 +20,15 @@ from raftreg.server.history.actors import actor_of
 #: Time for a returning agent to register its host.
 RETURN_S: Final = 2.0
 _POLL_S: Final = 0.05
-_ALSO: Final = {409: "the cluster's feature level is below 4"}
 
 
 class AbsentHosts(AclEndpoints):
     """Endpoints for the option `--absent-for` of `raftreg forget`."""
 
-    @acl_route(f"GET {ABSENT_PATH}", needs=READ, answer=list[AbsentHostJson], also=_ALSO)
+    @acl_route(f"GET {ABSENT_PATH}", needs=READ, answer=list[AbsentHostJson])
     async def list_all(self, request: web.Request) -> Reply:
         """Lists the hosts that have joined by an invitation, and are dead or stopped."""
-        await self._ready(request)
+        await self._read(request)
         since = self._context.machine.state.absent_since.copy()
         tokens, now_ms = self.table.tokens.copy(), self._context.replica.cluster_time_ms()
         hosts = await rendered(
@@ -39,14 +36,12 @@ class AbsentHosts(AclEndpoints):
         )
         return Reply(msgspec.json.encode([host for host in hosts if host.node]))
 
-    @acl_route(
-        f"PUT {ABSENT_PATH}/forget", needs=WRITE, body=ForgetBody, answer=list[str], also=_ALSO
-    )
+    @acl_route(f"PUT {ABSENT_PATH}/forget", needs=WRITE, body=ForgetBody, answer=list[str])
     async def forget(self, request: web.Request) -> Reply:
         """Removes absent hosts and their tokens; returns the names that still have tokens."""
         # A host in the catalog gets its own command, as it may have many rows.
         body = await body_as(request, ForgetBody)
-        await self._ready(request)
+        await self._read(request)
         catalog = self._context.machine.state.catalog
         groups: dict[str, list[str]] = {}
         for name in body.nodes:
@@ -60,14 +55,6 @@ class AbsentHosts(AclEndpoints):
         await self._context.reads.read_index()
         kept = [name for name in body.nodes if accessors_of(name)[0] in self.table.tokens]
         return Reply(msgspec.json.encode(kept))
-
-    async def _ready(self, request: web.Request) -> None:
-        await self._read(request)
-        if self._context.machine.state.level < levels.ABSENCES:
-            raise Conflict(
-                "absences are not recorded yet: upgrade all servers to 0.5, and remove "
-                "feature_level_max from their settings"
-            )
 
 
 async def wait_for_return(request: web.Request) -> None:

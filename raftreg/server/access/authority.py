@@ -20,7 +20,6 @@ from raftreg.config.authority import (
     read_authority,
     store_authority,
 )
-from raftreg.core import levels
 from raftreg.core.access.host_tokens import accessors_of
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import fold
@@ -164,11 +163,6 @@ class AuthorityRoutes(AclEndpoints):
             return (
                 f"{context.settings.node} does not have the certificates of `raftreg init`: change "
                 'the CAs as in "A CA of your own" of docs/operations/tls.md'
-            )
-        if context.machine.state.level < levels.CA_ROTATION:
-            return (
-                "a server may still run version 0.3: upgrade all servers, and remove "
-                "feature_level_max from their settings"
             )
         members = {fold(server.name) for server in context.replica.status().servers}
         for name in await self._joined("server "):

@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import msgspec
 
-from raftreg.core import levels
 from raftreg.core.access.builtin import TEMPLATES
 from raftreg.core.access.records import (
     AclPolicy,
@@ -67,23 +66,10 @@ def token_of(fields: Fields, table: AclTable, accessor: str, secret_hash: bytes)
     )
 
 
-def policy_of(fields: Fields, policy_id: str, level: int = levels.NEWEST) -> AclPolicy:
-    """Read a policy, and check its rules.
-
-    Args:
-        fields: The body.
-        policy_id: Its id.
-        level: Feature level of the cluster.
-
-    Raises:
-        InvalidRequest: The policy is invalid.
-    """
+def policy_of(fields: Fields, policy_id: str) -> AclPolicy:
+    """Read a policy, and check its rules. Raises `InvalidRequest` if it is invalid."""
     rules = fields.text("Rules")
-    if not parse_rules(rules, is_new=True).is_strict and level < levels.LENIENT_RULES:
-        raise InvalidRequest(
-            "Invalid rules: until all servers are upgraded, they must have no capitals and no "
-            "empty levels"
-        )
+    parse_rules(rules, is_new=True)
     return AclPolicy(
         id=policy_id,
         name=_name(fields, "Policy", _POLICY_NAME),

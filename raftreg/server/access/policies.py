@@ -53,9 +53,7 @@ class Policies(AclEndpoints):
         fields = await self._fields(request)
         path_id = request.match_info.get("id", "").lower()
         check_id(fields, "ID", path_id, "Policy")
-        policy = policy_of(
-            fields, path_id or self._context.new_id(), self._context.machine.state.level
-        )
+        policy = policy_of(fields, path_id or self._context.new_id())
         command = AclPolicySet(policy=policy, update=not creates(request, path_id))
         outcome = await self._context.writes.run(request, command)
         row = existing(self.table.policies.get(str(outcome.result)), "policy", str(outcome.result))

@@ -26,7 +26,6 @@ from raftreg.core.access.records import (
 )
 from raftreg.core.access.table import AclTable
 from raftreg.core.access.writes import DELETED_TOGETHER_MAX
-from raftreg.core.apply import DECLARATIONS
 from raftreg.core.commands import Command, QuerySet
 from raftreg.core.identity import identity_of
 from raftreg.core.levels import LASTING_REVOCATIONS
@@ -75,18 +74,9 @@ class AccessUpkeep:
         self._new_id = new_id
         self._initial = _initial_token(settings) if settings.enabled else ""
 
-    @property
-    def waits_for_level(self) -> bool:
-        """True while access control has to wait until all servers know its commands."""
-        return (
-            self._settings.enabled and self._machine.state.level < DECLARATIONS[AclConfigure].level
-        )
-
     def next_command(self) -> Command | None:
         """Return the next command to propose; None if nothing is to be done."""
         table = self._machine.state.acl
-        if self.waits_for_level:
-            return None
         return (
             self._initial_token(table)  # first, so that it works as soon as tokens are checked
             or self._mode(table)

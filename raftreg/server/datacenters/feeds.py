@@ -2,7 +2,6 @@
 
 from typing import NamedTuple
 
-from raftreg.core import levels
 from raftreg.core.access.rights import EVERYTHING, Rights
 from raftreg.core.datacenters.records import Datacenter
 from raftreg.core.datacenters.rights import granted_lookups
@@ -21,8 +20,8 @@ class GrantFeed(NamedTuple):
 class Feeds:
     """Keeps the feeds that the present grants need.
 
-    The epoch of a feed names its rights. So a copy is replaced when they change, also by a server
-    of version 0.4, and no stream resumes in a feed with other rows.
+    The epoch of a feed names its rights. So a copy is replaced when they change, and no stream
+    resumes in a feed with other rows.
     """
 
     def __init__(self, context: Context) -> None:
@@ -56,8 +55,6 @@ class Feeds:
     def _grant(self, row: Datacenter) -> tuple[str, Rights]:
         """Return the end of the epoch for a datacenter, and its rights."""
         state, principals = self._context.machine.state, self._context.authorizer.principals
-        if state.level < levels.EXPORTS:  # the other side may poll a server of version 0.4
-            return "", EVERYTHING
         policies = filter(None, map(state.acl.policies.get, row.terms.policies))
         rights = granted_lookups(tuple(map(principals.rules_of, policies)))
         if rights.reads_catalog or not state.acl.is_on:

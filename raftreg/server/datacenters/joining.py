@@ -15,7 +15,6 @@ from raftreg.client import RegistryClient
 from raftreg.client.failures import transient
 from raftreg.client.tls import ClientTls, TlsOptions
 from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX
-from raftreg.core import levels
 from raftreg.core.access.invitations import Invitation, InvitationCreate, invitation_id
 from raftreg.core.access.records import Mode, hash_secret
 from raftreg.core.changes import fold
@@ -71,7 +70,6 @@ from raftreg.tls.fingerprints import with_sha256
 TTL_MS: Final = 3_600_000
 #: Time for the first contact with the other side.
 REACH_S = 6.0
-_UPGRADE: Final = "upgrade all servers, and remove feature_level_max from their settings"
 
 
 class DatacenterUnreachable(RaftregError):
@@ -190,8 +188,6 @@ class DatacenterJoins(AclEndpoints):
         name = fold(body.name or directory_of(state.config).name or self._datacenter)
         if not re.match(NAME_PATTERN, name):
             raise InvalidRequest(f"{quoted(name)} can't be used in DNS: choose a name with --as")
-        if state.level < levels.DATACENTERS:
-            raise Conflict(_UPGRADE)
         if not body.insecure and not (own.has_https and self.table.settings.mode is Mode.ENFORCE):
             raise Conflict(
                 f"{name} needs enforced access control, and HTTPS with a ca_file and without "
@@ -214,7 +210,7 @@ class DatacenterJoins(AclEndpoints):
         return terms
 
     def _replaced(self, body: DatacenterInviteBody) -> str:
-        """Return whom an invitation may replace; "" if that can't be stored, or is nobody.
+        """Return the datacenter that an invitation may replace; "" if there is none.
 
         Raises:
             Conflict, NotFound: The body does not name one joined datacenter.
@@ -227,10 +223,6 @@ class DatacenterJoins(AclEndpoints):
                 "with --replace alone, the holder could take the place of any joined datacenter: "
                 "use --replaces NAME"
             )
-        if state.level < levels.NAMED_REPLACEMENTS:
-            if name:
-                raise Conflict(_UPGRADE)
-            return ""
         return name or (next(iter(state.datacenters)) if len(state.datacenters) == 1 else "")
 
     async def _offer(self, terms: Terms) -> Offer:

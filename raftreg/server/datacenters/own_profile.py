@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from raftreg.config.addresses import bracketed
 from raftreg.core.datacenters.records import ADDRESSES_MAX, Profile, Terms
 from raftreg.core.identity import IDENTITY
-from raftreg.core.levels import OWN_IDENTITY
 from raftreg.core.snapshots.lineage import LINEAGE, lineage_of
 from raftreg.model import ConfigEntry, Lineage
 from raftreg.server.access.invitations import ca_of
@@ -46,12 +45,6 @@ class OwnProfile:
         if entry is not self._entry:
             self._entry, self._lineage = entry, lineage_of(state)
         return self._lineage
-
-    def lasting_id(self) -> str:
-        """Return the id of this cluster; "" while a restore would change it."""
-        lineage = self.lineage()
-        is_lasting = lineage.recovered_ms or self._context.machine.state.level >= OWN_IDENTITY
-        return lineage.id if is_lasting else ""
 
     def get(self, terms: Terms) -> Profile:
         """Return the profile for the datacenter with these terms."""

@@ -104,7 +104,7 @@ class Remote:
         name = self.row.terms.name
         if self.is_paused:
             raise NoPathToDatacenter(self.name, protocol.paused_text(name))
-        cluster = self._own.lasting_id()
+        cluster = self._own.lineage().id
         return {protocol.FROM: name, protocol.SINCE: self.row.index, protocol.CLUSTER: cluster}
 
     def use(self, row: Datacenter) -> None:

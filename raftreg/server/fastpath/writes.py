@@ -142,7 +142,7 @@ class _KeyWrite(_Write):
 
     async def _propose(self, request: _Admitted, command: KVOp | Txn) -> Outcome:
         caller, access, writes = request.caller, request.access, self._context.writes
-        request_id = await writes.request_id(request.id_text, access) if request.id_text else None
+        request_id = writes.request_id(request.id_text, access) if request.id_text else None
         actor = caller_actor(access.principal, caller.client, caller.fields.forwarded_for)
         return await writes.propose(command, actor, request_id)
 

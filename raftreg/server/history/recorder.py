@@ -160,7 +160,7 @@ class Recorder:
     def _capture(self, before: int, command: bytes, replaced: Sequence[Replaced]) -> None:
         state = self._machine.state
         if state.level < levels.HISTORY and origin_of(command) is None:
-            self._floor = state.index  # the history begins after the last command of an old server
+            self._floor = state.index  # a stored log can begin with commands that have no actor
             return
         with self._lock:
             self._backlog.observe(state.history)

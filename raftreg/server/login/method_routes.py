@@ -133,7 +133,6 @@ class AuthMethods(AclEndpoints):
     @acl_route("DELETE /v1/acl/binding-rule/{id}", needs=WRITE, answer=bool)
     async def delete_rule(self, request: web.Request) -> Reply:
         """Deletes a binding rule; it need not exist."""
-        # A missing rule needs no command, and so no feature level.
         await self._read(request)
         command = BindingRuleDelete(id=id_of(request, "binding rule"))
         if command.id not in self._logins.rules:

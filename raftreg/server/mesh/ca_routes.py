@@ -196,21 +196,21 @@ class ConnectAuthority(Endpoints):
             leaf_ttl_s=leaf_ttl_s,
             root_ttl_s=root_ttl_s,
             passive=passive,
-            request_id=await self._context.writes.id_of(request),
+            request_id=self._context.writes.id_of(request),
         )
         return Reply(b"", kind=TEXT)
 
     @route(
         "PUT /v1/connect/ca/trust-domain",
         needs=Need(Resource.OPERATOR, Level.WRITE),
-        also={409: "the feature level is too low, or the root was changed at the same time"},
+        also={409: "the root was changed at the same time"},
     )
     async def change_domain(self, request: web.Request) -> Reply:
         """Makes a new trust domain with a new root.
 
         Not in Consul. All former certificates of the mesh become invalid at once.
         """
-        request_id = await self._context.writes.id_of(request)
+        request_id = self._context.writes.id_of(request)
         await self._issuer.change_domain(actor_of(request), request_id)
         return Reply(b"", kind=TEXT)
 

@@ -7,7 +7,6 @@ from typing import Final
 import structlog
 
 from raftreg.core.history.origin import Actor
-from raftreg.core.levels import OWN_IDENTITY
 from raftreg.core.mesh.connect_ca import Authority, AuthoritySet, PassiveValue, Root
 from raftreg.errors import Conflict, NotProposed, RaftregError
 from raftreg.raft.api import ReplicaAPI, RequestId
@@ -216,12 +215,10 @@ class CertificateIssuer:
         """Make a new trust domain with a new root. No former certificate stays valid.
 
         Raises:
-            Conflict: The feature level is too low, or the root was changed at the same time.
+            Conflict: The root was changed at the same time.
         """
         await self._create()
         await self._replica.read_index(self._timeout_s)
-        if self._machine.state.level < OWN_IDENTITY:
-            raise Conflict("upgrade all servers, and remove feature_level_max from their settings")
         active, cluster_id = self.state.roots[0], self._new_id()
         root = new_root(
             cluster_id, now_s=self._clock.wall(), ttl_s=self.state.root_ttl_s, bits=active.key_bits

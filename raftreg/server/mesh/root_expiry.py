@@ -5,7 +5,6 @@ from itertools import pairwise
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from raftreg.core.levels import ROOT_DEADLINES
 from raftreg.core.mesh.connect_ca import AuthoritySet, still_trusted
 from raftreg.core.state import State
 from raftreg.mesh.chaos.findings import ROTATE_ROOT
@@ -16,12 +15,10 @@ from raftreg.server.mesh.certificates import is_generated
 
 
 def dated(command: AuthoritySet, state: State, wall_s: float) -> AuthoritySet:
-    """Add the times from which replaced roots get their deadlines, if the feature level has them.
+    """Add the times from which replaced roots get their deadlines.
 
     A generated root tells when its predecessor was replaced. An imported one may be much older.
     """
-    if state.level < ROOT_DEADLINES:
-        return command
     replaced_s = {
         old.id: int(new.not_before + BACKDATED_S)
         for new, old in pairwise(state.connect.roots)
@@ -31,10 +28,7 @@ def dated(command: AuthoritySet, state: State, wall_s: float) -> AuthoritySet:
 
 
 def due_command(state: State, cluster_time_ms: int, wall_s: float) -> AuthoritySet | None:
-    """Return the command that removes roots or sets their deadlines; None if it would do neither.
-
-    Servers of every version remove roots at this command, so it also works during an upgrade.
-    """
+    """Return the command that removes roots or sets their deadlines; None if neither is due."""
     authority = state.connect
     if authority.active is None:
         return None

@@ -15,7 +15,7 @@ from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.intentions import WILDCARD, Intention
 from raftreg.core.config.outside_services import listed_services, wants_tls
 from raftreg.core.datacenters.directory import ENTRY, LOCAL
-from raftreg.core.levels import LASTING_REVOCATIONS, OWN_IDENTITY
+from raftreg.core.levels import LASTING_REVOCATIONS
 from raftreg.core.snapshots.lineage import LINEAGE
 from raftreg.core.snapshots.restore import ends_default_deny
 from raftreg.core.snapshots.source import Source
@@ -89,8 +89,6 @@ def decide(
             raise _held(state, "make the default policy `allow`", "--keep-tokens")
         if keeps_entries:
             raise _held(state, f"end protections ({listed(lifted)})", "--replace-entries")
-    if state.level < OWN_IDENTITY and not options.take_mesh_ca and source.mesh_ca != state.connect:
-        raise _held(state, "replace the CA of the mesh", "--take-mesh-ca")
     return Decision(
         takes_tokens=takes_tokens,
         keeps_entries=keeps_entries,

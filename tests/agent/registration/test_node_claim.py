@@ -11,7 +11,6 @@ from structlog.testing import capture_logs
 from raftreg.client.api import RegistryClient
 from raftreg.config import AccessSettings
 from raftreg.config.acl import AclTokens
-from raftreg.core import levels
 from raftreg.core.access.records import Mode
 from raftreg.model import ServiceInstance
 from raftreg.schema.catalog.service_definition import ServiceDefinition
@@ -29,27 +28,23 @@ BEING_WRITTEN = shutil.ignore_patterns("*.tmp")
 _WEB = ServiceDefinition(ServiceInstance(node="n1", id="web", name="web", port=80))
 
 
-@pytest.mark.parametrize("level", [levels.FIRST, levels.NEWEST])
-async def test_a_second_agent_ends_and_leaves_the_first_alone(eventually: Any, level: int) -> None:
-    """Also where the servers would let it in, as those of the released version."""
-    async with registry() as found:
-        found.machine.raise_level(level)
-        async with running(agent_of(found)) as first:
-            await first.local.requests.register_service(_WEB)
-            catalog = found.machine.state.catalog
-            before, syncs = catalog.nodes["n1"], first.local.registrar.syncs_total
-            namesake = agent_of(found, bind="127.0.0.2", lease_ttl_s=1.0)  # gives up soon
-            with pytest.RaisesGroup(ClaimRefused, flatten_subgroups=True) as refused:
-                async with running(namesake, leave=True) as second:
-                    await eventually(lambda: False)
-            assert refused.value.exceptions[0].args == (
-                f"node name 'n1' belongs to another agent ({before.address}, id {before.id}), "
-                "which is alive: give this one another --node",
-            )
-            assert second.local.registrar.syncs_total == 0
-            assert catalog.nodes["n1"] == before
-            assert [row.id for row in catalog.services_of("n1")] == ["web"]
-            assert first.local.registrar.syncs_total == syncs
+async def test_a_second_agent_ends_and_leaves_the_first_alone(eventually: Any) -> None:
+    async with registry() as found, running(agent_of(found)) as first:
+        await first.local.requests.register_service(_WEB)
+        catalog = found.machine.state.catalog
+        before, syncs = catalog.nodes["n1"], first.local.registrar.syncs_total
+        namesake = agent_of(found, bind="127.0.0.2", lease_ttl_s=1.0)  # gives up soon
+        with pytest.RaisesGroup(ClaimRefused, flatten_subgroups=True) as refused:
+            async with running(namesake, leave=True) as second:
+                await eventually(lambda: False)
+        assert refused.value.exceptions[0].args == (
+            f"node name 'n1' belongs to another agent ({before.address}, id {before.id}), "
+            "which is alive: give this one another --node",
+        )
+        assert second.local.registrar.syncs_total == 0
+        assert catalog.nodes["n1"] == before
+        assert [row.id for row in catalog.services_of("n1")] == ["web"]
+        assert first.local.registrar.syncs_total == syncs
 
 
 async def test_an_agent_without_its_former_data_takes_the_name_over(eventually: Any) -> None:

@@ -221,12 +221,6 @@ async def test_routes_to_other_services(sh):
     assert sh.sources("api") == {"edge": "allow"}
 
 
-async def test_old_servers_are_refused(sh):
-    sh.api.machine.state.level = 3
-    assert "0.5 on all servers" in await sh.refused(*ADD)
-    assert "0.5 on all servers" in await sh.refused("external", "add", "db", "tcp://127.0.0.1:1")
-
-
 async def test_a_missing_service_is_named_once_beside_a_running_edge(sh):
     await sh.register("edge", "front", Kind=GATEWAY)
     assert (await sh.ok(*ADD)).err.lower().count("no instance of web") == 1

@@ -5,7 +5,6 @@ from msgspec.structs import replace
 
 from raftreg.client import RegistryClient
 from raftreg.client.access.defaults import find_target
-from raftreg.core import levels
 from raftreg.errors import ConfigurationError, Conflict, Forbidden
 from raftreg_cli.setup import join
 from raftreg_cli.setup.person import Person
@@ -72,6 +71,3 @@ async def test_an_invitation_serves_only_its_own_kind(cluster, person):
         await join.join(cluster.host(), await cluster.invite(User="ops"), LIMIT_S)
     for body in ({"ReadOnly": True}, {"User": "ops", "Services": ["web"]}):
         assert (await cluster.api.ask("PUT", PATH, json=body, **by(MANAGEMENT)))[0] == 400
-    cluster.api.machine.raise_level(levels.GRANTS - 1)
-    _, text, _ = await cluster.api.ask("PUT", PATH, json={"User": "ops"}, **by(MANAGEMENT))
-    assert "feature level" in text

@@ -236,10 +236,7 @@ async def test_a_backup_restores_the_new_cas_also_beside_the_old_files(
         assert rotation_of(files).chain in read_pem(Path(settings.tls.cert_file))
 
 
-async def test_old_servers_and_those_that_were_set_up_by_hand_refuse(servers, call, tmp_path):
-    servers[0].api.machine.state.level = 2
-    with pytest.raises(Conflict, match="upgrade all servers"):
-        await rotation.rotate(call)
+async def test_servers_that_were_set_up_by_hand_refuse(servers, call, tmp_path):
     (tmp_path / "ca/client.toml").unlink()
     with pytest.raises(Conflict, match="A CA of your own"):
         await rotation.rotate(call)

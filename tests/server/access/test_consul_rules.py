@@ -35,13 +35,11 @@ def allowed(rights: Rights) -> str:
 
 
 @pytest.mark.parametrize(("text", "expected"), LENIENT.items())
-def test_lenient_rules_are_taken_once_all_servers_read_them(text: str, expected: str) -> None:
+def test_lenient_rules_are_accepted(text: str, expected: str) -> None:
     rules = parse_rules(text).rules
     assert allowed(Rights(rules, Level.DENY)) == expected
     assert set(parse_rules(rules_text(rules)).rules) == set(rules)
     assert policy_of(Fields({"Name": "p", "Rules": text}), "id").rules == text
-    with pytest.raises(InvalidRequest, match="until all servers are upgraded"):
-        policy_of(Fields({"Name": "p", "Rules": text}), "id", 1)
 
 
 @pytest.mark.parametrize(

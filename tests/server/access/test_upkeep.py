@@ -77,17 +77,6 @@ def test_the_settings_decide_only_about_the_first_mode() -> None:
         assert upkeep(machine).next_command() == command
 
 
-def test_access_control_waits_for_old_servers() -> None:
-    """They could not read its commands."""
-    machine = RegistryMachine()
-    waiting = upkeep(machine, enabled=True)
-    assert waiting.waits_for_level
-    assert waiting.next_command() is None
-    machine.raise_level(levels.NEWEST)
-    assert not waiting.waits_for_level
-    assert waiting.next_command() is not None
-
-
 def test_expired_tokens_are_deleted() -> None:
     """Those without an expiration time stay."""
     machine = RegistryMachine()

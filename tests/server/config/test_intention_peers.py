@@ -5,7 +5,6 @@ from typing import Any
 import pytest
 
 from raftreg.core.commands import IntentionSet
-from raftreg.core.config.entry_writes import entry_form_refusal
 from raftreg.core.datacenters.directory import ENTRY, Directory, Peer
 from raftreg.core.limits import rules
 from raftreg.core.state import State
@@ -89,27 +88,6 @@ async def test_the_writer_is_warned_of_an_unknown_datacenter(api: Running) -> No
     revision = response.headers["X-Consul-Index"]
     (text,) = (await api.json("GET", f"/v1/mesh/config/warnings?revision={revision}"))["Warnings"]
     assert "the Peer dc1 matches no caller" in text
-
-
-async def test_nothing_is_proposed_while_servers_of_0_4_remain(api: Running) -> None:
-    """They would write or delete the intention for all datacenters."""
-    await allow(api, "web", "api")
-    state = api.machine.state
-    state.level, index = 3, state.index
-    exact = f"{PATH}/exact?source=peer:east/web&destination=api"
-    written = entry(source("web", "east", "allow"))
-    for method, path, body in (
-        ("PUT", exact, {"Action": "allow"}),
-        ("DELETE", exact, None),
-        ("PUT", "/v1/config", written),
-        ("PUT", "/v1/mesh/config", {"Operations": [{"Write": written}]}),
-    ):
-        assert "needs feature level 4" in (await api.ask(method, path, json=body))[1]
-    assert state.index == index
-    row = ConfigEntry(kind=written["Kind"], name="api", body={"Sources": written["Sources"]})
-    refused = entry_form_refusal(row, 3)
-    assert refused is not None
-    assert refused.message.endswith("Peer is not supported: there are no peers")
 
 
 def test_namesakes_do_not_hide_the_growth_of_an_entry(monkeypatch: pytest.MonkeyPatch) -> None:

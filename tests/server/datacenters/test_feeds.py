@@ -1,8 +1,6 @@
 """The copy of another datacenter has only the rows that its grant may read."""
 
-from raftreg.core import levels
 from tests.server.access_rig import put_policy
-from tests.support.waiting import eventually
 
 NO_VAULT = 'service "vault" { policy = "deny" }'
 
@@ -45,17 +43,3 @@ async def test_hidden_rows_do_not_cross_and_other_rules_cause_no_copy(pair):
     assert (await services(west), copy.resets_total) == (["api", "the-last"], resets)
     await east.add("n1", "", Service={"ID": "api", "Service": "vault"})
     assert await services(west) == ["the-last"]
-
-
-async def test_while_older_servers_may_be_members_the_epoch_is_theirs(pair):
-    """A server may poll one of them, and follow the feed of a newer one."""
-    west, east = pair
-    copy = west.of(east).copy
-    east.machine.state.level = levels.EXPORTS - 1
-    await east.add("n1", "vault")
-    await east.grant(west, NO_VAULT)
-    assert await services(west) == ["api", "vault"]
-    assert copy.epoch == east.server._context.feed.epoch()
-    east.machine.raise_level(levels.EXPORTS)
-    await eventually(lambda: not copy.catalog.instances("vault"))
-    assert await services(west) == ["api"]

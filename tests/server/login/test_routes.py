@@ -10,7 +10,6 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from structlog.testing import capture_logs
 
-from raftreg.core import levels
 from raftreg.core.access import writes as access_writes
 from raftreg.core.login import writes
 from raftreg.server.access.recent_counts import REFUSALS_MAX
@@ -192,6 +191,4 @@ async def test_invalid_methods_are_refused(acl):
     ):
         status, said = await acl.ask("PUT auth-method", body)
         assert (status, cause in said) == (400, True), said
-    acl.api.machine.state.level = levels.LOGIN - 1
-    assert "upgrade all servers" in (await acl.ask("PUT auth-method", method()))[1]
     assert await acl.get("DELETE auth-method/ci") is await acl.get("DELETE binding-rule/x") is True

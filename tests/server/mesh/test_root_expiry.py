@@ -3,8 +3,9 @@
 import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
+from msgspec import UNSET
+from msgspec.structs import replace
 
-from raftreg.core.levels import NEWEST, ROOT_DEADLINES
 from raftreg.core.snapshots.encoding import snapshot
 from raftreg.runtime.clock import ManualClock
 from tests.server.conftest import running
@@ -15,7 +16,6 @@ from tests.support.waiting import eventually
 __all__ = ["site"]
 
 DAY_S = 86_400
-HELD = ROOT_DEADLINES - 1
 
 
 async def rotate(api, *, imported=False, **config):
@@ -26,6 +26,13 @@ async def rotate(api, *, imported=False, **config):
         root = root_of_my_own(key, api.machine.state.connect.active).sign(key, hashes.SHA256())
         config |= {"RootCert": _text(root), "PrivateKey": _secret(key)}
     await api.json("PUT", CONFIG, json={"Rotate": True, "Config": config})
+
+
+def drop_deadlines(api):
+    """Make the roots like those in the stored data of 0.4, which have no time of the wall clock."""
+    state = api.machine.state
+    roots = tuple(replace(root, trusted_until=UNSET) for root in state.connect.roots)
+    state.connect = replace(state.connect, roots=roots)
 
 
 async def roots_after(api, days):
@@ -39,14 +46,14 @@ async def roots_after(api, days):
 
 
 @pytest.mark.parametrize("imported", [False, True])
-@pytest.mark.parametrize(("first", "later"), [(NEWEST, NEWEST), (HELD, HELD), (HELD, NEWEST)])
-async def test_a_replaced_root_ends_after_six_days(timed, first, later, imported):
+@pytest.mark.parametrize("is_dated", [False, True])
+async def test_a_replaced_root_ends_after_six_days(timed, is_dated, imported):
     state = timed.machine.state
-    state.level = first
     await rotate(timed, imported=imported, CSRMaxConcurrent=3)
-    assert (b"trusted_until" in b"".join(snapshot(state))) == (first == NEWEST)
+    if not is_dated:
+        drop_deadlines(timed)
+    assert (b"trusted_until" in b"".join(snapshot(state))) == is_dated
     settings, active = (await timed.json("GET", CONFIG))["Config"], state.connect.active
-    state.level = later
     assert [await roots_after(timed, days) for days in (5.99, 0.02, 400)] == [2, 1, 1]
     assert ((await timed.json("GET", CONFIG))["Config"], state.connect.active) == (settings, active)
 
@@ -67,12 +74,13 @@ async def test_either_clock_ends_it(timed, jump_days, days):
 
 
 @pytest.mark.parametrize(
-    ("level", "imported", "age_days", "left_days"),
-    [(NEWEST, True, 2, 4), (NEWEST, True, 400, 0), (HELD, False, 400, 0), (HELD, True, 400, 6)],
+    ("is_dated", "imported", "age_days", "left_days"),
+    [(True, True, 2, 4), (True, True, 400, 0), (False, False, 400, 0), (False, True, 400, 6)],
 )
-async def test_a_restore_into_a_new_cluster(timed, level, imported, age_days, left_days):
-    timed.machine.state.level = level
+async def test_a_restore_into_a_new_cluster(timed, is_dated, imported, age_days, left_days):
     await rotate(timed, imported=imported)
+    if not is_dated:
+        drop_deadlines(timed)
     async with timed.http.get(f"{timed.url}/v1/snapshot") as response:
         backup = await response.read()
     async with running(ManualClock()) as new:

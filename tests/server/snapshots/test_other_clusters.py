@@ -352,16 +352,6 @@ async def test_a_copy_never_sends_callers_to_the_hosts_of_the_original(cluster):
         assert len(found) == count
 
 
-async def test_a_level_at_which_the_mesh_ca_would_move_needs_the_option(cluster):
-    production, staging = await cluster("production"), await cluster("staging")
-    production.machine.state.level = staging.machine.state.level = levels.OWN_IDENTITY - 1
-    assert (await staging.restore(await staging.save()))[0] == 200
-    status, text = await staging.restore(await production.save(), "keep-tokens")
-    assert (status, "--take-mesh-ca" in text) == (409, True)
-    await staging.restore(await production.save(), "keep-tokens&take-mesh-ca")
-    assert staging.machine.state.connect == production.machine.state.connect
-
-
 async def test_only_the_newest_states_are_kept_and_a_failure_refuses(cluster, tmp_path):
     production, broken = await cluster("production"), await cluster("broken")
     backup = await production.save()
