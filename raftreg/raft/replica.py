@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from random import Random
@@ -34,12 +33,13 @@ from raftreg.raft.node_runner import NodeRunner
 from raftreg.raft.proposals import Key, ProposalDone
 from raftreg.raft.settings import ReplicaSettings
 from raftreg.raft.snapshots.compaction import STATE_SHARE
+from raftreg.raft.snapshots.threads import SnapshotThreads
 from raftreg.raft.storage.disk import measure
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.real_disk import RealDisk
 from raftreg.raft.storage.snapshots import SnapshotStore
 from raftreg.raft.ticks import Tick, tick_after
-from raftreg.runtime.clock import Clock, new_id, pause
+from raftreg.runtime.clock import Clock, new_id
 
 log = structlog.get_logger(__name__)
 
@@ -48,44 +48,9 @@ ID_FILE = "server-id"
 _APP_CHANNEL = "app"
 #: Longer than an election of a healthy majority. Clients mostly wait longer.
 _LEADER_WAIT_S = 4.0
-#: Pause of the snapshot thread after each chunk, so that the event loop can run.
-_SNAPSHOT_PAUSE_S = 0.0005
 #: Period in which a large proposal looks whether the log has room.
 _LOG_POLL_S = 0.01
 _WARN_EVERY_S = 60.0
-
-
-class _SnapshotThreads:
-    """Threads that write, send and receive snapshots, side by side; implements `Worker`."""
-
-    def __init__(self, wake: Callable[[], None]) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._wake = wake
-        self._executor = ThreadPoolExecutor(3, "raftreg-snapshot")
-        self._is_stopped = False
-
-    def run(self, job: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
-        """See `Worker.run`."""
-        future = self._loop.run_in_executor(self._executor, job)
-
-        def ended(ran: asyncio.Future[None]) -> None:
-            if not ran.cancelled() and not self._is_stopped:
-                error = ran.exception()
-                if error is not None:
-                    log.error("snapshot_failed", error=str(error))
-                done(error)
-                self._wake()
-
-        future.add_done_callback(ended)
-
-    def pause(self) -> None:
-        """See `Worker.pause`."""
-        pause(_SNAPSHOT_PAUSE_S)
-
-    def stop(self) -> None:
-        """Wait for the current jobs. Their results are dropped, since the log is closed next."""
-        self._is_stopped = True
-        self._executor.shutdown(wait=True, cancel_futures=True)
 
 
 class Replica:
@@ -150,7 +115,7 @@ class Replica:
         self.failed = self.runner.failed
         call_soon = asyncio.get_running_loop().call_soon_threadsafe
         self._disk = RealDisk.open(Path(self.settings.data_dir), call_soon)
-        self._snapshot_threads = _SnapshotThreads(self.runner.wake)
+        self._snapshot_threads = SnapshotThreads(self.runner.wake)
         try:
             self._open_parts()
             await self.transport.start()

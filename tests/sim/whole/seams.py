@@ -29,6 +29,7 @@ from raftreg.http.fastpath import listener as http_listener
 from raftreg.raft import replica
 from raftreg.raft.network import listener, transport
 from raftreg.raft.node import RaftNode
+from raftreg.raft.snapshots import threads
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.runtime import durable, slices
 from raftreg.server.datacenters import agent_routes
@@ -81,7 +82,7 @@ def installed(world: WholeWorld) -> Iterator[None]:
             (replica, "DurableJournal", SimpleNamespace(open=open_journal)),
             (replica, "RaftNode", make_node),
             (replica, "new_id", lambda: world.process().new_id()),
-            (replica, "pause", lambda _: None),
+            (threads, "pause", lambda _: None),
             (slices, "perf_counter", lambda: 0.0),  # code takes no time, however busy the machine
             (agent_routes, "perf_counter", lambda: 0.0),
             (os, "fsync", sync),
