@@ -2,10 +2,10 @@
 
 A configuration has parts (upstreams, settings, endpoints) that the proxies of a host share. A part
 is compiled once, and again only when its source changes. If the configuration entries of an
-upstream are invalid, only that upstream is missing.
+upstream are invalid, only that upstream is missing. `targets` finds the endpoints.
 """
 
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections.abc import Hashable, Iterable, Mapping
 from typing import Any, Final, cast
 from weakref import WeakValueDictionary
 
@@ -25,26 +25,19 @@ from raftreg.core.datacenters.directory import directory_of
 from raftreg.errors import InvalidRequest
 from raftreg.mesh import outside
 from raftreg.mesh.edge import EdgeListener, listeners_of, port_owners
-from raftreg.mesh.intention import CallerRules
 from raftreg.mesh.proxy_config import (
     UPSTREAMS_MAX,
     ConfigRequest,
-    Endpoint,
     InboundBody,
-    PeerBody,
     ProxyConfig,
     SettingsBody,
     UpstreamBody,
 )
 from raftreg.mesh.reach.endpoints import (
-    Endpoints,
-    Instances,
-    instances_of,
     is_withdrawn,
     topics_endpoints,
     zone_of,
 )
-from raftreg.mesh.reach.route_changes import changed_parts, rules_of
 from raftreg.mesh.reach.upstreams import (
     Upstream,
     chain_of,
@@ -59,49 +52,16 @@ from raftreg.mesh.reach.upstreams import (
 )
 from raftreg.mesh.route import compile_routes
 from raftreg.mesh.settings_reader import service_settings, with_upstream_config
-from raftreg.model import Node, ServiceInstance
+from raftreg.model import ServiceInstance
 from raftreg.runtime.slices import Steps
-from raftreg_agent.datacenters.remote_names import RemoteRows
-from raftreg_agent.mesh.caller_rules import guarded, outside_of
 from raftreg_agent.mesh.inbound import inbound_of
 from raftreg_agent.mesh.parts import Made, Part, UsedParts, digest_of, encode, part_of
-from raftreg_agent.mesh.remote_endpoints import remote_endpoints
+from raftreg_agent.mesh.proxy_context import ProxyContext
 from raftreg_agent.mesh.standby import with_standby
+from raftreg_agent.mesh.targets import Targets
 
 TOPICS_CONFIG: Final[tuple[Topic, ...]] = tuple(("config", kind) for kind in OF_THE_MESH)
 _NOTHING: Final = SettingsBody()
-
-
-class ProxyContext(msgspec.Struct, frozen=True):
-    """The registry and the host of a proxy.
-
-    Attributes:
-        catalog: The catalog.
-        readable: The part of it that the proxy may read, from which its endpoints come; None: all.
-        entries: The configuration entries for the mesh.
-        node: Catalog entry of this host.
-        own: Instances of this host by id. Without a leader, the catalog lacks the new ones.
-        datacenter: Name of this datacenter.
-        trust_domain: Trust domain of the mesh's identities; "" while it is unknown.
-        shows: Returns whether the proxy may read a service. A hidden upstream counts as one
-            without entries of its own.
-        remote: Returns the rows of a service (second argument) in another datacenter; None while
-            they are unknown.
-        shows_in: Like `shows`, for a service (second argument) in another datacenter.
-        visible_in: Returns the part of that datacenter's rows that the proxy may read.
-    """
-
-    catalog: Catalog
-    entries: ConfigTable
-    node: Node
-    datacenter: str
-    trust_domain: str = ""
-    readable: Catalog | None = None
-    shows: Callable[[str], bool] = lambda _: True
-    remote: Callable[[str, str], RemoteRows | None] = lambda *_: None
-    shows_in: Callable[[str, str], bool] = lambda *_: True
-    visible_in: Callable[[str, Catalog], Catalog] = lambda _, catalog: catalog
-    own: Mapping[str, ServiceInstance] = {}
 
 
 class Compiled(msgspec.Struct, frozen=True):
@@ -193,26 +153,17 @@ class _Compilation:
             )
         self._upstreams: dict[str, Part[UpstreamBody]] = {}
         self._settings: dict[str, Part[SettingsBody]] = {}
-        self._endpoints: dict[str, Part[tuple[Endpoint, ...]]] = {}
         self._services: dict[str, None] = {}
         self._errors: dict[str, str] = {}
         self._registered: dict[str, UpstreamConfig] = {}
         self._directory = parts.get("directory", self._stamp, lambda: directory_of(self._entries))
-        peers = self._directory.peers if request.datacenters else {}
-        self._peers = {name: peer for name, peer in sorted(peers.items()) if peer.trusted}
-        #: Whether each datacenter with a target is down.
-        self._called: dict[str, bool] = {}
-        self._pending: set[str] = set()
-        self._strict: set[str] = set()
-        self._refusals: dict[str, str] = {}
-        self._outside: dict[str, outside.Outside] = {}
-        self._plaintext: dict[str, CallerRules] = {}
-        #: Services of the local targets other than outside services, by target id.
-        self._inside: dict[str, str] = {}
+        self._targets = Targets(
+            parts, context, request, self._entries, self._stamp, self._listed, self._directory
+        )
 
     def run(self) -> Steps[Compiled]:
         """Compile all parts. Equal content has the same revision at every agent."""
-        context, sidecar = self._context, self._sidecar
+        context, sidecar, targets = self._context, self._sidecar, self._targets
         for service, given in () if sidecar is None else registered_settings(sidecar):
             if isinstance(given, str):
                 self._errors[f"registered settings of {service}"] = given
@@ -226,7 +177,9 @@ class _Compilation:
         edge = self._edge()
         served = {name: None for listener in edge or () for name in listener.hosts.values()}
         yield from self._add_all(Upstream(key=name, service=name) for name in served)
-        yield from self._guard_plaintext()
+        yield from targets.guard_plaintext(
+            [cast("Chain", body.value.chain) for body in self._upstreams.values()]
+        )
         inbound = self._inbound(self._edges())
         if inbound is not None:
             self._add_settings(inbound.value.service)
@@ -235,7 +188,7 @@ class _Compilation:
         parts: dict[str, Mapping[str, Part[Any]]] = {
             "upstreams": self._upstreams,
             "settings": {n: part for n, part in self._settings.items() if part.value != _NOTHING},
-            "endpoints": self._endpoints,
+            "endpoints": targets.endpoints,
         }
         config = ProxyConfig(
             revision="",
@@ -246,13 +199,13 @@ class _Compilation:
             inbound=None if inbound is None else inbound.value,
             access_log=access_logs.get("Enabled", False),
             access_log_to=_log_target(access_logs),
-            peers=self._peer_bodies(),
-            down=tuple(sorted(name for name, is_down in self._called.items() if is_down)),
-            pending=tuple(sorted(self._pending)),
-            strict=tuple(sorted(self._strict)),
-            refusals=self._refusals,
-            outside=self._outside,
-            plaintext=self._plaintext,
+            peers=targets.peer_bodies(is_sidecar=sidecar is not None),
+            down=tuple(sorted(name for name, is_down in targets.called.items() if is_down)),
+            pending=tuple(sorted(targets.pending)),
+            strict=tuple(sorted(targets.strict)),
+            refusals=targets.refusals,
+            outside=targets.outside,
+            plaintext=targets.plaintext,
             edge=edge,
             **{
                 field: {key: part.value for key, part in own.items()}
@@ -321,9 +274,11 @@ class _Compilation:
         targets: Mapping[str, ChainTarget] = body.value.chain["Targets"]
         endpoints = {}
         for id_, target in targets.items():
-            endpoints[id_] = yield from self._endpoints_of(target)
+            self._add_settings(target["Service"])
+            blocks = self._settings[target["Service"]].value.blocks
+            endpoints[id_] = yield from self._targets.endpoints_of(target, blocks)
         self._upstreams[upstream.key] = body
-        self._endpoints |= endpoints
+        self._targets.endpoints |= endpoints
         for service in (upstream.service, *(target["Service"] for target in targets.values())):
             self._add_settings(service)
             self._services[service] = None
@@ -384,56 +339,21 @@ class _Compilation:
             protocol=proxy_protocol(found["Protocol"]),
         )
 
-    def _endpoints_of(self, target: ChainTarget) -> Steps[Part[tuple[Endpoint, ...]]]:
-        """Return the instances of a target."""
-        catalog = self._context.catalog
-        self._add_settings(target["Service"])
-        blocks = self._settings[target["Service"]].value.blocks
-        if target["Datacenter"] != self._context.datacenter:
-            wanted = instances_of(target, self._entries, blocks)
-            return (yield from self._remote_endpoints(target, wanted))
-        if not self._admits(target):
-            return _NO_ENDPOINTS
-        linked = self._listed.get(fold(target["Service"]))
-        if linked is None:
-            self._inside[target["ID"]] = target["Service"]
-        wanted = instances_of(target, self._entries, blocks, linked)
-        if wanted.strict and self._context.shows(wanted.service):
-            self._strict.add(target["ID"])
-        readable = self._context.readable
-        if readable is not None and readable is not catalog:
-            return part_of((yield from Endpoints(wanted).read(readable)))  # not shared with others
-        known = self._parts.get(("instances", wanted), None, lambda: Endpoints(wanted))
-        index = catalog.last_change(topics_endpoints(wanted.service))
-        found = () if self._parts.has(wanted, index) else (yield from known.read(catalog))
-        return self._parts.get(wanted, index, lambda: part_of(found))
-
-    # -- intentions that the caller applies ----------------------------------------------------
-
-    def _rules(self, service: str) -> CallerRules:
-        caller = self._request.service
-        key = ("rules", service, caller)
-        return self._parts.get(key, self._stamp, lambda: rules_of(service, caller, self._entries))
-
-    def _guard_plaintext(self) -> Steps[None]:
-        """Keep the calls that intentions deny from the instances without TLS."""
-        for id_, service in self._inside.items():
-            rules, part = self._rules(service), self._endpoints.get(id_, _NO_ENDPOINTS)
-            if rules.restricts and not all(each.secure for each in part.value):
-                caller, protocol = self._request.service, self._entries.protocol(service)
-                found = guarded(part.value, rules, caller, protocol, self._changed(id_))
-                if found.endpoints is not part.value:
-                    self._endpoints[id_] = part_of(found.endpoints)
-                if found.rules:
-                    self._plaintext[id_] = found.rules
-                if found.refusal:
-                    self._refusals[id_] = found.refusal
-            yield
-
-    def _changed(self, target_id: str) -> frozenset[str]:
-        chains = (cast("Chain", body.value.chain) for body in self._upstreams.values())
-        found = (changed_parts(each)[target_id] for each in chains if target_id in each["Targets"])
-        return frozenset[str]().union(*found)
+    def _with_standby(self, body: Part[UpstreamBody]) -> Part[UpstreamBody]:
+        """Return an upstream with the standby targets of other datacenters."""
+        chain = cast("Chain", body.value.chain)
+        rows_of = self._targets.remote_rows
+        found = ((id_, rows_of(target)) for id_, target in chain["Targets"].items())
+        serving = {id_: rows.terms.serving for id_, rows in found if rows and rows.terms.serving}
+        if not serving:
+            return body
+        return self._parts.get(
+            ("standby", body.digest),
+            serving,
+            lambda: part_of(
+                msgspec.structs.replace(body.value, chain=with_standby(chain, serving))
+            ),
+        )
 
     # -- edges and outside services ------------------------------------------------------------
 
@@ -462,87 +382,6 @@ class _Compilation:
 
     def _needs_tls(self, service: str) -> bool:
         return outside.needs_tls(self._listed, self._context.catalog, service)
-
-    def _admits(self, target: ChainTarget) -> bool:
-        """Record how an outside service is called, and return whether a target gets endpoints.
-
-        A caller that intentions shut out gets none. That also stops proxies of older versions.
-        """
-        id_, service, caller = target["ID"], target["Service"], self._request.service
-        shows = self._context.shows(service)
-        refusal = outside.unverifiable(self._listed, self._context.catalog, service)
-        if linked := self._listed.get(fold(service)):
-            if not shows:
-                return False
-            found = self._outside[id_] = outside_of(linked, self._rules(service))
-            if not refusal and found.access().shut_out(caller):
-                refusal = f"an intention denies calls from {caller} to {service}"
-        if refusal and shows:
-            self._refusals[id_] = refusal
-        return not refusal
-
-    # -- other datacenters ---------------------------------------------------------------------
-
-    def _remote_rows(self, target: ChainTarget) -> RemoteRows | None:
-        """Return the rows of a target in another datacenter; None if there are none to use."""
-        datacenter, service = target["Datacenter"], target["Service"]
-        is_called = datacenter in self._peers and self._context.shows_in(datacenter, service)
-        return self._context.remote(datacenter, service) if is_called else None
-
-    def _with_standby(self, body: Part[UpstreamBody]) -> Part[UpstreamBody]:
-        """Return an upstream with the standby targets of other datacenters."""
-        chain = cast("Chain", body.value.chain)
-        found = ((id_, self._remote_rows(target)) for id_, target in chain["Targets"].items())
-        serving = {id_: rows.terms.serving for id_, rows in found if rows and rows.terms.serving}
-        if not serving:
-            return body
-        return self._parts.get(
-            ("standby", body.digest),
-            serving,
-            lambda: part_of(
-                msgspec.structs.replace(body.value, chain=with_standby(chain, serving))
-            ),
-        )
-
-    def _remote_endpoints(
-        self, target: ChainTarget, wanted: Instances
-    ) -> Steps[Part[tuple[Endpoint, ...]]]:
-        """Return the instances of a target in another datacenter, as far as they are known."""
-        context, datacenter = self._context, target["Datacenter"]
-        if datacenter not in self._peers or not context.shows_in(datacenter, wanted.service):
-            return _NO_ENDPOINTS
-        self._called.setdefault(datacenter, False)
-        rows = context.remote(datacenter, wanted.service)
-        if rows is None:
-            self._pending.add(target["ID"])
-            return _NO_ENDPOINTS
-        self._called[datacenter] |= rows.is_down
-        # While the datacenter is down a new grant can't arrive, so the called sidecar decides.
-        if not rows.terms.is_granted and not rows.is_down:
-            own = self._directory.name
-            self._refusals[target["ID"]] = f"{datacenter} does not grant {wanted.service} to {own}"
-            return _NO_ENDPOINTS
-        readable = context.visible_in(datacenter, rows.catalog)
-        steps = remote_endpoints(readable, wanted, datacenter, context.node)
-        if readable is not rows.catalog:
-            return part_of((yield from steps))  # not shared with others
-        key, source = (datacenter, wanted), rows.version
-        found = () if self._parts.has(key, source) else (yield from steps)
-        return self._parts.get(key, source, lambda: part_of(found))
-
-    def _peer_bodies(self) -> dict[str, PeerBody]:
-        """Return the datacenters that the proxy calls, and those that may call its service."""
-        found = {}
-        for name, peer in self._peers.items():
-            may_call = self._sidecar is not None and peer.may_call(self._request.service)
-            if may_call or name in self._called:
-                found[name] = PeerBody(
-                    trust_domain=peer.trust_domain,
-                    setting=peer.setting,
-                    trusted=peer.trusted,
-                    may_call=may_call,
-                )
-        return found
 
     # -- settings ------------------------------------------------------------------------------
 
@@ -603,9 +442,6 @@ class _Compilation:
 
         source = (self._stamp, sidecar, context.node, instance, withdrawn, knows_peers, edges)
         return self._parts.get(("inbound", sidecar.id), source, compiled)
-
-
-_NO_ENDPOINTS: Final[Part[tuple[Endpoint, ...]]] = part_of(())
 
 
 def _log_target(access_logs: AccessLogs) -> str:

@@ -32,9 +32,10 @@ from raftreg.runtime.slices import finish
 from raftreg.schema.catalog.proxies import CONNECT_PROXY
 from raftreg_agent.datacenters.remote_names import RemoteRows
 from raftreg_agent.local import LocalAgent
-from raftreg_agent.mesh.compile import Compiled, Compiler, ProxyContext
+from raftreg_agent.mesh.compile import Compiled, Compiler
 from raftreg_agent.mesh.ignored_settings import ignored_restrictions, ignored_settings
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
+from raftreg_agent.mesh.proxy_context import ProxyContext
 from raftreg_agent.mesh.roster import TEXT_CHARS_MAX, KnownProxy, Roster
 
 #: Shortest time that a request waits for an agent that has not received the registry yet.

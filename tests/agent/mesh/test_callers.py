@@ -19,7 +19,8 @@ from raftreg.mesh.types import Call
 from raftreg.model import ConfigEntry
 from raftreg.runtime.slices import at_once
 from raftreg.schema.view_frames import config_frames, content_frames
-from raftreg_agent.mesh.compile import Compiler, ProxyContext
+from raftreg_agent.mesh.compile import Compiler
+from raftreg_agent.mesh.proxy_context import ProxyContext
 from tests.agent.mesh.test_compile import HERE, instance, sidecar_of
 from tests.released.versions import V0_4
 from tests.support.callers import CALLERS, CASES, source

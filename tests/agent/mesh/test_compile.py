@@ -22,8 +22,9 @@ from raftreg.mesh.proxy_config import (
 )
 from raftreg.model import ConfigEntry, Node, ServiceInstance
 from raftreg.runtime.slices import at_once
-from raftreg_agent.mesh.compile import Compiled, Compiler, ProxyContext
+from raftreg_agent.mesh.compile import Compiled, Compiler
 from raftreg_agent.mesh.ignored_settings import ignored_restrictions, ignored_settings
+from raftreg_agent.mesh.proxy_context import ProxyContext
 from raftreg_agent.mesh.xds.session import with_ports
 from tests.core.registry_rig import Registry
 

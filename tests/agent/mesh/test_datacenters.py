@@ -23,7 +23,8 @@ from raftreg.model import ConfigEntry, Node, ServiceInstance, Weights
 from raftreg.runtime.clock import SystemClock
 from raftreg.runtime.slices import at_once
 from raftreg_agent.datacenters.remote_names import RemoteRows
-from raftreg_agent.mesh.compile import Compiler, ProxyContext
+from raftreg_agent.mesh.compile import Compiler
+from raftreg_agent.mesh.proxy_context import ProxyContext
 from raftreg_agent.mesh.remote_endpoints import ENDPOINTS_MAX
 from raftreg_agent.mesh.xds.resources.build import Kind, resources
 from raftreg_agent.mesh.xds.update_order import DiscoveryRequest, UpdateOrder

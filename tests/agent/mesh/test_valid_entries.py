@@ -14,7 +14,8 @@ from raftreg.model import Node, ServiceInstance
 from raftreg.runtime.clock import ManualClock
 from raftreg.runtime.slices import at_once
 from raftreg.schema.config.body import config_entry
-from raftreg_agent.mesh.compile import Compiler, ProxyContext
+from raftreg_agent.mesh.compile import Compiler
+from raftreg_agent.mesh.proxy_context import ProxyContext
 from tests.agent.mesh.entry_values import entries
 from tests.core.registry_rig import Registry
 from tests.support.properties import examples
