@@ -65,7 +65,7 @@ def main() -> None:
 def _loop_factory() -> type[asyncio.AbstractEventLoop]:
     """Return uvloop's event loop if it is installed, else asyncio's own."""
     try:
-        import uvloop  # noqa: PLC0415  # optional: the extra `fast`
+        import uvloop  # noqa: PLC0415  # only this process needs it
     except ImportError:
         return asyncio.SelectorEventLoop
     return uvloop.Loop

@@ -191,7 +191,7 @@ class IndexView(CatalogView):
 
     def resume_at(self, epoch: str, index: int) -> None:
         """Begin with a saved view."""
-        self._epoch, self._is_complete, self.has_gateways = epoch, True, True
+        self._epoch, self.is_complete = epoch, True
         self.catalog.index, self.catalog.nodes = index, self._nodes
 
     def move(self) -> None:

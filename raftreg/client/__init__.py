@@ -20,6 +20,7 @@ from raftreg.client.semaphore import SEMAPHORE_FLAGS, Semaphore
 from raftreg.client.stream import Stream
 from raftreg.client.tls import TlsOptions
 from raftreg.client.watch import Change
+from raftreg.model import Status
 
 __all__ = [
     "ANY_STATUS",
@@ -44,6 +45,7 @@ __all__ = [
     "Response",
     "Semaphore",
     "ServiceSummary",
+    "Status",
     "Stream",
     "TlsOptions",
     "TxnOutcome",

@@ -206,7 +206,7 @@ class SnapshotAPI:
             deadline_s: Time limit in seconds.
 
         Returns:
-            The report, which names the file for an undo; None from servers before version 0.5.
+            The report, which names the file for an undo; None from Consul.
         """
         response = await self._client.request(
             "PUT",

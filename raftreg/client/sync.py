@@ -41,9 +41,7 @@ from raftreg.client.retry import Backoff
 from raftreg.client.semaphore import Semaphore
 from raftreg.client.sessions import SessionAPI
 from raftreg.client.threads.blocking import BackgroundLoop, in_thread
-from raftreg.client.threads.forks import forks as forks  # noqa: PLC0414 (offered by release 0.2)
 from raftreg.client.tls import TlsOptions
-from raftreg.model import Status as Status  # noqa: PLC0414 (likewise)
 
 
 class _BlockingAPI[API]:

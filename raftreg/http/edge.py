@@ -20,7 +20,6 @@ from raftreg.http.error_responses import text_response
 from raftreg.http.guard import SAFE_METHODS, Guard, host_name, host_names
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.paths import clean_path, location
-from raftreg.http.reply import AGENT_HEADER
 from raftreg.http.request_log import log_request, requests_are_logged
 from raftreg.version import build
 
@@ -178,8 +177,8 @@ def _outside_routes(request: web.BaseRequest) -> tuple[str, web.Response] | None
     if target == "*":
         return "*", text_response("", 200)
     clean = "/v1/kv/" if path == "/v1/kv" else clean_path(path)
-    # Agents of earlier versions can't forward a redirect. A target may also be a complete URL.
-    if clean == path or not path.startswith("/") or AGENT_HEADER in request.headers:
+    # A target may also be a complete URL.
+    if clean == path or not path.startswith("/"):
         return None
     # After 301, many clients repeat a PUT as a GET. 308 keeps the method and body.
     status = 301 if request.method in SAFE_METHODS else 308

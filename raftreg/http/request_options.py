@@ -5,7 +5,6 @@ from aiohttp import web
 
 from raftreg.http.cache_control import read_cache_control
 from raftreg.http.params import NO_QUERY, Query, ReadOptions, read_options
-from raftreg.http.reply import AGENT_HEADER
 
 
 def query_of(request: web.Request) -> Query:
@@ -21,10 +20,7 @@ def options_of(request: web.Request) -> ReadOptions:
     """
     options = read_options(query_of(request))
     if options.cached:
-        # Agents of earlier versions forward requests without the field, and only those whose client
-        # wants newer data than their view has.
-        default = "must-revalidate" if AGENT_HEADER in request.headers else ""
-        control = read_cache_control(request.headers.get("Cache-Control", default))
+        control = read_cache_control(request.headers.get("Cache-Control", ""))
         max_age_s = control.max_age_s
         if max_age_s is not None:
             return msgspec.structs.replace(options, max_age_s=max_age_s)

@@ -245,7 +245,7 @@ class ProxyConfig(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
         outside: Targets that are outside services, by id.
         plaintext: By target id, the intentions that the proxy applies itself, as the target has
             instances without TLS.
-        edge: Listeners of an edge; None for other proxies, and from an agent that knows no edges.
+        edge: Listeners of an edge; None for other proxies.
     """
 
     revision: str

@@ -55,7 +55,7 @@ DIALS_PER_S: Final = 200
 SPREAD_MAX_S: Final = 60
 _HEAD_BYTES_MAX: Final = 16 * 1024
 _IDENTITY_BYTES_MAX: Final = 64 * 1024
-#: Statuses of a server of version 0.2, of an agent, and of a proxy that passes only some routes.
+#: Statuses of an agent, and of a proxy that passes only some routes.
 _WITHOUT_IDENTITY: Final = (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN)
 
 #: Returns a socket that is connected to a host and port. Raises `OSError`.

@@ -435,7 +435,7 @@ class ServerFinder:
         return list(dict.fromkeys((seed, *(f"{parts.scheme}://{host}" for host in hosts))))
 
     async def _ask(self, url: str) -> Identity | None:
-        """Return the server at a URL; None if nothing answers, or an agent, or an older version."""
+        """Return the server at a URL; None if nothing answers, or an agent."""
         self._links.dial(url)
         try:
             async with RegistryClient(

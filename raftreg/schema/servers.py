@@ -37,8 +37,8 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
         knows_leader: It is a member of a cluster that has a leader.
         cluster: Id of its cluster's lineage (`raftreg.core.snapshots.lineage`).
         replaces: Ids of the clusters and servers that a recovery of its cluster has replaced.
-        age_s: Age of its state; None if unknown. Version 0.3 does not send it.
-        addresses: The listed addresses of its cluster's members. Version 0.4 does not send them.
+        age_s: Age of its state; None if unknown.
+        addresses: The listed addresses of its cluster's members.
     """
 
     id: str

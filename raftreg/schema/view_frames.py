@@ -14,7 +14,6 @@ from raftreg.core.access.table import AclTable
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.config.entries import OF_THE_MESH
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.core.config.peer_sources import to_view
 from raftreg.core.view.delta import CatalogDelta, ConfigDelta, encode_config, encode_row
 from raftreg.errors import TooLarge
 from raftreg.model import Check, Node, ServiceInstance
@@ -44,9 +43,9 @@ def frame(fields: Mapping[str, Any]) -> bytes:
     return len(payload).to_bytes(4, "big") + payload
 
 
-def reset_frame(index: int, epoch: str, *, gateways: bool = True) -> bytes:
-    """Encode the frame before the whole content. `gateways`: it has the entries of gateways."""
-    parts = {"config": True, "acl": True, "gateways": gateways}
+def reset_frame(index: int, epoch: str, *, is_complete: bool = True) -> bytes:
+    """Encode the frame before the whole content. See `CatalogView.is_complete`."""
+    parts = {"config": True, "acl": True, "gateways": is_complete}
     return frame({"kind": "reset", "index": index, "epoch": epoch, **parts})
 
 
@@ -67,7 +66,7 @@ def deltas_frame(index: int, deltas: Iterable[CatalogDelta]) -> bytes:
 
 def config_frames(index: int, deltas: Iterable[ConfigDelta]) -> Iterator[bytes]:
     """Encode configuration entries as frames of limited size."""
-    return _frames("config", index, map(_encode_entry, deltas))
+    return _frames("config", index, map(encode_config, deltas))
 
 
 def acl_frames(index: int, deltas: Iterable[AclDelta]) -> Iterator[bytes]:
@@ -86,7 +85,7 @@ def content_frames(
     return chain(
         _frames("acl", index, map(encode_delta, all_rows(acl)), ROWS_PER_FRAME),
         catalog_frames(index, catalog),
-        _frames("config", index, map(_encode_entry, entries), ROWS_PER_FRAME),
+        _frames("config", index, map(encode_config, entries), ROWS_PER_FRAME),
     )
 
 
@@ -101,10 +100,6 @@ def catalog_frames(
     )
     encoded = batches(map(encode_row, select(rows)), ROWS_PER_FRAME)
     return (frame({"kind": "deltas", "index": index, "deltas": batch}) for batch in encoded)
-
-
-def _encode_entry(delta: ConfigDelta) -> msgspec.Raw:
-    return encode_config(ConfigDelta(delta.kind, delta.name, delta.entry and to_view(delta.entry)))
 
 
 def _catalog_rows(

@@ -11,7 +11,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
 
-import msgspec
 from aiohttp import web
 
 from raftreg.config import AgentSettings
@@ -91,7 +90,6 @@ class Server:
         self.mood = Mood.KIND
         self.last_contact_ms: int | None = 0
         self.silent = False
-        self.earlier = False  #: of a version whose feed knows no configuration
         self.port = 0
         self.views = 0
         self.requests: list[str] = []
@@ -245,9 +243,9 @@ class Server:
             index, frames = feed.index, whole_content(state, feed.epoch())
         else:
             head = {"kind": "resume", "index": index, "epoch": feed.epoch()}
-            frames = [frame(head | {"gateways": not self.earlier})]
+            frames = [frame(head)]
         while True:
-            for data in _without_config(frames) if self.earlier else frames:
+            for data in frames:
                 await response.write(data)
             if not self.silent:
                 beat = {"kind": "beat", "index": index, "last_contact_ms": self.last_contact_ms}
@@ -256,16 +254,6 @@ class Server:
             if index < feed.floor:
                 return response
             index, frames = max(index, feed.newest), [data for _, data in feed.after(index)]
-
-
-def _without_config(frames: list[bytes]) -> list[bytes]:
-    """Return the frames of an earlier version, without configuration entries."""
-    decoded = [msgspec.msgpack.decode(data[4:]) for data in frames]
-    return [
-        frame({name: value for name, value in each.items() if name != "config"})
-        for each in decoded
-        if each["kind"] != "config"
-    ]
 
 
 @asynccontextmanager

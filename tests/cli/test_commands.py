@@ -182,7 +182,7 @@ def test_commands_agree_on_the_members(raftreg: Raftreg, dev: Dev) -> None:
     ],
 )
 def test_the_disk_of_a_server(server: dict[str, float], text: str) -> None:
-    """Servers of earlier versions tell nothing about it."""
+    """A server with its log in memory reports no disk."""
     assert _disk(server) == text
 
 

@@ -28,7 +28,7 @@ READING = """
     status, tls ca status, token, version, why
 """
 PROCESSES = """
-    agent, bridge run, containers, demo, dev, edge run, envoy, kubernetes run, operator keep-lease,
+    agent, bridge run, containers, demo, dev, edge run, envoy, kubernetes run,
     proxy, server
 """
 UNDECLARED = {name.strip() for name in f"{READING},{PROCESSES}".split(",")}

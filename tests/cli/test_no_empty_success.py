@@ -143,7 +143,6 @@ mesh top --once --service ghost
 nodes
 nodes --node-meta ghost:1
 operator autopilot health
-operator keep-lease ghost true
 operator raft peers
 operator raft remove ghost
 operator raft transfer-leader

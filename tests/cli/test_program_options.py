@@ -10,7 +10,6 @@ BEFORE = {
     "envoy": "",
     "lock": "jobs/a",
     "login": "--method ci",
-    "operator keep-lease": "web-1",
     "proxy": "",
     "run": "--name web",
     "watch": "--type services",

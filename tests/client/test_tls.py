@@ -135,8 +135,8 @@ def test_https_has_a_port_of_its_own() -> None:
         ("https://a", TlsOptions(enabled=True), "https://a:8501"),
     ],
 )
-async def test_programs_of_version_0_1_keep_their_port(address, tls, url) -> None:
-    """They reach a proxy that speaks HTTPS at port 8500. `TlsOptions` came later."""
+async def test_only_tls_options_change_the_default_port(address, tls, url) -> None:
+    """Other programs reach a proxy that speaks HTTPS at port 8500."""
     async with RegistryClient([address], tls=tls) as client:
         assert client._pool.order(0.0) == [url]
 

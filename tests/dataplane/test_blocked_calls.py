@@ -1,6 +1,5 @@
 """Calls that an intention or a rate limit blocks are counted as such, and as nothing else."""
 
-import msgspec
 import pytest
 from aiohttp import web
 from msgspec.structs import replace
@@ -11,19 +10,17 @@ from raftreg.dataplane.client import MeshClient
 from raftreg.dataplane.telemetry.calls import CallMeter
 from raftreg.mesh.chaos.measure import ServiceCalls
 from raftreg.mesh.events import CallEnded, VersionCalled
-from raftreg.mesh.histogram import WireHistogram
 from raftreg.mesh.rollout.legs import Leg
 from raftreg.mesh.stats.call_statistics import CallStatistics
 from raftreg.mesh.stats.own_rows import own_rows
 from raftreg.mesh.stats.report import MeshReport, ReportBuffer, decode_report
-from raftreg.mesh.stats.traffic import Key, Row
 from raftreg.mesh.types import Call, Instance, Outcome, Reason
 from raftreg.runtime.slices import at_once
 from raftreg_cli.mesh.top import NONE_ARRIVED, instance_table, table
 from tests.dataplane.agent_stand import document
 from tests.dataplane.authority_stand import authority_stand
 from tests.dataplane.client.test_agent import Proven, at, proven
-from tests.dataplane.mesh_stand import GET, OK, Stand, config
+from tests.dataplane.mesh_stand import GET, Stand, config
 from tests.mesh.decide_rig import Rig
 
 DENIED = {"x-raftreg-reason": "denied-by-intention", "x-raftreg-unbegun": "1"}
@@ -134,22 +131,3 @@ def test_top_tells_why_no_instance_has_calls() -> None:
     statistics = CallStatistics(0.0)
     statistics.take(report(caller((403, DENIED))), 1.0)
     assert instance_table(statistics.traffic(1.0)).empty == NONE_ARRIVED
-
-
-class ReleasedRow(msgspec.Struct, array_like=True):
-    """A row of release 0.2."""
-
-    key: Key
-    count: int
-    errors: int
-    retries: int
-    latency: WireHistogram
-
-
-def test_rows_of_release_0_2_work_in_both_directions() -> None:
-    web = caller((403, DENIED))
-    web.call(OK)
-    rows = report(web).traffic.rows
-    old = msgspec.json.decode(msgspec.json.encode(rows), type=list[ReleasedRow])
-    again = msgspec.json.decode(msgspec.json.encode(old), type=list[Row])
-    assert again == [replace(row, denied=0) for row in rows]

@@ -7,7 +7,6 @@ from random import Random
 import msgspec
 import pytest
 
-from raftreg.dataplane import follower
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.edge.app import Edge
 from raftreg.dataplane.edge.settings import EdgeSettings
@@ -185,16 +184,6 @@ async def test_ports_stay_closed_without_a_certificate(env, monkeypatch) -> None
     assert not is_open(port)
     allowed.set()
     await connected(port)
-
-
-async def test_an_agent_that_knows_no_edges_is_named(env, monkeypatch) -> None:
-    request = follower.ConfigFollower._request
-    monkeypatch.setattr(
-        follower.ConfigFollower,
-        "_request",
-        lambda self: msgspec.structs.replace(request(self), edge=False),
-    )
-    await check(env, start(env)[0], "critical", "too old for an edge")
 
 
 async def test_readiness_fails_first_and_open_requests_end(env) -> None:

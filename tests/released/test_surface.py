@@ -1,39 +1,37 @@
-"""A program written for an older release finds all that it used."""
+"""A program written for the last release finds all that it used."""
 
 import re
 from pathlib import Path
 
 import aiohttp
 import msgspec
-import pytest
 
 from tests.cli.conftest import dev
 from tests.released.surface import PUBLIC_MODULES, missing, surface
 
 __all__ = ["dev"]
-RELEASES = sorted(Path(__file__).parent.glob("surface-*.json"))
-#: Parts that the changelog takes away.
+(SURFACE,) = Path(__file__).parent.glob("surface-*.json")
+#: Parts that the changelog takes away, each with the reason.
 REMOVED = {
-    "routes /v1/agent/service/{id} get: check-address",
-    "loggers: raftreg.client",
-    "loggers: raftreg_agent.api.common",
-    "loggers: raftreg.http.exposure",
-    "loggers: raftreg_cli.processes.run_server",
+    "commands raftreg operator keep-lease",  # it only served an upgrade from version 0.2
+    "python raftreg.dataplane.client Answer",  # the name of `Response` in version 0.1
+    "python raftreg.client.sync forks",  # a private object, which the manual never showed
+    "python raftreg.client.sync Status",  # `raftreg.client` has it
+    "routes /v1/agent/service/{id} get: check-address",  # the route ignored it
 }
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda file: file.stem)
-async def test_nothing_of_a_release_is_gone(release, dev):
+async def test_nothing_of_the_last_release_is_gone(dev):
     """Flags, parameters of routes, settings, metrics, names and arguments in Python are there."""
     async with aiohttp.ClientSession(f"http://{dev.http}") as http:
         async with http.get("/v1/openapi.json") as answer:
             openapi = await answer.json()
         async with http.get("/v1/agent/metrics?format=prometheus") as answer:
             metrics = await answer.text()
-    old = msgspec.json.decode(release.read_bytes())
-    gone = set(missing(old, surface(openapi, metrics)))
-    # Releases listed `filter` for all reads. Now the reads that apply it have it by name.
-    assert {each for each in gone if not each.endswith("/parameters/filter")} <= REMOVED
+    old = msgspec.json.decode(SURFACE.read_bytes())
+    gone = missing(old, surface(openapi, metrics))
+    # Version 0.5 listed `filter` for all reads. Now the reads that apply it have it by name.
+    assert {each for each in gone if not each.endswith("/parameters/filter")} == REMOVED
 
 
 def test_documents_import_only_the_modules_that_they_call_public():

@@ -3,14 +3,11 @@
 from typing import Any
 from urllib.parse import quote
 
-import pytest
 from msgspec.structs import replace
 
-from raftreg.errors import NotProposed
 from raftreg.mesh.resilience.breaker import State
 from raftreg.mesh.stats.instance_calls import InstanceRow
 from raftreg.runtime.clock import SystemClock
-from raftreg.server.mesh.call_records import CallRecords
 from tests.mesh.report_stand import BAD, OK, Proxy, breaker
 from tests.server.access_rig import MANAGEMENT, turn_on
 from tests.server.conftest import Running, running
@@ -65,21 +62,6 @@ async def test_data_without_a_server(browser: Browser) -> None:
         await register(api, "api", "n1", "passing")
         await browser.shows("1 of 1 instance healthy", ".verdict")
         assert await browser.text("[role=alert]") == ""
-
-
-async def test_a_leader_of_an_earlier_version(
-    api: Running, browser: Browser, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """It does not know breakers. All else is live, so the page reports no old data."""
-
-    async def refuse(_: object) -> bytes:
-        raise NotProposed("the leader runs an earlier version")
-
-    monkeypatch.setattr(CallRecords, "breakers", refuse)
-    await register(api, "api", "n1", "passing")
-    await browser.open(f"{api.url}/ui/#/services/api")
-    await browser.shows("1 of 1 instance healthy", ".verdict")
-    assert await browser.text("main .age") == "Live"
 
 
 async def test_a_token_is_asked_for_once(api: Running, browser: Browser) -> None:

@@ -118,21 +118,6 @@ async def test_search_in_instances(api: Running, browser: Browser) -> None:
         await browser.js("location.hash = '#/services'")
 
 
-async def test_search_at_an_older_server(api: Running, browser: Browser) -> None:
-    """Version 0.2 ignores `search` and `sidecars`. A word must not find every service then."""
-    for name in ("api", "cart"):
-        await api.register("n1", name)
-    await browser.open(f"{api.url}/ui/")
-    await browser.shows("cart", "tbody")
-    older = "(url, options) => send(String(url).replace(/sidecars&|&search=.*/g, ''), options)"
-    await browser.js(f"void (send => (window.fetch = {older}))(fetch)")
-    await browser.type("/api")
-    await browser.shows("Until all servers are upgraded", "[role=alert]")
-    rows = await browser.text("tbody")
-    assert "api" in rows
-    assert "cart" not in rows
-
-
 async def test_tags_stay_legible(api: Running, browser: Browser) -> None:
     """Those that do not fit are counted. The version of Consul's API is none of a service."""
     await register(api, "api", "n1", "passing", Tags=[f"team-{number}" for number in range(6)])

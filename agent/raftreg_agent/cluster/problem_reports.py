@@ -9,7 +9,7 @@ import msgspec
 import structlog
 
 from raftreg.client import RegistryClient
-from raftreg.errors import NotFound, RaftregError
+from raftreg.errors import RaftregError
 from raftreg.problems import LOOK_EVERY_S, Problems
 from raftreg.problems.json import REPORT_PATH, Receipt, report_of
 
@@ -17,7 +17,6 @@ from raftreg.problems.json import REPORT_PATH, Receipt, report_of
 _FIRST_REPORTS_PER_S: Final = 100
 #: A host without problems reports this many times less often, only to compare its clock.
 _QUIET_FACTOR: Final = 60
-_OLD_SERVER_S: Final = 60.0
 _JUMP_S: Final = 1.0
 
 _log = structlog.get_logger(__name__)
@@ -47,8 +46,6 @@ async def report_problems(
         try:
             repeat_s = await _send(node, problems, client)
             due_s = now() + repeat_s * (1 if reported else _QUIET_FACTOR) - LOOK_EVERY_S / 2
-        except NotFound:
-            due_s = now() + _OLD_SERVER_S
         except RaftregError:
             reported = None  # it may have arrived
 

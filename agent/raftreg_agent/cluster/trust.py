@@ -72,7 +72,7 @@ class Trust:
             trusted = await asyncio.to_thread(lambda: read_plain_pem(current_ca(*self._place)))
             own = "".join(fingerprints(trusted)[-1:])
             offered = await history(self._client, self._settings.node, own)
-        except RaftregError as error:  # also from a server of version 0.3
+        except RaftregError as error:
             log.debug("ca_not_compared", reason=error.message)
             return False
         self._problems.clear(_PROBLEM)

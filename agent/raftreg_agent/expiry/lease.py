@@ -276,8 +276,7 @@ class LeaseKeeper:
     async def extend(self, ttl_s: float) -> None:
         """Renew for the last time before a planned restart. A failure is only logged.
 
-        This waits for an ordinary renewal in flight, and no further one is sent: if a server of
-        version 0.2 takes part, the leader can't tell it from a renewal of the next process.
+        This waits for an ordinary renewal in flight, and no further one is sent.
         """
         ttl_s = max(ttl_s, self._ttl_s)
         claim = {"digest": RESTART_DIGEST, "ttl_s": ttl_s, "revives": False}

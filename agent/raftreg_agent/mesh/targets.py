@@ -106,7 +106,7 @@ class Targets:
     def _admits(self, target: ChainTarget) -> bool:
         """Record how an outside service is called, and return whether a target gets endpoints.
 
-        A caller that intentions shut out gets none. That also stops proxies of older versions.
+        A caller that intentions shut out gets none.
         """
         id_, service, caller = target["ID"], target["Service"], self._request.service
         shows = self._context.shows(service)

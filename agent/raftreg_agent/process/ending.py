@@ -6,8 +6,7 @@ from typing import Final
 
 from raftreg.config import AgentSettings
 
-#: Ends a server or an agent for a planned restart; `RestartKillSignal` of the units. It ends a
-#: process of version 0.2 like a crash, so that its host is not deregistered either.
+#: Ends a server or an agent for a planned restart; `RestartKillSignal` of the units.
 RESTART_SIGNAL: Final = signal.SIGUSR2
 
 

@@ -1,7 +1,6 @@
 """Permission to register: the servers belong to this datacenter, and name and id are free.
 
 The registry itself refuses a second agent with the same name (`raftreg.core.catalog.registration`).
-Servers of version 0.1 do not: the second agent would overwrite the first one's registration.
 
 Two hosts with one id are copies of each other, data directory included. The registry would take
 them for one host that is renamed or moved again and again. So a copy with a name of its own takes a

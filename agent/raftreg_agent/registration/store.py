@@ -374,7 +374,7 @@ class Store:
         path = str((self.directory or Path()) / LOG_NAME)
         log.error("damaged_line_moved", path=path, aside=str(aside), error="the line is damaged")
         with contextlib.suppress(OSError), open(aside, "ab", opener=_private) as file:
-            os.fchmod(file.fileno(), FILE_MODE)  # earlier versions created it for all users
+            os.fchmod(file.fileno(), FILE_MODE)  # a stored file may be readable by all users
             file.write(line)
             file.flush()
             sync_file(file.fileno())  # the log is about to be written without it

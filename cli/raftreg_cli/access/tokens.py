@@ -126,7 +126,6 @@ async def list_(call: Call, method: str | None, unused_s: float | None, read: Re
     found = await call.get("/v1/acl/tokens", **read.params(authmethod=method, unused=unused))
     names = ["AccessorID", "Description"]
     if method or unused:
-        found = [row for row in found if row.get("AuthMethod")]  # 0.3 ignores `unused`
         names.insert(1, "Subject")
     rows = [(*(row.get(name, "") for name in names), summary(row)) for row in found]
     call.show(found, columns((*map(str.upper, names), "RIGHTS"), rows))

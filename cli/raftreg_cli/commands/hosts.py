@@ -155,9 +155,9 @@ async def _forget_host(call: Call, host: str, *, force: bool) -> None:
     await _confirm_member(call, host)
     if lease is not None and not is_alive:
         await call.client.agent.force_leave(host)
-    # 401: access control is off. 404: the server is of version 0.2.
+    # 401: access control is off.
     response = await call.client.request(
-        "DELETE", f"{HOSTS_PATH}/{segment(host)}", accept=(200, 401, 404)
+        "DELETE", f"{HOSTS_PATH}/{segment(host)}", accept=(200, 401)
     )
     revoked = response.status == 200 and response.json(bool)
     if is_alive:

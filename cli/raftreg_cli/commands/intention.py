@@ -61,8 +61,6 @@ async def create(
     action = "allow" if allow else "deny"
     body = {"Action": action, "Description": description}
     name, peer = split_caller(source)
-    if peer:
-        body["SourcePeer"] = peer  # a server of 0.4 refuses this, but ignores `peer:`
     cuts = await _try(call, name, peer, destination, action)
     response = await call.client.request(
         "PUT", f"{_PATH}/exact", params=pair, json=body, headers=author_headers
@@ -168,8 +166,7 @@ async def delete(
     else:
         raise click.UsageError("name SOURCE and DESTINATION, or the ID of an intention")
     known = await call.client.request("GET", path, params=pair, accept=(200, 404))
-    # A server of 0.4 ignores `peer:`, and finds the intention for all datacenters.
-    if known.status == 404 or known.json().get("SourcePeer", "") != split_caller(source_or_id)[1]:
+    if known.status == 404:
         raise NotFound(f"there is no intention {what}")
     row = known.json()
     cuts = await _try(call, row["SourceName"], row.get("SourcePeer", ""), row["DestinationName"])

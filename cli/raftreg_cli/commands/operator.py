@@ -19,7 +19,6 @@ from raftreg_cli.status.command import servers
 @click.group(
     cls=LazyGroup,
     found_at={
-        "keep-lease": "raftreg_cli.commands.keep_lease:keep_lease",
         "recover": "raftreg_cli.commands.recover:recover",
     },
 )

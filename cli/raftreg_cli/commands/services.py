@@ -61,7 +61,7 @@ async def list_(call: Call, read: Read) -> None:
 
 
 async def _instances(call: Call, name: str, read: Read) -> list[_Entry]:
-    """Return the instances of a service. Earlier releases and Consul add no checks of sidecars."""
+    """Return the instances of a service, with the checks of their sidecars."""
     path = f"/v1/health/service/{segment(name)}"
     found: list[_Entry] = await call.get(path, sidecars="", **read.params())
     return found

@@ -27,10 +27,9 @@ async def passed_as_tcp(call: Call) -> tuple[Mapping[str, str], ...]:
                 deadline_s=_ANSWER_S,
                 repeat_s=0.0,
             )
-        found = response.json()["Findings"]  # a server of 0.3 sends all kinds
+        return tuple(response.json()["Findings"])
     except RaftregError:
         return ()
-    return tuple(each for each in found if each["Kind"] == PASSED_AS_TCP)
 
 
 async def warnings(call: Call, entries: Iterable[Mapping[str, Any]]) -> list[str]:

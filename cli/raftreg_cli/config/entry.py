@@ -99,7 +99,7 @@ async def _write_all(
 async def _write_one(
     call: Call, entry: FiledEntry, cas: int | None, author_headers: Mapping[str, str]
 ) -> None:
-    """Write an entry by Consul's API, which servers of every version support."""
+    """Write an entry by Consul's API."""
     fields = {name.lower(): value for name, value in entry.body.items()}
     kind, name = fields.get("kind"), fields.get("name") or ""
     spelled = await _stored_name(call, str(kind), str(name))

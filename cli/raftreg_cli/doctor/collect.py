@@ -81,7 +81,7 @@ async def collect(call: Call, settings: SettingsFile | None, tls: ClientTls) -> 
         settings=settings or _NO_SETTINGS,
         access=_NO_SERVER if is_cut_off else await access_of(call.client),
         misplaced=() if away or is_closed else await misplaced(call.client),
-        old_units=() if away else await asyncio.to_thread(_old_units),
+        stopping_units=() if away else await asyncio.to_thread(_stopping_units),
         passed_as_tcp=() if is_cut_off else await passed_as_tcp(call),
         datacenters=datacenters,
         remote_services=targets,
@@ -96,7 +96,7 @@ async def collect(call: Call, settings: SettingsFile | None, tls: ClientTls) -> 
     )
 
 
-def _old_units() -> tuple[str, ...]:
+def _stopping_units() -> tuple[str, ...]:
     names = systemd.units_without_restart_signal()
     return tuple(str(systemd.shipped(f"systemd/{name}")) for name in names)
 
@@ -105,7 +105,9 @@ def _problems(found: HostReport | None, report: Report) -> tuple[HostProblem, ..
     """Return the problems that the process lists, if it lists any or the list is complete."""
     if found is not None and (found.problems or found.complete):
         return found.problems
-    return report.problems
+    if isinstance(report.process, Unknown):
+        return report.process
+    return Unknown("the process did not list its problems")
 
 
 def _offline(settings: SettingsFile, missing: Unknown, now_s: float) -> Facts:

@@ -198,7 +198,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
         named_files: The settings file, and files with secrets that it names.
         data_files: Files in the data directory.
         misplaced: Instances that don't listen at their published address.
-        old_units: Shipped files for the running units that send SIGTERM at a restart.
+        stopping_units: Shipped files for the running units that send SIGTERM at a restart.
         passed_as_tcp: Findings of the servers about gRPC behind `raftreg proxy`.
         datacenters: The other datacenters.
         remote_services: Sample of the services there that calls from here may go to.
@@ -211,7 +211,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     settings: SettingsFile | Unknown
     access: Access | Unknown
     misplaced: tuple[str, ...] = ()
-    old_units: tuple[str, ...] = ()
+    stopping_units: tuple[str, ...] = ()
     passed_as_tcp: tuple[Mapping[str, str], ...] = ()
     datacenters: tuple[DatacenterJson, ...] | Unknown = ()
     remote_services: tuple[RemoteService | Unknown, ...] = ()

@@ -14,7 +14,6 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.http import Response
 from raftreg.errors import RaftregError
 from raftreg_cli.doctor.facts import Disk, Listener, Process, Unknown
-from raftreg_cli.status.host import HostProblem, problems_in_stats
 
 #: Time limit for one request.
 ANSWER_S: Final = 3.0
@@ -34,12 +33,10 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """Facts that one process tells. Each may be `Unknown`, if the token does not suffice.
 
     Attributes:
-        problems: Those that even an earlier version tells, in its statistics.
         clock_ahead_s: Seconds by which its clock is ahead of this host's; None if unknown.
     """
 
     process: Process | Unknown
-    problems: tuple[HostProblem, ...] | Unknown
     disk: Disk | Unknown
     dns: Dns | Unknown
     clock_ahead_s: float | None
@@ -58,7 +55,6 @@ async def ask(client: RegistryClient) -> Report:
     body: dict[str, Any] = itself.json(dict[str, Any])
     return Report(
         process=process_of(body, values),
-        problems=problems_in_stats(body),
         disk=host if isinstance(host, Unknown) else disk_of(host.json(dict[str, Any])),
         dns=_dns(body),
         clock_ahead_s=_ahead_s(itself.headers, began_s, ended_s),
@@ -68,7 +64,7 @@ async def ask(client: RegistryClient) -> Report:
 def nothing(reason: str) -> Report:
     """Return the report of a process that could not be asked."""
     missing = Unknown(reason)
-    return Report(process=missing, problems=missing, disk=missing, dns=missing, clock_ahead_s=None)
+    return Report(process=missing, disk=missing, dns=missing, clock_ahead_s=None)
 
 
 async def _get(client: RegistryClient, path: str, **params: str) -> Response | Unknown:

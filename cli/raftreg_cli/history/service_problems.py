@@ -38,7 +38,7 @@ async def service_problems(
 def doubt_of(listed: ProblemListJson | None) -> str:
     """Return the reason for which problems may be missing; "" if none is."""
     if listed is None:
-        return "The list of problems is not available: it needs a leader of version 0.5 or later."
+        return "The list of problems is not available: it needs a leader."
     if not listed.complete:
         return "Problems may be missing: this token may not read the whole list."
     return "Problems may be missing: the cluster has too many to list." if listed.omitted else ""

@@ -68,7 +68,7 @@ class _Undo(msgspec.Struct):
                 self.skipped[former.key] = "it has a lock"
             elif _is_as_before(former, entry):
                 self.unchanged += 1
-            elif (entry.modify_index if entry else 0) != self._expected(former):
+            elif (entry.modify_index if entry else 0) != former.cas:
                 self.skipped[former.key] = _CHANGED
             else:
                 due.append(former)
@@ -92,15 +92,9 @@ class _Undo(msgspec.Struct):
         self.deleted += created
         self.restored += len(due) - created
 
-    def _expected(self, former: FormerKey) -> int:
-        if former.cas is not None:
-            return former.cas
-        return 0 if former.action == "deleted" else self.index
-
     def _operation(self, former: FormerKey) -> dict[str, Any]:
         verb = "delete-cas" if former.action == "created" else "cas"
-        index = self._expected(former)
-        return kv_op(verb, former.key, former.value, index=index, flags=former.flags)
+        return kv_op(verb, former.key, former.value, index=former.cas, flags=former.flags)
 
     def lines(self, writes: str) -> Iterator[str]:
         """Yield the report. `writes` names the undone writes."""

@@ -342,7 +342,6 @@ async def _end_host(ending: Ending, agent: LocalAgent, replica: ReplicaAPI) -> N
     if ending is Ending.LEAVE:
         await agent.leave()
     elif ending is Ending.RESTART:
-        # First the transfer: a successor of version 0.2 knows only the extensions sent to it.
         if replica.status().role is Role.LEADER:
             with suppress(RaftregError):
                 await replica.transfer_leadership()

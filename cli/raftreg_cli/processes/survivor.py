@@ -19,8 +19,7 @@ _ROOT_GRACE_S = 600
 class Survivor:
     """All that the data directory of a server holds. Only `write` changes the directory.
 
-    The server keeps its id. So agents know it, and members of version 0.2 that return learn from
-    its hello that they were removed.
+    The server keeps its id. So agents know it.
 
     Args:
         disk: The locked directory.

@@ -70,8 +70,8 @@ def status_lines(found: Json) -> list[str]:
 
 
 def _unjudged(found: Json) -> list[str]:
-    """Tell which calls are not compared. An older server does not know it."""
-    share = found.get("UnjudgedShare", 0.0)
+    """Describe the calls that are not compared."""
+    share = found["UnjudgedShare"]
     if share < _UNJUDGED_MIN:
         return []
     return [

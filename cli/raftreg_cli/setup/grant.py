@@ -55,10 +55,7 @@ class Grants:
 
     async def all(self) -> list[GrantJson]:
         """Return the grants of all users."""
-        try:
-            response = await self.client.request("GET", self._path)
-        except NotFound:
-            raise NotFound("grants need raftreg 0.4 or newer on all servers") from None
+        response = await self.client.request("GET", self._path)
         found: list[GrantJson] = response.json(list[GrantJson])
         return found
 

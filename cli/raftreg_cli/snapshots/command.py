@@ -107,7 +107,7 @@ async def restore(call: Call, /, file: Path, **choices: bool) -> None:
     if has_tokens and not choices["replace_tokens"]:
         if own and saved and not own.is_same(saved) and not choices["keep_tokens"]:
             raise Conflict(token_choice(own, saved))
-        choices["keep_tokens"] = True  # an empty cluster, or an older server, would take them
+        choices["keep_tokens"] = True  # an empty cluster would take them
     whose = printable(_whose(own, saved))
     if not (own and saved and own.is_same(saved)):
         confirm(

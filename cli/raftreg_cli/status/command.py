@@ -26,7 +26,7 @@ from raftreg_cli.call import Call, with_client
 from raftreg_cli.history.reading import status_text
 from raftreg_cli.output import coloured, printable
 from raftreg_cli.status import report as status_report
-from raftreg_cli.status.host import HostReport, host_report, problems_in_stats
+from raftreg_cli.status.host import HostReport, host_report
 from raftreg_cli.status.listing import read_problems
 from raftreg_cli.status.observation import Observation
 from raftreg_cli.status.problems import exit_code
@@ -100,7 +100,7 @@ async def _observe_all(
     Args:
         call: Context of the command.
         own: Response of `/v1/agent/self`.
-        report: Problems of that host; None if it is too old to list them.
+        report: Problems of that host; None if it did not answer.
     """
     async with asyncio.TaskGroup() as group:
         tasks = [
@@ -132,10 +132,9 @@ async def _observe_all(
         version=str((own.get("Stats") or {}).get("raftreg", {}).get("version", "")),
         servers=tuple(_with_lease(server, silent) for server in members.result()),
         leader_address=_json(leader, ""),
-        own_problems=problems_in_stats(own) if report is None else report.problems,
-        lacks_lists=None in (nodes, names, critical, warning) or not is_answered,
+        own_problems=() if report is None else report.problems,
+        lacks_lists=None in (report, nodes, names, critical, warning) or not is_answered,
         listing=listing,
-        has_old_leader=is_answered and listing is None,
         hosts=len(hosts),
         silent_hosts=silent,
         loopback_hosts=tuple(row["Node"] for row in hosts if is_loopback(row["Address"])),
@@ -213,8 +212,6 @@ async def servers(call: Call) -> tuple[Member, ...]:
     health = await _get(call, _HEALTH) if _json(leader, "") else None
     if health is None:
         health = await _get(call, _HEALTH, stale=True)
-    if health is None:  # agents of version 0.1 don't forward the health of an unhealthy cluster
-        health = await _get(call, "/v1/operator/raft/configuration", stale=True)
     return members_of(_json(health, {}))
 
 

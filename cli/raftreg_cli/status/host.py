@@ -1,7 +1,6 @@
 """Problems that a server or agent reports about its own host, for `status` and `doctor`."""
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -44,7 +43,7 @@ class HostReport(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 async def host_report(client: RegistryClient) -> HostReport | None:
-    """Ask a process for its problems; None if it does not answer, or is too old to list them."""
+    """Ask a process for its problems; None if it does not answer."""
     try:
         response = await client.request(
             "GET", "/v1/agent/problems", deadline_s=min(client.timeout_s, _ANSWER_S)
@@ -53,18 +52,3 @@ async def host_report(client: RegistryClient) -> HostReport | None:
     except RaftregError:
         return None
     return found
-
-
-def problems_in_stats(itself: Mapping[str, Any]) -> tuple[HostProblem, ...]:
-    """Return the problems that an earlier version tells in the response of `/v1/agent/self`."""
-    node = itself["Config"].get("NodeName", "")
-    stats = (itself.get("Stats") or {}).get("agent") or {}
-    remedy = "Its log tells why."
-    found = []
-    if stats.get("lease_held") == "false":
-        fact = f"{node} has no lease: its services are not found."
-        found.append(HostProblem("lease_not_renewed", fact, remedy))
-    if stats.get("refused", "0") != "0":
-        fact = f"The registry refuses {stats['refused']} of the services and checks of {node}."
-        found.append(HostProblem("registration_refused", fact, remedy))
-    return tuple(found)

@@ -10,7 +10,7 @@ _ANSWER_S: Final = 3.0
 
 
 async def read_problems(client: RegistryClient, subject: str = "") -> ProblemListJson | None:
-    """Return the list, or that of one subject. None without a leader, or from older servers.
+    """Return the list, or that of one subject. None without a leader.
 
     Raises:
         RaftregError: The list exists, but did not arrive in time.
@@ -19,10 +19,9 @@ async def read_problems(client: RegistryClient, subject: str = "") -> ProblemLis
     if not (await client.request("GET", "/v1/status/leader", deadline_s=deadline_s)).json():
         return None
     params = {"subject": subject or None}
-    response = await client.request(
-        "GET", PROBLEMS_PATH, params=params, accept=(200, 404), deadline_s=deadline_s
-    )
-    return response.json(ProblemListJson) if response.status == 200 else None
+    response = await client.request("GET", PROBLEMS_PATH, params=params, deadline_s=deadline_s)
+    found: ProblemListJson = response.json(ProblemListJson)
+    return found
 
 
 async def cluster_problems(client: RegistryClient, subject: str = "") -> ProblemListJson | None:

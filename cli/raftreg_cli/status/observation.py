@@ -25,7 +25,6 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         servers: Servers of the cluster; empty when no server could be reached.
         leader_address: Raft address of the leader, which needs no permission; "" for none.
         listing: The servers' list of problems; None: unknown.
-        has_old_leader: The leader runs a version without that list.
         own_problems: Problems that `asked` reports about its host.
         failure_code: Exit code of the error by which all that needs a permission is unknown; 0 for
             none.
@@ -54,7 +53,6 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     servers: tuple[Member, ...] = ()
     leader_address: str = ""
     listing: ProblemListJson | None = None
-    has_old_leader: bool = False
     own_problems: tuple[HostProblem, ...] = ()
     failure_code: int = 0
     lacks_lists: bool = False

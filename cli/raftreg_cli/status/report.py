@@ -47,8 +47,7 @@ def _verdict(seen: Observation, found: Sequence[ListedProblemJson]) -> str:
 def _unseen(seen: Observation) -> list[str]:
     """Return the text about problems that the list could lack; none if it has all."""
     if seen.listing is None:
-        is_old = seen.has_old_leader and seen.leader is not None
-        return ["problems of calls and other hosts: the leader lists none"] if is_old else []
+        return []
     if not seen.listing.complete:
         return ["problems of the servers, hosts and services that this token may not read"]
     omitted = seen.listing.omitted

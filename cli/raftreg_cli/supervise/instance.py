@@ -107,7 +107,7 @@ class Instance:
         while True:
             await self._known.wait()
             try:
-                if await self._hold(program_check.HOLD_S):
+                if await self._hold():
                     continue
             except RaftregError as error:
                 if transient(error):
@@ -131,7 +131,7 @@ class Instance:
             with suppress(NotFound, Rejected):  # the agent does not have the check
                 await self._send_heartbeat()
                 if (token := self._client.present_token()) != self._token:
-                    await self._claim(self.id, replace_checks=False)
+                    await self._claim(self.id)
                     self._token = token
                 return
         await self._register()
@@ -145,12 +145,12 @@ class Instance:
         if output == self.output:
             self._reported.set()
 
-    async def _hold(self, wait_s: float) -> bool | None:
-        """Send one hold. Return whether the agent has the check; None if it lacks this route."""
+    async def _hold(self) -> bool:
+        """Send one hold. Return whether the agent has the check."""
         response = await self._client.request(
             "PUT",
             f"/v1/agent/check/hold/{segment(self._check_id)}",
-            params={"wait": f"{wait_s:g}s"},
+            params={"wait": f"{program_check.HOLD_S:g}s"},
             headers={
                 program_check.SECRET_HEADER: self._secret,
                 installation.HEADER: installation.own_change(),
@@ -158,9 +158,8 @@ class Instance:
             idempotent=False,
             repeat_s=0.0,
             wait_s=_HOLD_LIMIT_S,
-            accept=(200, 404),
         )
-        return bool(response.json(bool)) if response.status == 200 else None
+        return bool(response.json(bool))
 
     async def _register(self) -> None:
         """Register under the first free id of `web`, `web.2`, `web.3` and so on."""
@@ -168,36 +167,21 @@ class Instance:
         if own := checks.get(self._check_id):  # the response to an earlier attempt was lost
             self.id = own.service_id
             return
-        outputs = {
-            each.service_id: each.output
-            for each in checks.values()
-            if program_check.is_program_check(each.check_id)
-        }
-        # An agent of version 0.4 refuses no id, and keeps the check of the former owner.
-        must_guess = await self._hold(RETRY_S) is None
         for number in count(1):
             id_ = self._body["ID"] + (f".{number}" if number > 1 else "")
-            if must_guess and id_ in outputs and await self._seems_taken(id_, outputs[id_]):
-                continue
-            if await self._claim(id_, replace_checks=must_guess):
+            if await self._claim(id_):
                 break
         self.id = id_
         self._known.set()
         if id_ != self._body["ID"]:
             _log.warning("id_in_use", id=self._body["ID"], registered_as=id_)
 
-    async def _seems_taken(self, id_: str, output: str) -> bool:
-        """Guess whether another program runs. A replaced one yields, which ends a wrong guess."""
-        found = await self._client.agent.service(id_) or {}
-        is_same = all(found.get(key) == self._body.get(key, "") for key in ("Address", "Port"))
-        return bool(self.id) or program_check.seems_to_run(output, is_same_place=is_same)
-
-    async def _claim(self, id_: str, *, replace_checks: bool) -> bool:
+    async def _claim(self, id_: str) -> bool:
         """Register under an id; return False if another program has it."""
         body = definition(msgspec.structs.replace(self._service, service_id=id_))
         body["Checks"].append(program_check.program_check(self._check_id))
         try:
-            await self._client.agent.register_service(body, replace_existing_checks=replace_checks)
+            await self._client.agent.register_service(body)
         except Rejected as error:
             if program_check.TAKEN not in error.message:
                 raise

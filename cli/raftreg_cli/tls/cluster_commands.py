@@ -107,7 +107,7 @@ def _show(call: Call, servers: list[Authority]) -> bool:
     ]
     for alive, text in (
         (False, "Down, and will follow when started"),
-        (True, "Running, but not known to have followed (version 0.3 never does)"),
+        (True, "Running, but not known to have followed"),
     ):
         if names := [name for name in lagging if lagging[name] is alive]:
             more = ", …" if len(names) > _NAMES_SHOWN_MAX else ""

@@ -15,7 +15,6 @@ from raftreg.errors import (
     ConnectionLost,
     DeadlineExceeded,
     NoLeader,
-    NotFound,
     UnknownOutcome,
     Unreachable,
 )
@@ -56,9 +55,9 @@ async def rotate(call: Call) -> bool:
 async def read_servers(call: Call) -> list[Authority]:
     """Ask each server for its CAs, in the order of their names."""
     found = []
-    for name, url in sorted((await _read(call.client, "a server")).servers.items()):
+    for name, url in sorted((await _read(call.client)).servers.items()):
         async with _connected(call, name, url) as client:
-            found.append(await _read(client, name))
+            found.append(await _read(client))
             if found[-1].node != name:
                 raise Unreachable(f"{found[-1].node} has its address")
     return found
@@ -81,11 +80,8 @@ async def wait_for_agents(call: Call, wait_s: float) -> list[Authority]:
         await asyncio.sleep(_POLL_S)
 
 
-async def _read(client: RegistryClient, name: str) -> Authority:
-    try:
-        found: Authority = (await client.request("GET", AUTHORITY_PATH)).json(Authority)
-    except NotFound:
-        raise Conflict(f"{name} runs version 0.3 or older: upgrade all servers first") from None
+async def _read(client: RegistryClient) -> Authority:
+    found: Authority = (await client.request("GET", AUTHORITY_PATH)).json(Authority)
     return found
 
 

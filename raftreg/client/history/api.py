@@ -21,7 +21,8 @@ Moment = int | datetime | timedelta
 PAGE_SIZE_MAX: Final = 1000
 #: Time limit of a blocking query, and so the time until `follow` leaves a silent server.
 _WAIT_S: Final = 20.0
-_TOO_OLD: Final = "this server or agent has no history: upgrade it"
+#: Consul has no such routes, and ignores `at`.
+_NO_HISTORY: Final = "this server or agent has no history"
 
 
 class Filters(TypedDict, total=False):
@@ -38,7 +39,7 @@ class HistoryAPI:
     """Changes and former states of the registry.
 
     A moment is an index, a `datetime` with a zone, or a `timedelta` that means "ago". Calls raise
-    `Gone` if the history lacks that moment or a value, is off, or the server is too old to have it.
+    `Gone` if the history lacks that moment or a value, is off, or the server is one of Consul.
     """
 
     def __init__(self, client: Requester) -> None:
@@ -171,7 +172,7 @@ class HistoryAPI:
         try:
             return await self._client.request(method, f"/v1/history{path}", **options)
         except NotFound as error:
-            raise Gone(_TOO_OLD) from error
+            raise Gone(_NO_HISTORY) from error
 
     async def _page(self, query: Params, wait_s: float = 0.0) -> Page:
         wait = records.duration_text(wait_s) if wait_s else None
@@ -198,7 +199,7 @@ class HistoryAPI:
         )
         index = response.headers.get("X-Raftreg-History-Index")
         if index is None:  # `at` was ignored: the body is the present state
-            raise Gone(_TOO_OLD)
+            raise Gone(_NO_HISTORY)
         gaps = response.headers.get("X-Raftreg-History-Gaps", "").replace(",", " ").split()
         try:
             return Past(decode(response), int(index), tuple(map(_gap, gaps)))

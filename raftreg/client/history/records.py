@@ -113,7 +113,7 @@ class Past[T](msgspec.Struct, frozen=True):
 class FormerKey(_Json, frozen=True):
     """A key before it was "created", "changed" or "deleted". `skip` says why undo is impossible.
 
-    `cas` is the index for the check-and-set that undoes the change; None from older servers.
+    `cas` is the index for the check-and-set that undoes the change.
     """
 
     key: str
@@ -121,7 +121,7 @@ class FormerKey(_Json, frozen=True):
     value: bytes | None = None
     flags: int = 0
     skip: str = ""
-    cas: int | None = None
+    cas: int = 0
 
 
 class UndoPage(_Json, frozen=True):

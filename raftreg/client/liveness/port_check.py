@@ -1,14 +1,14 @@
 """The check that ties a registration to a listening port, instead of a process.
 
 Workers come and go, and none of them knows whether another will follow. So none deregisters: the
-agent does, when the port that accepted connections refuses them. Consul and agents of release 0.2
-see an ordinary TCP check, and deregister the instance after a minute or two.
+agent does, when the port that accepted connections refuses them. Consul sees an ordinary TCP
+check, and deregisters the instance after a minute or two.
 """
 
 from typing import Any, Final
 
 _ID_PREFIX: Final = "raftreg-port:"
-#: `Notes` of a TCP check whose target the agent chooses. Earlier agents probe the written one.
+#: `Notes` of a TCP check whose target the agent chooses. Consul probes the written one.
 FOLLOWS_INSTANCE: Final = "Probes the address at which the instance is called."
 
 

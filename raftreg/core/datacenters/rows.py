@@ -11,7 +11,7 @@ Kind = Literal["service", "node"]
 
 
 class CallTerms(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The statements of a datacenter about calls to one of its services. Version 0.4 makes none.
+    """The statements of a datacenter about calls to one of its services.
 
     Attributes:
         is_granted: The sidecars of this datacenter may call it.

@@ -58,7 +58,7 @@ class CloneWatch:
         Args:
             node: Name of the node.
             registered: Its address in the catalog.
-            address: Address in the renewal; "" from an earlier version, which counts as registered.
+            address: Address in the renewal; "" counts as the registered one.
             ttl_s: Term of the lease.
             now_s: Monotonic seconds.
         """

@@ -14,8 +14,7 @@ from typing import Final
 
 from raftreg.model import FORGET_AFTER_META, Check, Node
 
-#: The digest in the last renewal before a planned restart. A new field would not do: servers of
-#: version 0.2 drop it when they pass the renewal on to the leader.
+#: The digest in the last renewal before a planned restart.
 RESTART_DIGEST: Final = "restart"
 #: Time that an overdue host or instance gets after an election or a restart, to show that it lives.
 GRACE_S: Final = 300.0

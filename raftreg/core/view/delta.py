@@ -8,8 +8,8 @@ from raftreg.core.limits.sizes import without_tags
 from raftreg.decoding import MsgpackDecoder
 from raftreg.model import Check, ConfigEntry, Node, ServiceInstance
 
-#: Largest tags that the delta of a check repeats. Only agents of version 0.2 and before read them
-#: there; later ones take them from the instance.
+#: Largest tags that the delta of a check repeats. Without the copy, an agent must unpack the
+#: instance for each change of the check (`PackedCatalog`).
 COPY_CHARS_MAX = 1024
 COPY_TAGS_MAX = 64
 

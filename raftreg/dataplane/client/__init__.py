@@ -13,11 +13,7 @@ from raftreg.dataplane.client.failures import (
 from raftreg.dataplane.client.response import Response
 from raftreg.mesh.types import Reason
 
-#: The name of `Response` before 0.2.
-Answer = Response
-
 __all__ = [
-    "Answer",
     "BadAnswer",
     "BadStatus",
     "Body",

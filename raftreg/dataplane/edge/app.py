@@ -201,8 +201,6 @@ class Edge(ProxyProcess):
         config, name = self._engine.config, self._settings.service
         if config is None or config.edge:
             return ""
-        if config.edge is None:
-            return f"the agent at {self._agent.address} is too old for an edge: upgrade it"
         option = "" if name == EDGE else f" --name {name}"
         return (
             f"the ingress-gateway entry {name!r} is missing, or has no listener that an edge "

@@ -15,7 +15,7 @@ from raftreg.dataplane.sidecar.registration_body import config_of
 from raftreg.dataplane.sidecar.service_registration import MARK
 from raftreg.dataplane.sidecar.settings import PUBLIC_PORT_FIRST
 from raftreg.dataplane.sockets import bound, bound_from, is_reserved, system_error
-from raftreg.errors import ConfigurationError, NotFound, RaftregError
+from raftreg.errors import ConfigurationError, RaftregError
 
 #: Route for the address of the agent's host.
 HOST_PATH: Final = "/v1/agent/mesh/host"
@@ -74,12 +74,7 @@ def reserve_port(address: str, former_ports: Iterable[int]) -> socket.socket:
 
 async def _host_address(agent: AgentClient) -> str:
     """Return the address of this host in the agent's registration."""
-    try:
-        response = await agent.ask("GET", HOST_PATH)
-    except NotFound:  # an agent of version 0.1
-        response = await agent.ask("GET", "/v1/agent/self")
-        address: str = response.json(dict[str, Any])["Member"]["Addr"]
-        return address
+    response = await agent.ask("GET", HOST_PATH)
     return str(response.json(dict[str, str])["Address"])
 
 

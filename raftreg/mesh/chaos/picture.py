@@ -34,7 +34,7 @@ def _points_per_column(points: Sequence[object], count: int = COLUMNS) -> int:
 
 def _scale(report: Mapping[str, Any]) -> list[tuple[str, str]]:
     """Return for each phase its begin, counted from that of the fault, and the time of a column."""
-    step_s = report.get("StepSeconds", 5)  # an earlier server does not send it
+    step_s = report["StepSeconds"]
     begins = (-len(report["Before"]), 0, len(report["During"]))
     return [
         (f"{begin * step_s:g} s", f"{_points_per_column(report[phase]) * step_s:g} s")

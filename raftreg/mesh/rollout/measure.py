@@ -67,7 +67,7 @@ class Measure(msgspec.Struct):
 
     old: int = 0
     new: int = 0
-    # Whole numbers stay so in JSON, since servers of 0.2 read no others.
+    # Stored records have whole numbers and fractions.
     old_hits: int | float = 0
     new_hits: int | float = 0
     hits_at_limit: float = 0.0

@@ -119,7 +119,7 @@ def _failovers(known: Mapping[str, Any], before: Sequence[str], subsets: Sequenc
     """Return the failovers of a resolver: from each version to all others.
 
     Those that a person has defined stay. If the failover of all subsets only names datacenters,
-    these follow the local versions: agents of version 0.4 do not add them when they compile.
+    these follow the local versions.
 
     Args:
         known: The present failovers.

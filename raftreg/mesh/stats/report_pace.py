@@ -10,7 +10,7 @@ import math
 from typing import Final
 
 REPORT_EVERY_S: Final = 2.0
-#: Agents of earlier versions do not pause, so the schedule needs an end.
+#: End of the schedule, which would otherwise grow while agents report before their time.
 PAUSE_MAX_S: Final = 120.0
 #: Agents keep calls by version no longer: they could count for the next rollout of the service.
 LEGS_S_MAX: Final = 10.0

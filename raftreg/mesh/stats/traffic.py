@@ -249,7 +249,7 @@ def _rank(row: tuple[Key, Sums]) -> tuple[int, str, str, str, str]:
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
-    """Counts of one key in a report; see `Sums`. Release 0.2 ignores the last two."""
+    """Counts of one key in a report; see `Sums`."""
 
     key: Key
     count: int

@@ -9,7 +9,7 @@ class TrafficRowJson(TypedDict):
     `Code` is `2xx` and the like, `tcp`, or `failed` if there was no response. Small rows are summed
     under the name `*`. `ErrorShare` counts 5xx and missing responses. `Route` and `Code` are empty
     in rows for all of them. `Denied` and `Limited` are the calls of `Count` that an intention or a
-    rate limit has kept from the service; an older leader does not send them.
+    rate limit has kept from the service.
     """
 
     Source: str
@@ -69,7 +69,7 @@ class TrafficJson(TypedDict):
     """Traffic between services: `Edges` by pair, and `Rows` also by route and status.
 
     `Legs` are the calls to both versions of services in a rollout, and `Instances` all calls by
-    instance. An older leader does not send them.
+    instance.
     """
 
     Edges: list[TrafficRowJson]

@@ -86,7 +86,8 @@ ANSWER_BYTES_MAX = 256 << 20
 #: A blocking query that fails later than this is sent anew, with the rest of its wait.
 _SAME_WAIT_S = 1.0
 _CHUNK_BYTES = 64 * 1024
-#: For a `?cached` read whose client set no limit of age (RFC 9111, section 5.2.1.2).
+#: For a `?cached` read whose client set no limit of age (RFC 9111, section 5.2.1.2). Without the
+#: field, a server of 0.5 confirms the read.
 _ANY_AGE = "max-stale"
 _FORWARDED = (
     "Accept",

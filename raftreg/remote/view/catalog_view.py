@@ -72,8 +72,6 @@ class Frame(msgspec.Struct):
     epoch: str = ""
     deltas: msgspec.Raw = msgspec.Raw(b"\x90")
     entries: msgspec.Raw = msgspec.Raw(b"\x90")
-    config: bool = False
-    acl: bool = False
     gateways: bool = False
     leader: bool = True
     last_contact_ms: int | None = None
@@ -101,9 +99,7 @@ class _Content:
         self.config = ConfigTable()
         self.acl = AclTable()
         self.epoch = head.epoch
-        self.has_config = head.config
-        self.has_acl = head.acl
-        self.has_gateways = head.gateways
+        self.is_complete = head.gateways
 
 
 class CatalogView:
@@ -125,6 +121,8 @@ class CatalogView:
         servers: The members of the cluster, as they were listed last; empty before that.
         servers_from: Server that has sent that list. Both stay when its stream ends.
         resets_total: Number of times that `catalog` and `config` were replaced.
+        is_complete: False if the next stream must bring the whole content: a frame was half
+            applied, or the view was saved by a version before 0.5 and lacks entries.
         refusal: Why the servers refuse to feed this view, if it lacks a permission; "" otherwise.
     """
 
@@ -149,9 +147,7 @@ class CatalogView:
         self._clock = clock
         self._rng = rng
         self._epoch = ""
-        self._is_complete = False
-        #: False if a part of the content came from a server that sends no entries of gateways.
-        self.has_gateways = False
+        self.is_complete = False
         #: New content until it is complete. Clients still read the old one.
         self._building: _Content | None = None
         #: The frames of one log entry, until a later frame shows that they are complete.
@@ -241,7 +237,7 @@ class CatalogView:
                 self._set_refusal(error.message if lacks_permission(error) else "")
             except Exception:
                 # A frame may be half applied: the next run asks for the whole content.
-                self.address, self._building, self._is_complete = "", None, False
+                self.address, self._building, self.is_complete = "", None, False
                 raise
             await asyncio.sleep(BACKOFF.delay_s(failures, self._rng) + spread_s)
 
@@ -268,9 +264,7 @@ class CatalogView:
         """
         self._moves = False
         params = self._query()
-        # Earlier versions send no configuration entries or no rows of access control. Then ask the
-        # next server for the whole content, with them.
-        if self._epoch and self._is_complete:
+        if self._epoch and self.is_complete:
             params |= {"index": self.catalog.index, "epoch": self._epoch}
         async with self._client.stream(
             self._path,
@@ -318,8 +312,7 @@ class CatalogView:
         """Apply a frame.
 
         Raises:
-            ConnectionLost: The server is behind this view; see `_refuse_older`. Or it has entries
-                that this view has missed.
+            ConnectionLost: The server is behind this view; see `_refuse_older`.
         """
         match frame.kind:
             case "reset":
@@ -327,10 +320,6 @@ class CatalogView:
                 self._building = _Content(frame, self._new_catalog(frame.index))
                 self._entry.clear()
             case "resume":
-                if frame.gateways and not self.has_gateways:
-                    self._is_complete = False
-                    raise ConnectionLost(f"{address}: the view lacks the entries of gateways")
-                self.has_gateways = frame.gateways
                 self.address = address
                 self._behind_since_s = None
                 self._entry.clear()
@@ -420,11 +409,8 @@ class CatalogView:
             return
         content, self._building = self._building, None
         self._replaced = [each for each in vars(self.catalog).values() if isinstance(each, dict)]
-        self.catalog, self.config = content.catalog, content.config
-        if content.has_acl:  # an earlier version must not switch access control off
-            self.acl = content.acl
-        self._epoch, self._is_complete = content.epoch, content.has_config and content.has_acl
-        self.has_gateways = content.has_gateways
+        self.catalog, self.config, self.acl = content.catalog, content.config, content.acl
+        self._epoch, self.is_complete = content.epoch, content.is_complete
         self._behind_since_s = None
         self.resets_total += 1
         self._access_changed()

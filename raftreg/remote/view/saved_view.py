@@ -148,7 +148,7 @@ class SavedView:
             else:
                 rows = catalog_frames(index, catalog)
             parts = chain(
-                [reset_frame(index, view.epoch, gateways=view.has_gateways)], frames, rows
+                [reset_frame(index, view.epoch, is_complete=view.is_complete)], frames, rows
             )
             self._size_bytes = await finish_in_thread(write_file, self._path, time, parts)
             self._saved, self._problem = version, ""

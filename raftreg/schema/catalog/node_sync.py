@@ -1,7 +1,6 @@
 """Request and response of `PUT /v1/internal/node-sync`, by which agents register.
 
-The request is the command of the log with more fields, such as the tokens of its rows. Servers of
-earlier versions ignore these fields, and agents of earlier versions do not send them.
+The request is the command of the log with more fields, such as the tokens of its rows.
 """
 
 from collections.abc import Mapping
@@ -42,10 +41,10 @@ class NodeSyncRequest(NodeSync, frozen=True, kw_only=True, omit_defaults=True, t
     """A sync with the tokens of its rows. Only `command` may be written to the log.
 
     Attributes:
-        tokens: Secrets by `service_key` or `check_key`. None from an agent of an earlier version,
-            which expects an error if a row is refused.
-        whole: With a row, refuse all changes of its instance and of that instance's checks. The
-            agent then sends their health by itself.
+        tokens: Secrets by `service_key` or `check_key`. Agents always send the field, since a
+            server of 0.5 otherwise refuses the whole sync for one row.
+        whole: Agents send True, and only servers of 0.5 read it: with a row, refuse all changes of
+            its instance and of that instance's checks.
         causes: Reasons by `service_key` or `check_key`. A check that comes or goes with its
             instance needs none. The key "" stands for all other rows.
     """

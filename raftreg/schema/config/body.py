@@ -19,7 +19,6 @@ from raftreg.core.config.entries import (
     SERVICE_RESOLVER,
 )
 from raftreg.core.config.entry_rules import ONLY_NAMES
-from raftreg.core.config.resilience_rules import resilience_refusal
 from raftreg.core.patterns import ENTRY_INSTRUCTIONS_MAX, pattern_budget
 from raftreg.core.results import quoted
 from raftreg.errors import InvalidRequest, TooLarge
@@ -143,10 +142,6 @@ def _normalize(kind: str, body: dict[str, Any]) -> None:
         _check_filters(body)
     elif kind in {SERVICE_DEFAULTS, PROXY_DEFAULTS}:
         _normalize_protocol(body)
-        # Servers of 0.3 would apply any `Drain`, so an invalid one must not reach the log.
-        block = body.get("Raftreg", {})
-        if "Drain" in block.get("Timeouts", {}) and (text := resilience_refusal(block)):
-            raise InvalidRequest(text)
 
 
 def _check_filters(body: Mapping[str, Any]) -> None:

@@ -87,7 +87,7 @@ class TokenJson(GrantsJson):
 
 
 class BootstrapJson(TokenJson):
-    """The first management token. `ID` is its secret, for clients of older versions."""
+    """The first management token. `ID` is its secret, for Consul's older clients."""
 
     ID: str
 

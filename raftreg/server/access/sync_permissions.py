@@ -16,7 +16,7 @@ from raftreg.core.catalog.rows import written_services
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.commands import NodeSync
 from raftreg.core.limits.sizes import without_tags
-from raftreg.model import SERVICE_MAINTENANCE_PREFIX, Check, ServiceInstance
+from raftreg.model import SERVICE_MAINTENANCE_PREFIX, ServiceInstance
 from raftreg.schema.catalog.node_sync import RefusedRow, check_key, service_key
 
 #: Returns why a row may not be written, or "". Its arguments are the row's key and service name.
@@ -35,24 +35,17 @@ class Permitted(NamedTuple):
     refused: tuple[RefusedRow, ...]
 
 
-def permitted(
-    command: NodeSync, catalog: Catalog, denial: FindDenial, *, whole: bool = False
-) -> Permitted:
+def permitted(command: NodeSync, catalog: Catalog, denial: FindDenial) -> Permitted:
     """Separate the rows that may be written from those that may not.
 
-    With `whole`, an instance and all its checks stay as they are if one of their rows is refused.
+    An instance and all its checks stay as they are if one of their rows is refused.
     """
     services = _Services(command, catalog, denial)
     checks = _Checks(command, catalog, denial, services)
     refused = (*services.refused, *checks.refused)
     if not refused:
         return Permitted(command, ())
-    if whole:
-        return _whole_instances(command, catalog, refused)
-    allowed = msgspec.structs.replace(
-        command, services=tuple(services.allowed), checks=tuple(checks.allowed)
-    )
-    return Permitted(allowed, refused)
+    return _whole_instances(command, catalog, refused)
 
 
 def without_hidden_checks(
@@ -92,7 +85,7 @@ def _whole_instances(
             rows.append(replace(cause, key=key, check=without_tags(held) if held else None))
     services = [row for row in command.services if row.id not in causes]
     checks = [row for row in command.checks if row.service_id not in causes]
-    if command.full:
+    if command.full:  # a full sync deletes what it does not name
         services += (row.service for row in rows if row.service)
         checks += (row.check for row in rows if row.check)
     stay = {row.check_id for row in removed if row.service_id in causes}
@@ -105,13 +98,12 @@ class _Services:
     """The services of a sync.
 
     Attributes:
-        allowed, refused: The result.
+        refused: The result.
         names: Services of the instances in the sync by id, as they will be in the registry.
         missing: Ids of refused services that the registry does not have.
     """
 
     def __init__(self, command: NodeSync, catalog: Catalog, denial: FindDenial) -> None:
-        self.allowed: list[ServiceInstance] = []
         self.refused: list[RefusedRow] = []
         self.names = {row.id: row.name for row in command.services}
         self.missing: set[str] = set()
@@ -120,7 +112,6 @@ class _Services:
             names = () if _same_service(row, held) else written_services(row)
             denied = [(why, _rule(name)) for name in names if (why := denial(key, name))]
             if not denied:
-                self.allowed.append(row)
                 continue
             why, rule = denied[0]
             self.refused.append(RefusedRow(key=key, reason=why, rule=rule, service=held))
@@ -128,26 +119,22 @@ class _Services:
                 self.missing.add(row.id)
                 continue
             self.names[row.id] = held.name
-            if command.full:  # a full sync deletes what it does not name
-                self.allowed.append(held)
 
 
 class _Checks:
     """The checks of a sync.
 
     Attributes:
-        allowed, refused: The result.
+        refused: The result.
     """
 
     def __init__(
         self, command: NodeSync, catalog: Catalog, denial: FindDenial, services: _Services
     ) -> None:
-        self.allowed: list[Check] = []
         self.refused: list[RefusedRow] = []
         for row in command.checks:
             held = catalog.check(command.node.name, row.check_id)
             if not row.service_id or (held is not None and held.service_id == row.service_id):
-                self.allowed.append(row)
                 continue
             service = catalog.service(command.node.name, row.service_id)
             name = services.names.get(row.service_id, "" if service is None else service.name)
@@ -157,12 +144,9 @@ class _Checks:
             if row.service_id in services.missing:
                 why = why or f"its service {row.service_id!r} was refused"
             if not why:
-                self.allowed.append(row)
                 continue
             held = None if held is None else without_tags(held)
             self.refused.append(RefusedRow(key=key, reason=why, rule=_rule(name), check=held))
-            if held is not None and command.full:
-                self.allowed.append(held)
 
 
 def _same_service(row: ServiceInstance, held: ServiceInstance | None) -> bool:

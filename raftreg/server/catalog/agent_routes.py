@@ -28,7 +28,7 @@ from raftreg.http.reads.source_age import CURRENT_S
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_body import read_body
 from raftreg.http.request_options import query_of
-from raftreg.http.request_origin import address_of, agent_of
+from raftreg.http.request_origin import agent_of
 from raftreg.model import Node
 from raftreg.schema.catalog.node_sync import FAILURE, NodeSyncReply, NodeSyncRequest
 from raftreg.schema.json import dumps
@@ -81,9 +81,7 @@ class Internal(Endpoints):
         authorizer = request.app[AUTHORIZER]
         denial = await _service_denial(authorizer, agent, sync.tokens or {})
         catalog = self._context.machine.state.catalog
-        command, refused = permitted(command, catalog, denial, whole=sync.whole)
-        if refused and sync.tokens is None:
-            raise PermissionDenied(refused[0].reason)
+        command, refused = permitted(command, catalog, denial)
         command = without_hidden_checks(command, catalog, partial(agent.shows, Resource.SERVICE))
         await self._context.writes.run(request, command, urgent=urgent, rows=rows)
         return Reply(msgspec.json.encode(NodeSyncReply(refused)) if refused else TRUE)
@@ -140,18 +138,11 @@ class Internal(Endpoints):
     def _require_agent(self, request: web.Request) -> str:
         """Check that the caller may write its node, and return the name of the node.
 
-        Agents of earlier versions do not name it. Then it is the node with their address, or else
-        the address.
-
         Raises:
-            PermissionDenied: It may not. The text has no name that the caller did not send.
+            PermissionDenied: It may not.
         """
-        access, named, address = authorization_of(request), agent_of(request), address_of(request)
-        node = named or address
-        if not named and access.rights.allows_any(Resource.NODE, Level.WRITE):
-            nodes = self._context.machine.state.catalog.nodes.values()
-            node = next((each.name for each in nodes if each.address == address), address)
-        access.require(Resource.NODE, node, Level.WRITE, (Resource.NODE, named or address))
+        node = agent_of(request)
+        authorization_of(request).require(Resource.NODE, node, Level.WRITE)
         return node
 
     async def _confirm_state(self, *, has_content: bool) -> None:

@@ -63,8 +63,8 @@ def _problem(node: Node, row: Check, *, is_off: bool, is_listed: bool) -> Proble
     if is_certain:
         why, remedy = "external_checks.enabled is off", _ENABLE
     elif is_listed and is_external(node):
-        why = "a server is too old for outside services, or has reached external_checks.checks_max"
-        remedy = "Upgrade the servers, or raise that limit in their settings."
+        why = "a server has reached external_checks.checks_max"
+        remedy = "Raise that limit in the settings of the servers."
     elif is_external(node):
         why = "a server lacks external_checks.enabled, or has reached external_checks.checks_max"
         remedy = _ENABLE

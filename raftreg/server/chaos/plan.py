@@ -38,7 +38,7 @@ class Start(msgspec.Struct, frozen=True):
 
     Attributes:
         body: An `ExperimentStartJson`.
-        request_id: The same in each repetition; "" for a dry run, and from earlier versions.
+        request_id: The same in each repetition; "" for a dry run.
     """
 
     body: bytes

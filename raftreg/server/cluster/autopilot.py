@@ -183,7 +183,7 @@ class Autopilot(Endpoints):
         for server in body["Servers"]:
             _add_disk(server, disks.get(server["ID"]))
         if not stale:
-            with suppress(RaftregError):  # the leader may run an earlier version
+            with suppress(RaftregError):  # no leader
                 _add_silence(body, await self._context.leader.send(SILENCE, None))
         return Reply(dumps(body, pretty=options.pretty), 200 if body["Healthy"] else 429)
 

@@ -119,8 +119,8 @@ class Disks:
     async def known(self, *, stale: bool = False) -> Mapping[str, DiskReport]:
         """Return the reports of all servers by id.
 
-        Only that of this server if `stale` is set, or if the leader runs an earlier version. None
-        shortly after the start.
+        Only that of this server if `stale` is set, or if no leader answers. None shortly
+        after the start.
         """
         if self._own is None:
             return {}

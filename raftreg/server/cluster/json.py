@@ -44,7 +44,7 @@ class ServerHealthJson(TypedDict):
     """Health of a server.
 
     The fields after `Voter` are not in Consul. Those about disk and store are missing if they are
-    unknown: with a server of an earlier version, or with a log in memory. 99 of 100 log syncs
+    unknown: before its first report, or with a log in memory. 99 of 100 log syncs
     (fsync) of the last minute took at most `FsyncP99Ms`. With `QuotaByDisk` the quota is below the
     setting, since the disks have no room for more, and with `QuotaByMemory` since a server has no
     memory for more. `CopiesAt` has the addresses of refused processes that run on a copy of this

@@ -128,7 +128,7 @@ class CatalogCopy(CatalogView):
     def look(self) -> None:
         """Update the age by the polls, and publish a change of it or of `is_down`."""
         for epoch, index in list(self._polls):
-            if epoch == self.epoch and index <= self.catalog.index and self._is_complete:
+            if epoch == self.epoch and index <= self.catalog.index and self.is_complete:
                 self._fresh_at_s = max(self.fresh_at_s, self._polls.pop((epoch, index)))
                 self.hub.publish([CONFIRMED])
         if self.is_down != self._was_down:
@@ -150,7 +150,7 @@ class CatalogCopy(CatalogView):
         except (BadAnswer, TooLarge) as error:
             self.problem = f"its catalog was refused: {reason_of(error)}"
             _log.warning("datacenter_copy_refused", remote=self.name, reason=reason_of(error))
-            self._building, self._is_complete = None, False
+            self._building, self.is_complete = None, False
             self._pause_s = min(2 * self._pause_s or 1, PAUSE_S_MAX)
             await asyncio.sleep(self._pause_s)
         except RaftregError as error:
@@ -160,7 +160,7 @@ class CatalogCopy(CatalogView):
     async def _receive(self, data: bytes, address: str) -> Frame:
         """Apply a frame. Pauses leave half of the time to local work, however many arrive."""
         began_s = self._clock.monotonic()
-        frame = Frame(**msgspec.structs.asdict(_decode(data)), config=True, acl=True)
+        frame = Frame(**msgspec.structs.asdict(_decode(data)), gateways=True)
         if frame.kind == "deltas":
             catalog = (self._building or self).catalog
             assert isinstance(catalog, RemoteCatalog)

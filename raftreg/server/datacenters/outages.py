@@ -9,7 +9,7 @@ from raftreg.wording import duration_text
 if TYPE_CHECKING:
     from raftreg.schema.datacenters import DatacenterJson
 
-#: Reasons that have their own remedy. Servers of version 0.4 send the first one too.
+#: Reasons that have their own remedy.
 UNKNOWN_JOIN: Final = "the other side has removed this datacenter"
 NO_LEADER: Final = "it has no leader"
 

@@ -115,7 +115,7 @@ def _pack(catalog: RemoteCatalog, key: Key, terms: CallTerms) -> slices.Steps[Pa
             break
     if size_bytes > paged_bytes:
         end_page()
-    if terms != CallTerms():  # otherwise the digest is that of a server of version 0.4
+    if terms != CallTerms():  # servers of 0.5 compute the same digest
         digest.update(_encode(terms))
     return PackedRows(key, digest.digest()[:16], index, pages, size_bytes, terms)
 

@@ -78,7 +78,7 @@ class Polled(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         epoch, newest: A copy at this position has all changes from before the request.
         index: The present index.
         profile: None if the sender has named its `digest`.
-        services: The services that the sidecars of the sender may call; None from version 0.4.
+        services: The services that the sidecars of the sender may call; None in an empty response.
         ignored: Another cluster than the sender's counts as its datacenter here.
         serving: `CallTerms.serving` of these services, by their names in lower case.
     """

@@ -70,7 +70,7 @@ class EarlyRenewals:
                 if not self._waiting:
                     return
                 request, self._waiting = Unconfirmed(tuple(self._waiting.values())), {}
-                with suppress(RaftregError):  # no leader, or one of an earlier version
+                with suppress(RaftregError):  # no leader
                     await self._leader.send(EXTEND, request, timeout_s=SEND_TIMEOUT_S)
         finally:
             self._is_running = False

@@ -44,9 +44,9 @@ class NodeRenewal(msgspec.Struct, frozen=True):
             Before a planned restart: `raftreg.core.expiry.lease.RESTART_DIGEST`.
         ttl_s: Requested term of the lease, in seconds.
         chaos: What the host agrees to; None: to no chaos experiments.
-        address: Address of the host; "" from an earlier version.
+        address: Address of the host; "": the registered one.
         revives: False leaves a critical node as it is: the agent has changes to send first.
-        process: Random id of the agent's process; "" from, or through, an earlier version.
+        process: Random id of the agent's process.
     """
 
     name: str
@@ -75,12 +75,12 @@ class Batch(Renewal, frozen=True):
     Attributes:
         server: Name of that server.
         overload: Its present sign of overload; "" for none.
-        repeats: It understands `RenewalResponse.undecided`; False from an earlier version.
+        repeats: Always True. Otherwise a leader of 0.5 sends no `RenewalResponse.undecided`.
     """
 
     server: str = ""
     overload: str = ""
-    repeats: bool = False
+    repeats: bool = True
 
 
 class RenewalResponse(msgspec.Struct, frozen=True):
@@ -231,7 +231,6 @@ class RenewalQueue:
             sessions=tuple([session for renewal, _, _ in batch for session in renewal.sessions]),
             server=self._server,
             overload=self._overload.reason,
-            repeats=True,
         )
         result: RenewalResponse | RaftregError
         try:

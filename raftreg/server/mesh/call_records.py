@@ -13,7 +13,7 @@ from typing import Final, Literal
 import msgspec
 import structlog
 
-from raftreg.errors import NoLeader, NotProposed, RaftregError
+from raftreg.errors import NoLeader
 from raftreg.mesh.settings import ServiceSettings
 from raftreg.mesh.settings_reader import stored_settings
 from raftreg.mesh.stats.call_statistics import CallStatistics, LegsListener, TrafficListener
@@ -43,10 +43,10 @@ class _Request(msgspec.Struct, frozen=True):
     """A request to the leader.
 
     Attributes:
-        kind: Kind of the request. Earlier versions do not know "breakers".
+        kind: Kind of the request.
         text: A report, or the name of a service.
         node: Node of the agent that sent the report.
-        denied: Only the traffic with denied calls. Earlier versions return all.
+        denied: Only the traffic with denied calls.
     """
 
     kind: Literal["report", "traffic", "retries", "breakers"]
@@ -120,8 +120,7 @@ class CallRecords:
         """Return the recent traffic as JSON (`TrafficJson`).
 
         Args:
-            service: Only calls from and to this service; "": all. A leader of an earlier version
-                returns all calls.
+            service: Only calls from and to this service; "": all.
             denied: Only `Edges` with denied calls, of all services.
 
         Raises:
@@ -134,16 +133,8 @@ class CallRecords:
 
         Raises:
             NoLeader: No leader answered.
-            NotProposed: The leader runs an earlier version.
         """
-        try:
-            return await self._ask(_Request("breakers"))
-        except NoLeader:
-            raise
-        except RaftregError as error:
-            raise NotProposed(
-                "the leader runs an earlier version, which does not know breakers"
-            ) from error
+        return await self._ask(_Request("breakers"))
 
     async def retries(self, service: str) -> bytes:
         """Return the learned retry delays of a service as JSON (`LearnedJson`).

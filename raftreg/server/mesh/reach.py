@@ -75,7 +75,7 @@ class MeshReach:
             return Effects([], [], [])
         try:
             calls = await self._context.leader.send(_CALLERS, None, timeout_s=_CALLERS_S)
-        except RaftregError:  # an older leader, or none: the declared upstreams remain
+        except RaftregError:  # no leader: the declared upstreams remain
             calls = []
         shows = partial(may_read, rights)
         kept = Kept()

@@ -86,7 +86,7 @@ class ServiceHistory:
         """Return the history of a service.
 
         Raises:
-            RaftregError: No leader answered, or it runs an earlier version.
+            RaftregError: No leader answered.
         """
         body = (await self._leader.send(_HISTORY, _Request(service))).unwrap()
         return msgspec.json.decode(body, type=HistoryJson)

@@ -86,7 +86,7 @@ class ProblemKeeper(Collector):
         """Make passes as the leader, or else report and copy the list, until cancelled."""
         while True:
             await asyncio.sleep(period_s(self._pass_s if self._leads else 0.0))
-            with suppress(RaftregError):  # no leader, or one of an earlier version
+            with suppress(RaftregError):  # no leader
                 await self._compare_clock()
                 self._keep(await self.listing(fresh=self._leads))
 

@@ -1,7 +1,6 @@
 """/v1/problems: what is wrong in the cluster now. Not in Consul."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Final
 
 import msgspec
@@ -10,7 +9,7 @@ from aiohttp import web
 from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.decoding import JsonDecoder
 from raftreg.durations import timestamp
-from raftreg.errors import InvalidRequest, NotFound, NotProposed
+from raftreg.errors import InvalidRequest
 from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.operation import Flag, Param, internal_route, route
 from raftreg.http.params import Consistency
@@ -27,7 +26,6 @@ from raftreg.problems.json import (
     Report,
     problem_json,
 )
-from raftreg.raft.network.leader_requests import RemoteError
 from raftreg.server.handlers import Context, Endpoints, ReadRequest
 from raftreg.server.problems.keeper import ProblemKeeper
 from raftreg.server.problems.ledger import Entry, Listing
@@ -52,7 +50,6 @@ class ProblemRoutes(Endpoints):
             Param("stale", "the leader's last result, up to 10 s old", Flag),
         ],
         answer=ProblemListJson,
-        also={404: "the leader runs a version without this list"},
     )
     async def problems(self, request: web.Request) -> Reply:
         """Lists the current problems of the cluster, with remedies.
@@ -63,8 +60,7 @@ class ProblemRoutes(Endpoints):
         reading = ReadRequest(self._context, request, cacheable=False)
         index = await reading.ready()
         fresh = reading.options.consistency is not Consistency.STALE
-        with _known_to_leader():
-            listing = await self._keeper.listing(query_of(request).get("subject", ""), fresh=fresh)
+        listing = await self._keeper.listing(query_of(request).get("subject", ""), fresh=fresh)
         reading.check()
         return reading.reply(index, msgspec.to_builtins(shown(listing, reading.access.rights)))
 
@@ -79,19 +75,7 @@ class ProblemRoutes(Endpoints):
             problems = _reports.decode(await read_body(request, _REPORT_BYTES_MAX, "report"))
         except msgspec.DecodeError as error:
             raise InvalidRequest(f"Request decode failed: {error}") from error
-        with _known_to_leader():
-            return Reply(msgspec.json.encode(await self._keeper.report(host, problems)))
-
-
-@contextmanager
-def _known_to_leader() -> Iterator[None]:
-    """Raise `NotFound` for a leader of an earlier version, as that leader itself would."""
-    try:
-        yield
-    except RemoteError as error:
-        if error.remote_code != NotProposed.code:
-            raise
-        raise NotFound("the leader runs a version without a list of problems") from error
+        return Reply(msgspec.json.encode(await self._keeper.report(host, problems)))
 
 
 def may_read(rights: Rights, read: Read) -> bool:

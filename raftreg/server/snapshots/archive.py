@@ -3,7 +3,7 @@
 The layout is that of Consul's archives
 (https://github.com/hashicorp/consul/blob/v1.8.0/snapshot/archive.go), so that Consul's clients can
 verify them; `state.bin` has our own format. The files of `authority_dir` are a field of meta.json:
-Consul and version 0.2 refuse a further member, but ignore a further field.
+Consul refuses a further member, but ignores a further field.
 
 These functions block, so they run in a thread. They copy from file to file in limited memory.
 """

@@ -4,11 +4,11 @@ GET /v1/internal/view?acl=R&index=N&epoch=E returns frames (big-endian u32 lengt
 
 * `{"kind": "reset", "index": i, "epoch": e, "config": true, "acl": true}`, then the whole content
   as `deltas`, `config` and `acl` frames; or `{"kind": "resume", "index": i, "epoch": e}` if the
-  client has the content up to N already. Both have `"gateways": true` unless the server is too old
-  to send the entries of edges and outside services;
+  client has the content up to N already. Both have `"gateways": true`. Agents of 0.5 do not
+  resume a content without these flags;
 * `{"kind": "deltas", "index": i, "deltas": [...]}` for each log entry that changed the catalog;
 * `{"kind": "config", "index": i, "entries": [...]}` for each log entry that changed configuration
-  entries for proxies. Agents of older versions ignore these frames;
+  entries for proxies;
 * `{"kind": "acl", "index": i, "entries": [...]}`, the same for rows of access control
   (`raftreg.core.access.feed`);
 * `{"kind": "beat", "index": i, "leader": bool, "last_contact_ms": n or null}` whenever the client

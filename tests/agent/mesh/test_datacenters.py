@@ -104,7 +104,7 @@ def test_a_datacenter_that_is_down_comes_last() -> None:
     assert [each["address"]["socket_address"]["port_value"] for each in hosts] == [1, 3, 2]
 
 
-def test_a_released_proxy_gets_nothing_of_other_datacenters() -> None:
+def test_a_proxy_gets_nothing_of_other_datacenters_unless_it_asks() -> None:
     config = config_of(FAILOVER, is_new=False, east=sidecars(1))
     assert (config.peers, config.endpoints[EAST]) == ({}, ())
 

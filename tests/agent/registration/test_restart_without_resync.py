@@ -137,7 +137,7 @@ async def test_a_status_that_was_never_sent_keeps_the_service_out(tmp_path: Path
 async def test_outdated_statuses_are_sent_before_any_renewal(
     tmp_path: Path, sent: list[Request]
 ) -> None:
-    """Servers of earlier versions let a host return with any renewal."""
+    """A renewal would keep the outdated status in discovery."""
     clock = ManualClock()
     async with registry() as found:
         async with renewing(found, tmp_path, clock=clock) as app:

@@ -382,7 +382,7 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
             Severity.PROBLEM,
             "This agent has no token, and access control is on.",
         ),
-        (_with(old_units=("/a/b.service",)), "restarts", Severity.WARNING, "restart b` sends"),
+        (_with(stopping_units=("/a/b.service",)), "restarts", Severity.WARNING, "restart b` sends"),
         (_asked(files_max=1_024), "open-files", Severity.WARNING, "may open 1024 files"),
         (_asked(files_open=60_000), "open-files", Severity.PROBLEM, "60000 open"),
         (

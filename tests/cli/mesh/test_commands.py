@@ -86,7 +86,7 @@ def test_traffic_is_a_table() -> None:
 
 
 def test_versions_in_a_rollout_are_a_table() -> None:
-    """It has a row for each version; an older leader knows of none."""
+    """It has a row for each version."""
     memory = CallStatistics(0.0)
     rows = (old(90, bad=9), new(10, client_errors=5, duration_s=0.2))
     memory.take(msgspec.structs.replace(Proxy().report({"api": [OK]}), legs=rows), 1.0)
@@ -95,8 +95,6 @@ def test_versions_in_a_rollout_are_a_table() -> None:
         ["web", "api", "/", "new", "2", "0", "%", "50", "%", "191"],
         ["web", "api", "/", "old", "18", "10", "%", "0", "%", "10"],
     ]
-    older = top.chosen({"Edges": [], "Rows": []}, "")
-    assert top.leg_table(older).rows == ()
 
 
 def test_calls_by_instance_are_a_table() -> None:

@@ -183,8 +183,8 @@ def test_a_lost_majority_points_to_the_recovery_if_the_token_can_not_be_checked(
     assert problems(seen) == [f"{missing} {RECOVERY_REMEDY}"]
 
 
-def test_old_data_of_an_earlier_agent_are_a_problem() -> None:
-    """It does not report that itself."""
+def test_old_data_are_a_problem() -> None:
+    """Also while the agent does not report that itself."""
     seen = _with(age_s=40.0)
     assert problems(seen)[0].startswith("The data of host-1 are 40s old")
     assert "4 of 4 alive" not in "\n".join(lines(seen))
@@ -246,7 +246,6 @@ def _listed(*rows, complete=True, **changed):
         (_listed(_row(settling=True), _row()), "2 problems:", 1),
         (_listed(_row("restart_needed", warning=True)), "No problem, 1 warning.", 0),
         (_listed(complete=False), "No problem found, but not all could be checked.", 0),
-        (_with(has_old_leader=True), "No problem found, but not all could be checked.", 0),
         (_listed(complete=False, checks=(_CHECK,)), "1 problem:", 1),
         (_listed(_row(), complete=False, checks=(_CHECK,)), "1 problem:", 1),
     ],

@@ -86,36 +86,6 @@ async def test_configuration_is_not_missed_over_a_break(
             assert set(late.view.config) == set(app.view.config)
 
 
-async def test_a_content_without_configuration_is_not_resumed(eventually: Any) -> None:
-    """Servers of an earlier version send none; the first one that does gives everything."""
-    async with servers() as (server,):
-        configure(server, "service-defaults", "web", Protocol="http")
-        server.earlier = True
-        async with running(settings_for(server)) as app:
-            await app.view.ready.wait()
-            assert not app.view.config
-            await server.stop()
-            server.earlier = False
-            await server.start()
-            await eventually(lambda: app.view.config.protocol("web") == "http")
-
-
-async def test_entries_that_an_earlier_server_has_left_out_are_fetched(eventually: Any) -> None:
-    async with servers() as (server,), running(settings_for(server)) as app:
-        await app.view.ready.wait()
-        await server.stop()
-        server.earlier = True
-        await server.start()
-        configure(server, "terminating-gateway", "external")
-        put(server, "later")
-        await eventually(lambda: ids(app) == {"later"})
-        assert (app.view.resets_total, len(app.view.config)) == (1, 0)
-        await server.stop()
-        server.earlier = False
-        await server.start()
-        await eventually(lambda: app.view.config)
-
-
 async def test_the_view_resumes_at_another_server(eventually: Any) -> None:
     """A server that dies is replaced without loading everything anew, and nothing is missed."""
     async with servers(2) as mesh, running(settings_for(*mesh)) as app:

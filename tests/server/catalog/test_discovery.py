@@ -147,14 +147,6 @@ async def test_a_read_may_name_only_the_default_namespace(api: Running) -> None:
         assert (await api.ask("GET", f"{path}?ns=eng"))[0] == 400
 
 
-async def test_cached_reads_of_earlier_agents_are_confirmed(api: Running) -> None:
-    """Older agents forward a cached read without Cache-Control, if the client wants newer data."""
-    for control, cache in ((None, "MISS"), ("max-stale", "HIT"), ("must-revalidate", "MISS")):
-        headers = {"X-Raftreg-Agent": "h"} | ({"Cache-Control": control} if control else {})
-        _, _, answer = await api.ask("GET", "/v1/catalog/nodes?cached", headers=headers)
-        assert answer.headers["X-Cache"] == cache, control
-
-
 async def test_datacenters(api: Running) -> None:
     """The own datacenter is the only one."""
     assert await api.json("GET", "/v1/catalog/datacenters") == ["dc1"]

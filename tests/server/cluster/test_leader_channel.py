@@ -1,4 +1,4 @@
-"""Requests to the leader: errors, and the bytes that servers of earlier versions exchange."""
+"""Requests to the leader: errors, and the bytes that servers of 0.5 exchange."""
 
 import msgspec
 import pytest
@@ -16,19 +16,19 @@ NODE = {"name": "n1", "id": "", "digest": "", "ttl_s": 3.0}
 BEAT = {"node": "n1", "check_id": "c", "status": "passing", "output": ""}
 
 
-def test_requests_have_the_bytes_of_version_0_2() -> None:
-    """A prefix, except for renewals, and maps with these fields. Newer fields are ignored there."""
+def test_requests_have_the_bytes_of_version_0_5() -> None:
+    """A prefix, except for renewals, and maps with these fields."""
     renewal = Batch(nodes=(NodeRenewal("n1"),), sessions=("s",))
     sent = msgspec.msgpack.decode(RENEW.encode(renewal))
     newer = {"chaos": None, "address": "", "revives": True, "process": ""}
-    sender = {"server": "", "overload": "", "repeats": False}
+    sender = {"server": "", "overload": "", "repeats": True}
     assert sent == {"nodes": [NODE | newer], "sessions": ["s"]} | sender
     assert STATUS.encode(None) == b"\xa6status"
     beat = Heartbeat("n1", "c", Status.PASSING)
     assert _HEARTBEAT.encode(beat) == b"external-ttl\n" + _encode(BEAT)
 
 
-async def test_requests_of_version_0_2_are_answered(api: Running) -> None:
+async def test_requests_of_version_0_5_are_answered(api: Running) -> None:
     """Each kind by its own handler, with the fields that such a server reads."""
     ask = api.replica.ask_leader
     renewed = msgspec.msgpack.decode(await ask(_encode({"nodes": [NODE], "sessions": ["s"]})))

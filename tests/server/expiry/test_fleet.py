@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 from raftreg.config import ExternalCheckSettings
 from raftreg.core.catalog.digest import node_digest
 from raftreg.core.commands import NodeSync
-from raftreg.errors import NoLeader, NotProposed
+from raftreg.errors import NotProposed
 from raftreg.http.overload.signs import OverloadSigns
 from raftreg.model import SERF_HEALTH, Node, Status
 from raftreg.raft.api import Role
@@ -40,7 +40,7 @@ class Fleet:
     async def renew(self, hosts: Iterable[int], **fields: Any) -> RenewalResponse:
         """Send one batch."""
         nodes = tuple(NodeRenewal(f"h{host}") for host in hosts)
-        batch = Batch(nodes, **{"server": "s2", "repeats": True, **fields})
+        batch = Batch(nodes, **{"server": "s2", **fields})
         return RENEW.decode_response(await self.api.replica.ask_leader(RENEW.encode(batch)))
 
     async def run(self, for_s: float, renewing: Iterable[int] = (), **fields: Any) -> None:
@@ -173,14 +173,14 @@ async def test_a_tenth_dies_on_time_and_returns_in_few_lines(
     fleet: Fleet, logs: list[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leases, "PROPOSALS_MAX", 7)
-    monkeypatch.setattr(leases, "OUTCOME_TIMEOUT_S", 3600.0)
     await fleet.join(300)
     go_on = fleet.stall_proposals(monkeypatch)
     await fleet.run(3, range(30, 300))
     assert len(fleet.leases._nodes.pending) == 7
     go_on.set()
     await eventually(lambda: fleet.leases.expired_nodes == 30)
-    assert not (await fleet.renew(range(30), repeats=False)).undecided
+    monkeypatch.setattr(leases, "BATCH_WAIT_S", 3600.0)
+    assert not (await fleet.renew(range(30))).undecided
     assert await fleet.dead() == 0
     await fleet.run(5, range(300))
     for event in ("lease_lost", "hosts_are_back"):
@@ -190,7 +190,7 @@ async def test_a_tenth_dies_on_time_and_returns_in_few_lines(
 async def test_a_renewal_that_waits_holds_up_no_other(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """h0 waits for its revival, h1 for its expiry. An earlier version gets no partial response."""
+    """h0 waits for its revival, h1 for its expiry."""
     monkeypatch.setattr(renewals, "RESPONSE_TIMEOUT_S", 3600.0)
     await fleet.join(3)
     await fleet.run(3, (1, 2))
@@ -203,9 +203,6 @@ async def test_a_renewal_that_waits_holds_up_no_other(
             tasks.create_task(queue.renew(Renewal((NodeRenewal(f"h{host}"),)))) for host in range(3)
         ]
         assert ((await other).nodes, (await other).undecided) == ({"h2": "sync"}, {"h0", "h1"})
-        monkeypatch.setattr(leases, "OUTCOME_TIMEOUT_S", 0.0)
-        with pytest.raises(NoLeader):
-            await fleet.renew(range(3), repeats=False)
         assert not any(task.done() for task in waiting)
         go_on.set()
     assert [(await task).nodes[f"h{host}"] for host, task in enumerate(waiting)] == ["sync"] * 2

@@ -6,7 +6,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftreg.errors import NotProposed
 from raftreg.mesh.events import AttemptEnded
 from raftreg.mesh.resilience.breaker import State
 from raftreg.mesh.stats.instance_calls import InstanceCalls
@@ -55,19 +54,6 @@ async def test_breakers_of_readable_services_are_shown(api: Running) -> None:
     assert (row["Node"], row["Ejected"], row["EjectedInstances"]) == ("", 2, ["n1/a"])
     assert row["SourceInstance"] == ""
     assert answer.headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
-
-
-async def test_a_leader_of_an_earlier_version_is_named(
-    api: Running, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Such a leader does not know breakers, and the error says so."""
-
-    async def refuse(*_: object) -> None:
-        raise NotProposed("Request decode failed")
-
-    monkeypatch.setattr(api.server.records._leader, "send", refuse)
-    status, text, _ = await api.ask("GET", "/v1/mesh/breakers")
-    assert (status, "earlier version" in text) == (500, True)
 
 
 async def test_instances_on_hidden_nodes_have_no_name(api: Running) -> None:

@@ -342,7 +342,7 @@ def _restarts(facts: Facts) -> Iterator[Finding]:
     """Report units whose restart is a stop. Never passes: other supervisors are not examined."""
     settings = facts.settings.settings if isinstance(facts.settings, SettingsFile) else None
     if settings is None or settings.leave_on_terminate is not False:
-        for unit in facts.old_units:
+        for unit in facts.stopping_units:
             yield Finding(
                 what=f"`systemctl restart {PurePath(unit).stem}` sends SIGTERM, like a stop.",
                 why="At each restart this host can lose its instances and locks.",

@@ -101,7 +101,7 @@ def stored(kind: Kind, row: Row, state: State) -> Record:
         return msgspec.structs.replace(query_of(Fields(row), row["ID"]), **index)
     if kind is Kind.RULE:  # its method may no longer map its claims
         return msgspec.structs.replace(rule_of(Fields(row), row["ID"]), **index)
-    if kind is Kind.POLICY:  # an earlier version may have accepted more rules
+    if kind is Kind.POLICY:  # stored rules may be invalid for a new policy
         policy = _policy({**row, "Rules": ""}, state)
         return msgspec.structs.replace(policy, rules=row.get("Rules", ""), **index)
     return msgspec.structs.replace(record_of(kind, row, state), **index)

@@ -20,8 +20,7 @@ const LEVELS = ["under 1 % fail or are denied", "1 to 5 %", "over 5 %"];
 const ROLES = { ingress: "ingress", outside: "outside" };
 const TABLE = "calls";
 
-/** Servers of version 0.2 don't count sidecars. */
-const mayHaveSidecars = (service) => service && service.Sidecars !== 0;
+const hasSidecars = (service) => service?.Sidecars > 0;
 
 /**
  * Follow the health of all services and their calls. `edges` have the fields of their `sum`.
@@ -49,7 +48,7 @@ export function Neighbours({ name }) {
     <${Page} what="Calls" live=${live} title=${html`<div><h1 tabindex="-1">${name}</h1><a href=${path`#/services/${name}`}>Instances and checks</a></div>`}>
       ${() => html`
         <${Drawing} edges=${ways.filter(isNear)} draw=${(now) => neighbours(now, name)} live=${live} services=${services} gateways=${gateways} centre=${name}
-          empty=${html`<${NoCalls} name=${name} hasSidecars=${mayHaveSidecars(services.get(name))} />`} />
+          empty=${html`<${NoCalls} name=${name} hasSidecars=${hasSidecars(services.get(name))} />`} />
         <section class="columns" id=${TABLE} tabindex="-1">${Object.entries({ Source: "Called by", Destination: "Calls" }).map(([end, title]) => sides[end].length > 0 && html`
           <div key=${end}><h2>${title}</h2>
             <${Some} rows=${sides[end]}>${(rows) => html`<${CallTable} edges=${rows} ends=${{ [end]: "Service" }} view="#/map" />`}<//></div>`)}
@@ -68,7 +67,7 @@ export function Graph() {
   const title = all.length ? html`<${Verdict} ...${verdictOf(all, services)} />` : html`<h1 tabindex="-1">Which services call each other?</h1>`;
   const empty = ways.length
     ? html`<p class="empty">No calls match this search.</p>`
-    : html`<${NoCalls} hasSidecars=${[...services.values()].some(mayHaveSidecars)} />`;
+    : html`<${NoCalls} hasSidecars=${[...services.values()].some(hasSidecars)} />`;
   return html`<${Page} what="Calls" live=${live} title=${title}>
     ${() => html`
       ${ways.length > 0 && html`<div class="tools"><${Search} text=${text} change=${setText} what="the map" hint="Name of a service" /></div>`}

@@ -118,7 +118,7 @@ function Comparison({ rollout }) {
     const reason = compared ? `Waiting for healthy instances of ${New}.` : "The first figures come within ten seconds.";
     return html`<section><h2>Comparison</h2><p class="empty">${reason}</p></section>`;
   }
-  const { Old, New: own, Verdict: verdict, CallsNeeded, UnjudgedShare = 0 } = compared;
+  const { Old, New: own, Verdict: verdict, CallsNeeded, UnjudgedShare } = compared;
   const tooMany = (field) => (own[field] - Old[field] > Limits.Errors ? "critical" : "");
   const row = (name, calls, mark = () => "") => html`<tr><th scope="row">${name}</th>
     <td>${calls.Calls.toLocaleString("en")}</td>

@@ -42,7 +42,7 @@ function Present({ name, datacenters }) {
   const calls = (traffic?.data?.Instances ?? []).filter((row) => row.Destination === name);
   const splitter = found?.data?.Kind ? found.data : null;
   const changes = routingChanges(versions?.data ?? [], name);
-  const hasSidecars = instances.some((instance) => instance.Sidecar !== ""); // or may have: servers of version 0.2 don't tell
+  const hasSidecars = instances.some((instance) => instance.Sidecar);
   const known = instances.map((instance) => instance.Service.Meta?.version ?? "").sort();
   const isDead = instances.length ? instances.every(({ status }) => status === "critical") : !live.isFiltered;
   const verdict = verdictOf(name, health?.data && instances, callers, live.isFiltered);

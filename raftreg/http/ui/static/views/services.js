@@ -81,7 +81,7 @@ function useSearch(text, index) {
     if (!text) return undefined;
     const end = new AbortController();
     ask(path`health/services?sidecars&page-size=${MATCHES_MAX}&${isFilter ? "filter" : "search"}=${text}`, { signal: end.signal }).then(
-      ({ data }) => setFound({ word, ...matchesOf(data, isFilter) }),
+      ({ data }) => setFound({ word, ...matchesOf(data) }),
       (error) => end.signal.aborted || setFound((old) => ({ ...old, message: error.message })),
     );
     return () => end.abort();
@@ -93,11 +93,8 @@ function useSearch(text, index) {
   return { holds, message: found.message };
 }
 
-/** Return `names` and `message` of a search. A server of version 0.2 ignores the word and sends all rows, without `Sidecars`. */
-function matchesOf({ Services: rows, After }, isFilter) {
-  if (!isFilter && rows.some((row) => row.Sidecars === undefined)) {
-    return { names: NONE, message: "Until all servers are upgraded, a word finds only names, tags and versions." };
-  }
+/** Return `names` and `message` of a search. */
+function matchesOf({ Services: rows, After }) {
   return { names: rows.map((row) => row.Name), message: After && "There may be more services that match." };
 }
 

@@ -1,7 +1,7 @@
 // Reads of the history, and the parts that show their times and gaps.
 
 import { html, useEffect, useState } from "../../vendor/preact.js";
-import { Refusal, ask } from "../../api.js";
+import { ask } from "../../api.js";
 import { moment } from "../../figures.js";
 import { useToken } from "../../parts.js";
 
@@ -29,7 +29,6 @@ export async function read(target, options) {
 export async function readPast(target, signal) {
   const answer = await read(target, { signal, accept: [404] });
   const index = answer.headers.get("X-Raftreg-History-Index");
-  if (index === null) throw new Refusal(410, "This server or agent is too old to show the past.");
   const spans = answer.headers.get("X-Raftreg-History-Gaps")?.split(",") ?? [];
   return { ...answer, index, gaps: spans.map((span) => span.trim().split("/")).map(([FromTime, ToTime]) => ({ FromTime, ToTime })) };
 }
