@@ -41,7 +41,7 @@ REPORTS_MS = 600_000
 #: Absence of a host after which its tokens are dormant.
 DORMANT_AFTER_MS = 7 * 86_400_000
 
-_log = structlog.get_logger("raftreg.server.access_upkeep")
+_log = structlog.get_logger(__name__)
 
 
 class AccessUpkeep:

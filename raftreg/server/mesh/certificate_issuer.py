@@ -21,7 +21,7 @@ from raftreg.server.writes import Writes
 LEAVES_LEFT: Final = 2
 _CHANGED: Final = "the active root was changed by another request: check it and try again"
 
-_log = structlog.get_logger("raftreg.server.certificate_issuer")
+_log = structlog.get_logger(__name__)
 
 
 class CertificateIssuer:
