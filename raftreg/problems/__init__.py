@@ -37,6 +37,7 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
         settles: Ordinary work causes it for a moment, and scripts wait for its end. It is listed
             at once, but raises no alarm for `SETTLE_S`.
         effect_of: Code of a problem that replaces this symptom, if its subject has that one too.
+        why: The consequence, apart from `fact`. Only `raftreg doctor` sets and shows it.
     """
 
     code: str
@@ -50,6 +51,7 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
     after_s: float = 0.0
     settles: bool = False
     effect_of: str = ""
+    why: str = ""
 
     def __str__(self) -> str:
         return f"{self.fact} {self.remedy}".rstrip()

@@ -1,4 +1,4 @@
-"""JSON of the list of problems, and of the report in which a host adds its own."""
+"""JSON of the problems of a host and of the cluster, and of a host's report to the leader."""
 
 from collections.abc import Iterable
 from typing import Annotated, Final
@@ -7,11 +7,44 @@ import msgspec
 
 from raftreg.problems import Problem, clock_problems
 
+HOST_PROBLEMS_PATH: Final = "/v1/agent/problems"
 PROBLEMS_PATH: Final = "/v1/problems"
 REPORT_PATH: Final = "/v1/internal/problems"
 REPORTED_MAX: Final = 20
 TEXT_CHARS_MAX: Final = 600
 _Text = Annotated[str, msgspec.Meta(max_length=TEXT_CHARS_MAX)]
+
+
+class ProblemJson(msgspec.Struct, frozen=True, rename="pascal"):
+    """A lasting problem. `Remedy` is empty if the problem before it is the cause."""
+
+    code: str
+    fact: str
+    remedy: str
+    warning: bool
+
+    @classmethod
+    def of(cls, problem: Problem) -> ProblemJson:
+        """Return the fields of a problem that a host shows."""
+        return cls(problem.code, problem.fact, problem.remedy, problem.warning)
+
+
+class ProblemsJson(msgspec.Struct, frozen=True, rename="pascal"):
+    """The problems of a host. `Complete` is false if the caller may not read all kinds."""
+
+    node: str
+    server: bool
+    complete: bool
+    rows: tuple[ProblemJson, ...] = msgspec.field(name="Problems")
+
+    @property
+    def problems(self) -> tuple[Problem, ...]:
+        """The rows as problems."""
+        return tuple(Problem(row.code, row.fact, row.remedy, row.warning) for row in self.rows)
+
+    def has(self, *codes: str) -> bool:
+        """Return whether there is a problem with one of these codes."""
+        return any(row.code in codes for row in self.rows)
 
 
 class ListedProblemJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):

@@ -13,6 +13,8 @@ from raftreg.client.tls import ClientTls
 from raftreg.config import AgentSettings, ServerSettings, is_loopback, reachable
 from raftreg.errors import RaftregError, Unreachable
 from raftreg.model import SERVER_SERVICE
+from raftreg.problems import Problem
+from raftreg.problems.json import ProblemsJson
 from raftreg.schema.servers import HTTP_META
 from raftreg.server.cluster.members import Member
 from raftreg_cli.call import CONNECT_S_MAX, Call
@@ -38,7 +40,7 @@ from raftreg_cli.doctor.remote import Dns, Report
 from raftreg_cli.listener import check_listener
 from raftreg_cli.setup import systemd
 from raftreg_cli.status.command import servers
-from raftreg_cli.status.host import HostProblem, HostReport, host_report
+from raftreg_cli.status.host import host_report, waits_for_servers
 from raftreg_cli.status.listing import cluster_problems
 
 _NO_SETTINGS: Final = Unknown("name the settings file with --config")
@@ -64,7 +66,7 @@ async def collect(call: Call, settings: SettingsFile | None, tls: ClientTls) -> 
             raise
         return _offline(settings, Unknown(error.message), call.client.clock.wall())
     own = await host_report(call.client)
-    is_closed = own is not None and own.waits_for_servers
+    is_closed = own is not None and waits_for_servers(own)
     is_cut_off = is_closed or (own is not None and own.has("no_server"))
     report = remote.nothing(_NO_SERVER.reason) if is_closed else await remote.ask(call.client)
     members = () if is_cut_off else await servers(call)
@@ -101,7 +103,7 @@ def _stopping_units() -> tuple[str, ...]:
     return tuple(str(systemd.shipped(f"systemd/{name}")) for name in names)
 
 
-def _problems(found: HostReport | None, report: Report) -> tuple[HostProblem, ...] | Unknown:
+def _problems(found: ProblemsJson | None, report: Report) -> tuple[Problem, ...] | Unknown:
     """Return the problems that the process lists, if it lists any or the list is complete."""
     if found is not None and (found.problems or found.complete):
         return found.problems

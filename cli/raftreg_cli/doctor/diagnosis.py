@@ -1,31 +1,20 @@
 """Runs checks on facts. Pure.
 
-To add a check, write a function that takes `Facts` and yields findings, and add a `Check` to the
+To add a check, write a function that takes `Facts` and yields problems, and add a `Check` to the
 list of its module in `raftreg_cli.doctor.checks`.
 """
 
-import enum
 from collections.abc import Callable, Iterable, Iterator
 
 import msgspec
 
+from raftreg.problems import Problem
 from raftreg_cli.doctor.facts import Facts, Skip
 
 
-class Severity(enum.Enum):
-    """Severity of a finding. Only problems change the exit code."""
-
-    PROBLEM = "problem"
-    WARNING = "warning"
-
-
-class Finding(msgspec.Struct, frozen=True):
-    """A fault, with its consequence and its remedy: whole sentences, or "" if `what` tells it."""
-
-    what: str
-    why: str
-    fix: str
-    severity: Severity = Severity.PROBLEM
+def finding(fact: str, why: str, remedy: str, *, warning: bool = False) -> Problem:
+    """Return a problem that only a check knows. `diagnose` sets its code."""
+    return Problem("", fact, remedy, warning, why=why)
 
 
 class Check(msgspec.Struct, frozen=True):
@@ -40,14 +29,17 @@ class Check(msgspec.Struct, frozen=True):
 
     name: str
     passed: str
-    find: Callable[[Facts], Iterator[Finding]]
+    find: Callable[[Facts], Iterator[Problem]]
 
 
 class Result(msgspec.Struct, frozen=True):
-    """Result of a check: findings, or the reason why it was not made, or neither (passed)."""
+    """Result of a check: findings, or the reason why it was not made, or neither (passed).
+
+    The code of each finding is the name of the check.
+    """
 
     check: Check
-    findings: tuple[Finding, ...] = ()
+    findings: tuple[Problem, ...] = ()
     skipped: str = ""
 
 
@@ -55,10 +47,11 @@ def diagnose(facts: Facts, checks: Iterable[Check]) -> list[Result]:
     """Run the checks; those that do not apply to the host are left out."""
     results = []
     for check in checks:
-        findings: list[Finding] = []
+        findings: list[Problem] = []
         try:
-            for finding in check.find(facts):
-                findings.append(finding)  # noqa: PERF402  # those before a `Skip` count
+            for each in check.find(facts):
+                named = msgspec.structs.replace(each, code=check.name)
+                findings.append(named)  # one by one, since those before a `Skip` count
         except Skip as skip:
             if not findings:
                 results += [Result(check, skipped=skip.reason)] if skip.reason else []

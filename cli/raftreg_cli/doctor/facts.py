@@ -7,10 +7,10 @@ import msgspec
 
 from raftreg.config import AgentSettings, ServerSettings, is_loopback
 from raftreg.config.addresses import join_host_port
+from raftreg.problems import Problem
 from raftreg.problems.json import ProblemListJson
 from raftreg.schema.datacenters import DatacenterJson
 from raftreg.server.cluster.members import Member
-from raftreg_cli.status.host import HostProblem
 
 
 class Unknown(msgspec.Struct, frozen=True):
@@ -206,7 +206,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
 
     now_s: float
     process: Process | Unknown
-    problems: tuple[HostProblem, ...] | Unknown
+    problems: tuple[Problem, ...] | Unknown
     listing: ProblemListJson | Unknown = NO_LIST
     settings: SettingsFile | Unknown
     access: Access | Unknown

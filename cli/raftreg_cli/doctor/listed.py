@@ -3,10 +3,10 @@
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from raftreg.problems import Problem
 from raftreg.problems.json import ListedProblemJson, problem_json
 from raftreg.server.cluster.problems import server_problems
 from raftreg.server.datacenters.outages import outages
-from raftreg_cli.doctor.diagnosis import Finding, Severity
 from raftreg_cli.doctor.facts import Facts, Process, Skip, Unknown, known
 
 #: Codes that have a check of their own.
@@ -14,33 +14,33 @@ _CLAIMED: Final[set[str]] = set()
 
 
 def listed(
-    *codes: str, severity: Severity | None = None, needs_list: bool = True
-) -> Callable[[Facts], Iterator[Finding]]:
+    *codes: str, warning: bool = False, needs_list: bool = True
+) -> Callable[[Facts], Iterator[Problem]]:
     """Return a function that yields the problems with some codes; `others` then omits these.
 
     Args:
         codes: The codes.
-        severity: Severity of all findings; None for that of each problem.
+        warning: Make a warning of each problem.
         needs_list: Raise `Skip` at the end unless the list is complete. False for the rules of
             servers and datacenters, which also run here.
     """
     _CLAIMED.update(codes)
 
-    def find(facts: Facts) -> Iterator[Finding]:
-        yield from _findings((each for each in _rows(facts) if each.code in codes), severity)
+    def find(facts: Facts) -> Iterator[Problem]:
+        yield from _findings((each for each in _rows(facts) if each.code in codes), warning=warning)
         if needs_list:
             _require_list(facts)
 
     return find
 
 
-def others(facts: Facts) -> Iterator[Finding]:
+def others(facts: Facts) -> Iterator[Problem]:
     """Yield the lasting problems without a check of their own.
 
     They count as warnings: scripts take the exit code as a verdict on this host and the servers.
     """
     rest = (each for each in _rows(facts) if each.code not in _CLAIMED and not each.settling)
-    yield from _findings(rest, Severity.WARNING)
+    yield from _findings(rest, warning=True)
     _require_list(facts)
 
 
@@ -59,7 +59,6 @@ def _require_list(facts: Facts) -> None:
         raise Skip("the token may not read all problems")
 
 
-def _findings(rows: Iterable[ListedProblemJson], severity: Severity | None) -> Iterator[Finding]:
+def _findings(rows: Iterable[ListedProblemJson], *, warning: bool) -> Iterator[Problem]:
     for each in rows:
-        own = Severity.WARNING if each.warning else Severity.PROBLEM
-        yield Finding(each.told_fact, "", each.remedy, severity or own)
+        yield Problem(each.code, each.told_fact, each.remedy, warning or each.warning)

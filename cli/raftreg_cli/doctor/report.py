@@ -1,30 +1,32 @@
 """Output of `raftreg doctor`: findings first, then what was not checked, then what passed. Pure."""
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from raftreg.problems import Problem
 from raftreg.wording import counted
-from raftreg_cli.doctor.diagnosis import Finding, Result, Severity
+from raftreg_cli.doctor.diagnosis import Result
 from raftreg_cli.doctor.facts import Process, Unknown
 
 
 def exit_code(results: Sequence[Result]) -> int:
     """Return 1 if there is a problem or nothing could be checked, else 0. Warnings do not count."""
-    has_problem = any(each.severity is Severity.PROBLEM for _, each in _findings(results))
+    has_problem = any(not each.warning for each in _findings(results))
     return int(has_problem or all(each.skipped for each in results))
 
 
 def lines(process: Process | Unknown, results: Sequence[Result]) -> Iterator[str]:
     """Yield the lines of the output."""
-    found = sorted(_findings(results), key=lambda each: each[1].severity is Severity.WARNING)
+    found = sorted(_findings(results), key=lambda each: each.warning)
     yield f"{_subject(process)}{_verdict(results)}"
-    for name, finding in found:
+    for finding in found:
         yield ""
-        yield f"{finding.severity.value.upper()}  {finding.what}  [{name}]"
+        yield f"{_severity(finding).upper()}  {finding.fact}  [{finding.code}]"
         if finding.why:
             yield f"  Why:  {finding.why}"
-        if finding.fix:
-            yield f"  Fix:  {finding.fix}"
+        if finding.remedy:
+            yield f"  Fix:  {finding.remedy}"
     skipped: dict[str, list[str]] = {}
     for each in results:
         if each.skipped:
@@ -48,21 +50,25 @@ def shape(process: Process | Unknown, results: Sequence[Result]) -> dict[str, An
         "node": "" if isinstance(process, Unknown) else process.node,
         "findings": [
             {
-                "check": name,
-                "severity": finding.severity.value,
-                "what": finding.what,
+                "check": finding.code,
+                "severity": _severity(finding),
+                "what": finding.fact,
                 "why": finding.why,
-                "fix": finding.fix,
+                "fix": finding.remedy,
             }
-            for name, finding in _findings(results)
+            for finding in _findings(results)
         ],
         "skipped": {each.check.name: each.skipped for each in results if each.skipped},
         "passed": [each.check.name for each in results if not each.findings and not each.skipped],
     }
 
 
-def _findings(results: Sequence[Result]) -> list[tuple[str, Finding]]:
-    return [(each.check.name, finding) for each in results for finding in each.findings]
+def _findings(results: Sequence[Result]) -> list[Problem]:
+    return [finding for each in results for finding in each.findings]
+
+
+def _severity(finding: Problem) -> str:
+    return "warning" if finding.warning else "problem"
 
 
 def _subject(process: Process | Unknown) -> str:
@@ -73,10 +79,8 @@ def _subject(process: Process | Unknown) -> str:
 
 def _verdict(results: Sequence[Result]) -> str:
     """Return the numbers of findings ("1 problem, 2 warnings"), or of the checks that passed."""
-    severities = [finding.severity for _, finding in _findings(results)]
-    counts = [(severities.count(each), each.value) for each in Severity]
-    if severities:
-        return ", ".join(counted(count, noun) for count, noun in counts if count)
+    if counts := Counter(map(_severity, _findings(results))):
+        return ", ".join(counted(count, noun) for noun, count in sorted(counts.items()))
     made = [each for each in results if not each.skipped]
     if not made:
         return "nothing could be checked."

@@ -4,7 +4,8 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final
 
 from raftreg.model import SERVER_SERVICE
-from raftreg_cli.doctor.diagnosis import Check, Finding, Result, Severity
+from raftreg.problems import Problem
+from raftreg_cli.doctor.diagnosis import Check, Result
 from raftreg_cli.doctor.facts import Facts
 
 #: Value of `--services` without a name.
@@ -41,12 +42,12 @@ def results(found: Mapping[str, Any], service: str, registered: Collection[str])
         what = "no service" if of_all else f"no service {service!r}"
         reason = f"{what} is registered that the token may read"
         unknown |= dict.fromkeys(_PASSED.keys() - {ROOT_ENDS, OLD_KEY}, reason)
-    by_kind: dict[str, list[Finding]] = {
+    by_kind: dict[str, list[Problem]] = {
         kind: [] for kind in _PASSED if of_all or kind not in (ROOT_ENDS, OLD_KEY)
     }
     for each in found["Findings"]:
         by_kind.setdefault(each["Kind"], []).append(
-            Finding(each["What"], each["Why"], each["Fix"], Severity.WARNING)
+            Problem(each["Kind"], each["What"], each["Fix"], warning=True, why=each["Why"])
         )
     return [
         Result(
@@ -62,7 +63,7 @@ def _check(kind: str, subject: str) -> Check:
     return Check(kind, _PASSED.get(kind, "").format(subject), _found_by_servers)
 
 
-def _found_by_servers(facts: Facts) -> Iterator[Finding]:
+def _found_by_servers(facts: Facts) -> Iterator[Problem]:
     """Stand for the search, which is done already."""
     del facts
     return iter(())

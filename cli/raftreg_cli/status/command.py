@@ -19,14 +19,14 @@ from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.errors import NoLeader, RaftregError
 from raftreg.model import CLUSTER_META, KUBERNETES_TIMES, OUTSIDE_NODE_PREFIX, SERF_HEALTH
 from raftreg.problems.comparisons import ages_s
-from raftreg.problems.json import ProblemListJson
+from raftreg.problems.json import ProblemListJson, ProblemsJson
 from raftreg.server.catalog.problems import FailingCheck, short_output
 from raftreg.server.cluster.members import Member, members_of
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.history.reading import status_text
 from raftreg_cli.output import coloured, printable
 from raftreg_cli.status import report as status_report
-from raftreg_cli.status.host import HostReport, host_report
+from raftreg_cli.status.host import host_report, waits_for_servers
 from raftreg_cli.status.listing import read_problems
 from raftreg_cli.status.observation import Observation
 from raftreg_cli.status.problems import exit_code
@@ -68,7 +68,7 @@ async def _observe(call: Call) -> Observation:
     report = await host_report(call.client)
     if report is None:
         return await _observe_all(call, await call.client.agent.self(), None)
-    if report.waits_for_servers:
+    if waits_for_servers(report):
         return _only_problems(report, NoLeader(), "")
     try:
         own = await call.client.agent.self()
@@ -81,7 +81,7 @@ async def _observe(call: Call) -> Observation:
     return await _observe_all(call, own, report)
 
 
-def _only_problems(report: HostReport, error: RaftregError, leader_address: str) -> Observation:
+def _only_problems(report: ProblemsJson, error: RaftregError, leader_address: str) -> Observation:
     """Return the state of a host that tells only what needs no permission, because of `error`."""
     return Observation(
         asked=report.node,
@@ -93,7 +93,7 @@ def _only_problems(report: HostReport, error: RaftregError, leader_address: str)
 
 
 async def _observe_all(
-    call: Call, own: Mapping[str, Any], report: HostReport | None
+    call: Call, own: Mapping[str, Any], report: ProblemsJson | None
 ) -> Observation:
     """Request all other parts; a part that fails is left empty.
 

@@ -5,11 +5,11 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from raftreg.client.history.records import HistoryStatus
+from raftreg.problems import Problem
 from raftreg.problems.json import ProblemListJson
 from raftreg.server.catalog.problems import FailingCheck
 from raftreg.server.cluster.members import Member
 from raftreg_cli.hidden_rows import OLD_S
-from raftreg_cli.status.host import HostProblem
 
 if TYPE_CHECKING:
     from raftreg.schema.datacenters import DatacenterJson
@@ -53,7 +53,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     servers: tuple[Member, ...] = ()
     leader_address: str = ""
     listing: ProblemListJson | None = None
-    own_problems: tuple[HostProblem, ...] = ()
+    own_problems: tuple[Problem, ...] = ()
     failure_code: int = 0
     lacks_lists: bool = False
     hosts: int = 0

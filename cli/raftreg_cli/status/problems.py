@@ -85,7 +85,7 @@ def _own(seen: Observation) -> Iterator[Problem]:
             if seen.servers and seen.leader is None:
                 continue  # `_of_servers` names each of them
             remedy += f" {RECOVERY_REMEDY}"
-        yield Problem(each.code, each.fact, remedy, each.warning, subject=f"host {seen.asked}")
+        yield msgspec.structs.replace(each, remedy=remedy, subject=f"host {seen.asked}")
 
 
 def _of_servers(seen: Observation) -> Iterator[Problem]:

@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from raftreg.problems import CLOCK_OFF_S, clock_offset_text
-from raftreg.problems.json import ListedProblemJson
+from raftreg.problems.json import ListedProblemJson, ProblemJson
 from raftreg.server.cluster.members import newest_backup, state
 from raftreg.wording import counted, duration_text
 from raftreg_cli.datacenters.text import summary
@@ -139,7 +139,9 @@ def shape(seen: Observation) -> dict[str, Any]:
         "warnings": warnings(seen),
         "list": [msgspec.structs.asdict(each) for each in rows(seen)],
         "complete": seen.listing is not None and seen.listing.complete,
-        "host_problems": [msgspec.structs.asdict(problem) for problem in seen.own_problems],
+        "host_problems": [
+            msgspec.structs.asdict(ProblemJson.of(each)) for each in seen.own_problems
+        ],
         "leader": seen.leader,
         "servers": msgspec.to_builtins(list(seen.servers)),
         "hosts": {"total": seen.hosts, "silent": seen.silent_hosts},

@@ -15,7 +15,7 @@ from raftreg.server.cluster.members import Member
 from raftreg.server.limits.usage import StoreUsage
 from raftreg.version import build
 from raftreg_cli.doctor.checks import ALL
-from raftreg_cli.doctor.diagnosis import Result, Severity, diagnose
+from raftreg_cli.doctor.diagnosis import Result, diagnose
 from raftreg_cli.doctor.facts import (
     NO_LIST,
     Access,
@@ -32,7 +32,6 @@ from raftreg_cli.doctor.facts import (
     Unknown,
 )
 from raftreg_cli.doctor.report import exit_code, lines, shape
-from raftreg_cli.status.host import HostProblem
 
 _DAY_S = 86_400.0
 _NOW_S = 1_000 * _DAY_S
@@ -139,27 +138,27 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
         (
             _with(process=_process("s1", "a", http=_OPEN), access=Access(mode="off")),
             "api-access",
-            Severity.PROBLEM,
+            "problem",
             "http://0.0.0.0:8500 accepts requests from other hosts, and access control is off.",
         ),
-        (_asked(http=_OPEN), "api-tls", Severity.WARNING, "without TLS"),
+        (_asked(http=_OPEN), "api-tls", "warning", "without TLS"),
         (
             _with(access=Access(mode="audit", denials=7)),
             "acl-enforced",
-            Severity.PROBLEM,
+            "problem",
             "7 requests would have been refused",
         ),
-        (_with(access=Access(mode="audit")), "acl-enforced", Severity.PROBLEM, "in audit mode."),
+        (_with(access=Access(mode="audit")), "acl-enforced", "problem", "in audit mode."),
         (
             _with(access=Access(mode="enforce", allows_by_default=True)),
             "acl-default",
-            Severity.PROBLEM,
+            "problem",
             "The default policy is `allow`.",
         ),
         (
             _with(access=Access(mode="enforce", anonymous_writes=("key", "service"))),
             "acl-anonymous",
-            Severity.PROBLEM,
+            "problem",
             "may change data (key, service)",
         ),
         (
@@ -169,7 +168,7 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
                 )
             ),
             "login-tokens",
-            Severity.WARNING,
+            "warning",
             "It has 8,000 tokens.",
         ),
         (
@@ -179,38 +178,38 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
                 )
             ),
             "raft-access",
-            Severity.PROBLEM,
+            "problem",
             "The Raft port 8300 on 10.0.0.1 accepts any peer.",
         ),
         (
             _with(servers=(*_MEMBERS[:2], _member(3, alive=False, contact_s=28.0))),
             "servers-alive",
-            Severity.PROBLEM,
+            "problem",
             "Server s3 is silent for 28s.",
         ),
         (
             _with(servers=(_member(1), *_MEMBERS[1:])),
             "servers-alive",
-            Severity.PROBLEM,
+            "problem",
             "s1 knows no leader",
         ),
         (
             _with(servers=(*_MEMBERS[:2], _member(3, overload="its event loop is late"))),
             "servers-load",
-            Severity.PROBLEM,
+            "problem",
             "Server s3 is overloaded: its event loop is late.",
         ),
-        (_with(servers=_MEMBERS[:1]), "servers-number", Severity.WARNING, "has one server"),
+        (_with(servers=_MEMBERS[:1]), "servers-number", "warning", "has one server"),
         (
             _with(servers=(*_MEMBERS, _member(4))),
             "servers-number",
-            Severity.WARNING,
+            "warning",
             "4 servers, an even number",
         ),
         (
             _with(servers=(*_MEMBERS[:2], _member(3, address="10.0.0.2:8301"))),
             "servers-hosts",
-            Severity.PROBLEM,
+            "problem",
             "The servers s2 and s3 run on the host 10.0.0.2.",
         ),
         (
@@ -220,13 +219,13 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
                 )
             ),
             "servers-hosts",
-            Severity.PROBLEM,
+            "problem",
             "The servers s1, s2 and s3 run on this host.",
         ),
         (
             _with(others=(_process("s2", "a"), _process("s3", "c"))),
             "servers-zones",
-            Severity.WARNING,
+            "warning",
             "2 of 3 servers run in zone a.",
         ),
         (
@@ -237,25 +236,25 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
                 )
             ),
             "quota",
-            Severity.WARNING,
+            "warning",
             "The store holds 8.0 MiB of its quota of 10.0 MiB (80%).",
         ),
         (
             _with(clocks=(Clock("s1", 0.0), Clock("s2", -95.0), Clock("s3", 1.0))),
             "clocks",
-            Severity.PROBLEM,
+            "problem",
             "The clock of s2 is 1m35s behind",
         ),
         (
             _asked(feature_level=levels.NEWEST - 1),
             "feature-level",
-            Severity.WARNING,
+            "warning",
             f"feature level {levels.NEWEST - 1}",
         ),
         (
             _with(others=(_process("s2", "b", version="0.1.0"), _process("s3", "c"))),
             "versions",
-            Severity.WARNING,
+            "warning",
             "s2: 0.1.0",
         ),
         (
@@ -264,49 +263,49 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
                 others=(_process("s2", "b", backups=0), _process("s3", "c", backups=0)),
             ),
             "backups",
-            Severity.WARNING,
+            "warning",
             "No snapshot was saved in the last 9d.",
         ),
         (
             _with(settings=SettingsFile(path="f", settings=None, error="unknown setting 'joni'")),
             "settings",
-            Severity.PROBLEM,
+            "problem",
             "unknown setting 'joni'",
         ),
         (
             _with(settings=SettingsFile(path="f", settings=_SETTINGS, warnings=("f: no effect",))),
             "settings",
-            Severity.WARNING,
+            "warning",
             "f: no effect",
         ),
         (
             _with(disk=Disk(path="/data", kind="ext4", free=0.04)),
             "disk-space",
-            Severity.PROBLEM,
+            "problem",
             "The disk of /data is nearly full: 4% free.",
         ),
         (
             _with(disk=Disk(path="/data", kind="tmpfs", free=0.9)),
             "disk-kind",
-            Severity.PROBLEM,
+            "problem",
             "in memory",
         ),
         (
             _with(disk=Disk(path="/data", kind="nfs4", free=0.9)),
             "disk-kind",
-            Severity.PROBLEM,
+            "problem",
             "network file system (nfs4)",
         ),
         (
             _with(disk=Disk(path="/data", kind="overlay", free=0.9)),
             "disk-kind",
-            Severity.PROBLEM,
+            "problem",
             "layer of a container",
         ),
         (
             _with(named_files=(File(path="/etc/key", content="a key", mode=0o100644),)),
             "secret-files",
-            Severity.PROBLEM,
+            "problem",
             "Every user of this host can read /etc/key, which holds a key.",
         ),
         (
@@ -314,13 +313,13 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
                 named_files=(File(path="/c", content="settings", mode=0o100666, is_secret=False),)
             ),
             "secret-files",
-            Severity.PROBLEM,
+            "problem",
             "can change /c",
         ),
         (
             _with(data_files=(File(path="/data/x", content="data", mode=0o100604),) * 500),
             "data-files",
-            Severity.PROBLEM,
+            "problem",
             "can read /data/x",
         ),
         (
@@ -328,13 +327,13 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
                 certificates=(msgspec.structs.replace(_CERTIFICATE, ends_s=_NOW_S + 3 * _DAY_S),)
             ),
             "certificates",
-            Severity.WARNING,
+            "warning",
             "The HTTPS certificate /etc/server.pem expires on ",
         ),
         (
             _with(certificates=(msgspec.structs.replace(_CERTIFICATE, ends_s=_NOW_S - 3_600.0),)),
             "certificates",
-            Severity.PROBLEM,
+            "problem",
             "expired on ",
         ),
         (
@@ -344,7 +343,7 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
                 )
             ),
             "certificates",
-            Severity.PROBLEM,
+            "problem",
             "is for old.example",
         ),
         (
@@ -357,19 +356,19 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
                 )
             ),
             "certificates",
-            Severity.WARNING,
+            "warning",
             "is not for a.svc.",
         ),
         (
-            _with(problems=(HostProblem("no_server", "s1 has no lease.", "Start them."),)),
+            _with(problems=(Problem("no_server", "s1 has no lease.", "Start them."),)),
             "registration",
-            Severity.PROBLEM,
+            "problem",
             "s1 has no lease",
         ),
         (
-            _with(problems=(HostProblem("new_kind", "It waits.", "Restart it.", warning=True),)),
+            _with(problems=(Problem("new_kind", "It waits.", "Restart it.", warning=True),)),
             "process",
-            Severity.WARNING,
+            "warning",
             "It waits.",
         ),
         (
@@ -379,45 +378,45 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
                 settings=SettingsFile(path="f", settings=AgentSettings(data_dir="/data")),
             ),
             "registration",
-            Severity.PROBLEM,
+            "problem",
             "This agent has no token, and access control is on.",
         ),
-        (_with(stopping_units=("/a/b.service",)), "restarts", Severity.WARNING, "restart b` sends"),
-        (_asked(files_max=1_024), "open-files", Severity.WARNING, "may open 1024 files"),
-        (_asked(files_open=60_000), "open-files", Severity.PROBLEM, "60000 open"),
+        (_with(stopping_units=("/a/b.service",)), "restarts", "warning", "restart b` sends"),
+        (_asked(files_max=1_024), "open-files", "warning", "may open 1024 files"),
+        (_asked(files_open=60_000), "open-files", "problem", "60000 open"),
         (
             _with(names=_lookup(Answer.SILENT, Answer.SILENT)),
             "names",
-            Severity.PROBLEM,
+            "problem",
             "DNS port 8600 of this host does not answer.",
         ),
         (
             _with(names=_lookup(Answer.MISSING, Answer.MISSING)),
             "names",
-            Severity.WARNING,
+            "warning",
             "The DNS of this host does not know n.",
         ),
         (
             _with(names=_lookup(Answer.FOUND, Answer.MISSING)),
             "names",
-            Severity.WARNING,
+            "warning",
             "The resolver of this host does not know n.",
         ),
     ],
 )
 def test_each_mistake_is_found_by_its_check_alone(
-    facts: Facts, check: str, severity: Severity, text: str
+    facts: Facts, check: str, severity: str, text: str
 ) -> None:
     """With the severity that decides about the exit code."""
     found = _found(facts)
     also = {"api-access": {"api-tls"}}.get(check, set())
     assert set(found) - also == {check}
     first = found[check].findings[0]
-    assert text in first.what
-    assert first.severity is severity
-    assert exit_code(diagnose(facts, ALL)) == (severity is Severity.PROBLEM)
+    assert text in first.fact
+    assert (first.code, first.warning) == (check, severity == "warning")
+    assert exit_code(diagnose(facts, ALL)) == (severity == "problem")
     assert len(found[check].findings) <= 10
-    for sentence in (first.what, first.why or first.fix):
+    for sentence in (first.fact, first.why or first.remedy):
         assert sentence[0].isprintable()
         assert sentence.endswith((".", "'joni'", "no effect."))
 

@@ -5,12 +5,12 @@ from typing import Any
 import msgspec
 import pytest
 
+from raftreg.problems import Problem
 from raftreg.problems.json import ListedProblemJson, ProblemListJson
 from raftreg.server.catalog.problems import FailingCheck
 from raftreg.server.cluster.members import Member
 from raftreg.server.cluster.problems import RECOVERY_REMEDY
 from raftreg.server.limits.usage import StoreUsage
-from raftreg_cli.status.host import HostProblem
 from raftreg_cli.status.observation import Observation
 from raftreg_cli.status.problems import exit_code, problems
 from raftreg_cli.status.report import lines, shape
@@ -178,7 +178,7 @@ def test_empty_replacements_of_a_lost_majority_point_to_the_recovery() -> None:
 
 def test_a_lost_majority_points_to_the_recovery_if_the_token_can_not_be_checked() -> None:
     """The server then tells only its own problem."""
-    missing = HostProblem("servers_missing", "There is no leader.", "Start the missing servers.")
+    missing = Problem("servers_missing", "There is no leader.", "Start the missing servers.")
     seen = Observation(asked="a", is_server=True, own_problems=(missing,), failure_code=6)
     assert problems(seen) == [f"{missing} {RECOVERY_REMEDY}"]
 
@@ -192,7 +192,7 @@ def test_old_data_are_a_problem() -> None:
 
 def test_a_refused_copy_of_a_server_does_not_judge_the_cluster() -> None:
     """The others look silent to it."""
-    own = HostProblem("no_leader", "There is no leader: this is a copy.")
+    own = Problem("no_leader", "There is no leader: this is a copy.", "")
     servers = (_server("a", address=""), _server("b", address="", alive=False), _DEAD)
     seen = _with(asked="a", is_server=True, servers=servers, own_problems=(own,))
     assert (problems(seen), exit_code(seen)) == ([own.fact], 6)
@@ -265,7 +265,7 @@ def test_a_frequent_code_hides_no_other_one():
 
 
 def test_an_expired_certificate_comes_first_and_needs_no_recovery():
-    own = HostProblem("certificate_expiry", "The certificate has expired.")
+    own = Problem("certificate_expiry", "The certificate has expired.", "")
     found = problems(_with(servers=(_server("a", address=""), _DEAD), own_problems=(own,)))
     assert found[0] == own.fact
     assert "recover" not in " ".join(found)

@@ -5,8 +5,9 @@ from typing import Final
 
 from raftreg.config import ServerSettings, is_loopback
 from raftreg.config.exposure import default_token_is_local
+from raftreg.problems import Problem
 from raftreg.wording import counted
-from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
+from raftreg_cli.doctor.diagnosis import Check, finding
 from raftreg_cli.doctor.facts import Access, Facts, Listener, SettingsFile, Skip, known
 from raftreg_cli.doctor.listed import listed
 
@@ -25,7 +26,7 @@ def _enforced(facts: Facts) -> Access:
     return access
 
 
-def _open_api(facts: Facts) -> Iterator[Finding]:
+def _open_api(facts: Facts) -> Iterator[Problem]:
     """Look for a listener that other hosts can use without a token."""
     listeners = _open_listeners(facts)
     settings = facts.settings.settings if isinstance(facts.settings, SettingsFile) else None
@@ -39,17 +40,17 @@ def _open_api(facts: Facts) -> Iterator[Finding]:
         if known(_enforced(facts).anonymous_writes):
             raise Skip("the anonymous token may change data")
     else:
-        yield Finding(
-            what=f"{_list(listeners)} accepts requests from other hosts, and access control is "
+        yield finding(
+            fact=f"{_list(listeners)} accepts requests from other hosts, and access control is "
             "off.",
             why="Every host that can connect may read and change everything, and gets the private "
             "key of any service.",
-            fix="Turn on access control: `enabled = true` in the table [acl] of the servers. Or "
+            remedy="Turn on access control: `enabled = true` in the table [acl] of the servers. Or "
             'let the API listen on this host only: client = "127.0.0.1".',
         )
 
 
-def _open_default_token(facts: Facts) -> Iterator[Finding]:
+def _open_default_token(facts: Facts) -> Iterator[Problem]:
     """Look for a default token that also counts for other hosts."""
     if not isinstance(facts.settings, SettingsFile) or facts.settings.settings is None:
         raise Skip("the settings are not known")
@@ -59,30 +60,30 @@ def _open_default_token(facts: Facts) -> Iterator[Finding]:
         and (acl.default_token_file or acl.tokens.default)
         and not (default_token_is_local(facts.settings.settings) or acl.open)
     ):
-        yield Finding(
-            what=f"{_list(listeners)} applies the default token to requests from other hosts.",
+        yield finding(
+            fact=f"{_list(listeners)} applies the default token to requests from other hosts.",
             why="Every host that can connect has its rights, such as reading the catalog.",
-            fix="Set acl.default_token_local = true, and restart the process.",
-            severity=Severity.WARNING,
+            remedy="Set acl.default_token_local = true, and restart the process.",
+            warning=True,
         )
 
 
-def _plain_http(facts: Facts) -> Iterator[Finding]:
+def _plain_http(facts: Facts) -> Iterator[Problem]:
     """Look for a listener that other hosts use without TLS."""
     listeners = _open_listeners(facts)
     if not listeners:
         raise Skip("the API listens on this host only")
     if plain := [each for each in listeners if each.scheme == "http"]:
-        yield Finding(
-            what=f"{_list(plain)} accepts requests from other hosts without TLS.",
+        yield finding(
+            fact=f"{_list(plain)} accepts requests from other hosts without TLS.",
             why="Hosts on the way can read tokens and private keys, and change requests.",
-            fix="Set https_port, and cert_file and key_file in the table [tls]; then turn off "
+            remedy="Set https_port, and cert_file and key_file in the table [tls]; then turn off "
             "plain HTTP with http_port = -1.",
-            severity=Severity.WARNING,
+            warning=True,
         )
 
 
-def _audit_mode(facts: Facts) -> Iterator[Finding]:
+def _audit_mode(facts: Facts) -> Iterator[Problem]:
     """Look for access control that refuses nothing yet."""
     access = known(facts.access)
     if access.mode == "off":
@@ -91,52 +92,52 @@ def _audit_mode(facts: Facts) -> Iterator[Finding]:
         return
     denials = access.denials
     if denials:
-        yield Finding(
-            what=f"Access control is in audit mode, and {counted(denials, 'request')} would have "
+        yield finding(
+            fact=f"Access control is in audit mode, and {counted(denials, 'request')} would have "
             "been refused.",
             why="Until it is enforced, every request is answered, with or without a token.",
-            fix="`raftreg acl denials` lists these requests, and with --rules the rules that would "
-            "allow them. When the list stays empty, run `raftreg acl enforce`.",
+            remedy="`raftreg acl denials` lists these requests, and with --rules the rules that "
+            "would allow them. When the list stays empty, run `raftreg acl enforce`.",
         )
     else:
-        yield Finding(
-            what="Access control is in audit mode.",
+        yield finding(
+            fact="Access control is in audit mode.",
             why="Until it is enforced, every request is answered, with or without a token.",
-            fix="If the list of `raftreg acl denials` stays empty, run `raftreg acl enforce`.",
+            remedy="If the list of `raftreg acl denials` stays empty, run `raftreg acl enforce`.",
         )
 
 
-def _default_policy(facts: Facts) -> Iterator[Finding]:
+def _default_policy(facts: Facts) -> Iterator[Problem]:
     """Look for a default policy that allows everything."""
     access = known(facts.access)
     if access.mode == "off":
         raise Skip("access control is off")
     if access.allows_by_default:
-        yield Finding(
-            what="The default policy is `allow`.",
+        yield finding(
+            fact="The default policy is `allow`.",
             why="Requests without a token may do everything that no rule forbids.",
-            fix="Give each program a token with the rules that it needs, then change the default "
-            "policy to `deny`.",
+            remedy="Give each program a token with the rules that it needs, then change the "
+            "default policy to `deny`.",
         )
 
 
-def _anonymous(facts: Facts) -> Iterator[Finding]:
+def _anonymous(facts: Facts) -> Iterator[Problem]:
     """Look for changes that need no token."""
     access = known(facts.access)
     if access.mode == "off":
         raise Skip("access control is off")
     writable = known(access.anonymous_writes)
     if writable and not access.allows_by_default:
-        yield Finding(
-            what=f"Requests without a token may change data ({', '.join(writable)}).",
+        yield finding(
+            fact=f"Requests without a token may change data ({', '.join(writable)}).",
             why="Any program that reaches the API can do so.",
-            fix="Remove `write` from the policies of the anonymous token: `raftreg acl token read "
-            "00000000-0000-0000-0000-000000000002` lists them.",
+            remedy="Remove `write` from the policies of the anonymous token: `raftreg acl token "
+            "read 00000000-0000-0000-0000-000000000002` lists them.",
         )
     _enforced(facts)
 
 
-def _raft_port(facts: Facts) -> Iterator[Finding]:
+def _raft_port(facts: Facts) -> Iterator[Problem]:
     """Look for a Raft port that authenticates no peer."""
     if not known(facts.process).is_server:
         raise Skip
@@ -147,11 +148,11 @@ def _raft_port(facts: Facts) -> Iterator[Finding]:
         return
     if is_loopback(settings.bind):
         raise Skip("the Raft port has no key, and listens on this host only")
-    yield Finding(
-        what=f"The Raft port {settings.raft_port} on {settings.bind} accepts any peer.",
+    yield finding(
+        fact=f"The Raft port {settings.raft_port} on {settings.bind} accepts any peer.",
         why="Every host that can connect may become a member of the cluster, and then read and "
         "change everything.",
-        fix="Set encrypt_key_file, or ca_file, cert_file and key_file, on all servers.",
+        remedy="Set encrypt_key_file, or ca_file, cert_file and key_file, on all servers.",
     )
 
 
@@ -171,7 +172,7 @@ CHECKS: Final = (
     Check(
         "login-tokens",
         "The tokens of logins are well below their limits.",
-        listed("login_tokens_limit", "subject_tokens_limit", severity=Severity.WARNING),
+        listed("login_tokens_limit", "subject_tokens_limit", warning=True),
     ),
     Check(
         "raft-access", "Only servers with the cluster's key or certificate can join.", _raft_port

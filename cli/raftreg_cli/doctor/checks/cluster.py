@@ -8,11 +8,11 @@ from typing import Final
 
 from raftreg.config import is_loopback, split_host_port
 from raftreg.core import levels
-from raftreg.problems import clock_problems
+from raftreg.problems import Problem, clock_problems
 from raftreg.server.cluster.members import Member, fullest_store, newest_backup
 from raftreg.version import build
 from raftreg.wording import duration_text, with_and
-from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
+from raftreg_cli.doctor.diagnosis import Check, finding
 from raftreg_cli.doctor.facts import Facts, Process, Skip, Unknown, known
 from raftreg_cli.doctor.listed import listed, others
 
@@ -27,7 +27,7 @@ _slow = _of_servers("expiries_held", "disk_slow", "path_cut", "path_slow", "serv
 _no_spare = _of_servers("no_spare_server")
 _held = _of_servers("feature_level_held")
 _failing_backups = _of_servers("backups_failing")
-_full = _of_servers("store_nearly_full", severity=Severity.WARNING)
+_full = _of_servers("store_nearly_full", warning=True)
 
 
 def _voters(facts: Facts) -> list[Member]:
@@ -38,43 +38,43 @@ def _voters(facts: Facts) -> list[Member]:
     return voters
 
 
-def _number(facts: Facts) -> Iterator[Finding]:
+def _number(facts: Facts) -> Iterator[Problem]:
     """Look for a number of servers that tolerates no failure, or not more than one less would."""
     count = len(_voters(facts))
     if count == 1:
-        yield Finding(
-            what="The cluster has one server.",
+        yield finding(
+            fact="The cluster has one server.",
             why="If it fails, changes are refused, and if its disk is lost, so are all data.",
-            fix="Add two servers by `raftreg invite --server --uses 2`. In a cluster that was set "
-            "up by hand, start them with --join and without --bootstrap-expect.",
-            severity=Severity.WARNING,
+            remedy="Add two servers by `raftreg invite --server --uses 2`. In a cluster that was "
+            "set up by hand, start them with --join and without --bootstrap-expect.",
+            warning=True,
         )
     elif two := list(_no_spare(facts)):
         yield from two
     elif count % 2 == 0:
         tolerated = (count - 1) // 2
-        yield Finding(
-            what=f"The cluster has {count} servers, an even number.",
+        yield finding(
+            fact=f"The cluster has {count} servers, an even number.",
             why=f"It tolerates the loss of {tolerated}, as {count - 1} servers do, and every "
             "change needs one more acknowledgement.",
-            fix="Add a server, or remove one with `raftreg operator raft remove`.",
-            severity=Severity.WARNING,
+            remedy="Add a server, or remove one with `raftreg operator raft remove`.",
+            warning=True,
         )
 
 
-def _missing(facts: Facts) -> Iterator[Finding]:
+def _missing(facts: Facts) -> Iterator[Problem]:
     """Look for servers that do not answer the leader, their copies, and a missing leader."""
     known(facts.servers)
     return _absent(facts)
 
 
-def _load(facts: Facts) -> Iterator[Finding]:
+def _load(facts: Facts) -> Iterator[Problem]:
     """Look for overloaded or slow servers, and for a hold on the expiry of hosts."""
     yield from _slow(facts)
     _require_alive(facts)
 
 
-def _same_host(facts: Facts) -> Iterator[Finding]:
+def _same_host(facts: Facts) -> Iterator[Problem]:
     """Look for a host with several servers."""
     by_host: dict[str, list[str]] = {}
     for server in _voters(facts):
@@ -83,10 +83,10 @@ def _same_host(facts: Facts) -> Iterator[Finding]:
     for host, names in by_host.items():
         if host and len(names) > 1:
             where = "this host" if host == "loopback" else f"the host {host}"
-            yield Finding(
-                what=f"The servers {with_and(names)} run on {where}.",
+            yield finding(
+                fact=f"The servers {with_and(names)} run on {where}.",
                 why="They fail together when this host fails.",
-                fix="Run each server on a host of its own.",
+                remedy="Run each server on a host of its own.",
             )
     if len(_voters(facts)) == 1:
         raise Skip(_ALONE)
@@ -94,7 +94,7 @@ def _same_host(facts: Facts) -> Iterator[Finding]:
         raise Skip("the address of a server is unknown")
 
 
-def _same_zone(facts: Facts) -> Iterator[Finding]:
+def _same_zone(facts: Facts) -> Iterator[Problem]:
     """Look for a zone whose failure stops the cluster."""
     voters = {server.name for server in _voters(facts)}
     if len(voters) < 3:
@@ -103,11 +103,11 @@ def _same_zone(facts: Facts) -> Iterator[Finding]:
     zones = Counter(each.zone for each in processes if each.node in voters and each.zone)
     for zone, count in zones.items():
         if count > len(voters) // 2:
-            yield Finding(
-                what=f"{count} of {len(voters)} servers run in zone {zone}.",
+            yield finding(
+                fact=f"{count} of {len(voters)} servers run in zone {zone}.",
                 why="If this zone fails, the others have no majority, and changes are refused.",
-                fix="Spread the servers over three zones.",
-                severity=Severity.WARNING,
+                remedy="Spread the servers over three zones.",
+                warning=True,
             )
             return
     _require_all(facts)
@@ -115,7 +115,7 @@ def _same_zone(facts: Facts) -> Iterator[Finding]:
         raise Skip(f"{'not every' if zones else 'no'} server has a `zone` in its node_meta")
 
 
-def _clocks(facts: Facts) -> Iterator[Finding]:
+def _clocks(facts: Facts) -> Iterator[Problem]:
     """Look for a clock that differs from most of the others."""
     clocks = known(facts.clocks)
     if len(clocks) < 2:
@@ -125,10 +125,10 @@ def _clocks(facts: Facts) -> Iterator[Finding]:
     for clock in clocks:
         for each in clock_problems(clock.host, clock.ahead_s - usual_s, "the other hosts'"):
             why = "Certificates count as expired or not yet valid, and tokens expire out of time."
-            yield Finding(each.fact, why, each.remedy)
+            yield finding(each.fact, why, each.remedy)
 
 
-def _level(facts: Facts) -> Iterator[Finding]:
+def _level(facts: Facts) -> Iterator[Problem]:
     """Look for a cluster that can't use the features of its newest version."""
     if held := list(_held(facts)):
         yield from held
@@ -139,34 +139,34 @@ def _level(facts: Facts) -> Iterator[Finding]:
     if process.version != build():
         raise Skip(f"the server runs version {process.version}, this command {build()}")
     if process.feature_level < levels.NEWEST:
-        yield Finding(
-            what=f"The cluster has feature level {process.feature_level}, and this version knows "
+        yield finding(
+            fact=f"The cluster has feature level {process.feature_level}, and this version knows "
             f"level {levels.NEWEST}.",
             why="New features are off until every server runs a version that knows them.",
-            fix="Upgrade the other servers, and start those that are missing.",
-            severity=Severity.WARNING,
+            remedy="Upgrade the other servers, and start those that are missing.",
+            warning=True,
         )
 
 
-def _versions(facts: Facts) -> Iterator[Finding]:
+def _versions(facts: Facts) -> Iterator[Problem]:
     """Look for servers of different versions."""
     found: dict[str, list[str]] = {}
     for process in _processes(facts):
         found.setdefault(process.version, []).append(process.node)
     if len(found) > 1:
         texts = (f"{with_and(names)}: {version}" for version, names in sorted(found.items()))
-        yield Finding(
-            what=f"Several versions of raftreg are in use ({'; '.join(texts)}).",
+        yield finding(
+            fact=f"Several versions of raftreg are in use ({'; '.join(texts)}).",
             why="New features are off until every server knows them, and fixes are missing on the "
             "older ones.",
-            fix="Finish the upgrade: one server at a time, then the agents.",
-            severity=Severity.WARNING,
+            remedy="Finish the upgrade: one server at a time, then the agents.",
+            warning=True,
         )
     else:
         _require_all(facts)
 
 
-def _backups(facts: Facts) -> Iterator[Finding]:
+def _backups(facts: Facts) -> Iterator[Problem]:
     """Look for scheduled backups that fail. Without a schedule, look for saved snapshots."""
     servers = () if isinstance(facts.servers, Unknown) else facts.servers
     yield from _failing_backups(facts)
@@ -176,7 +176,7 @@ def _backups(facts: Facts) -> Iterator[Finding]:
         raise Skip("the first backup is not written yet")
 
 
-def _saved_snapshots(facts: Facts) -> Iterator[Finding]:
+def _saved_snapshots(facts: Facts) -> Iterator[Problem]:
     """Look for a cluster from which nobody has saved a snapshot."""
     processes = _processes(facts)
     if any(process.backups for process in processes):
@@ -189,16 +189,16 @@ def _saved_snapshots(facts: Facts) -> Iterator[Finding]:
     up_s = facts.now_s - max(each.started_s or facts.now_s for each in servers)
     if up_s < BACKUP_AFTER_S:
         raise Skip(f"a server started only {duration_text(max(up_s, 0.0))} ago")
-    yield Finding(
-        what=f"No snapshot was saved in the last {duration_text(up_s)}.",
+    yield finding(
+        fact=f"No snapshot was saved in the last {duration_text(up_s)}.",
         why=_WHY_BACKUPS,
-        fix="Set backup.dir on the servers, or run `raftreg snapshot save FILE` every day. Keep "
+        remedy="Set backup.dir on the servers, or run `raftreg snapshot save FILE` every day. Keep "
         "copies on another host; they hold private keys.",
-        severity=Severity.WARNING,
+        warning=True,
     )
 
 
-def _quota(facts: Facts) -> Iterator[Finding]:
+def _quota(facts: Facts) -> Iterator[Problem]:
     """Look for a store that is near its quota."""
     if fullest_store(known(facts.servers)) is None:
         raise Skip
@@ -217,10 +217,10 @@ def _require_all(facts: Facts) -> None:
     _require_alive(facts)
 
 
-def _passed_as_tcp(facts: Facts) -> Iterator[Finding]:
+def _passed_as_tcp(facts: Facts) -> Iterator[Problem]:
     """Report gRPC behind raftreg's own sidecar. Never passes: not all sidecars are registered."""
     for each in facts.passed_as_tcp:
-        yield Finding(each["What"], each["Why"], each["Fix"], Severity.WARNING)
+        yield finding(each["What"], each["Why"], each["Fix"], warning=True)
     raise Skip
 
 

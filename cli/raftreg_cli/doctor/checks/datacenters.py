@@ -3,8 +3,9 @@
 from collections.abc import Iterator
 from typing import Final
 
+from raftreg.problems import Problem
 from raftreg.schema.datacenters import DatacenterJson
-from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
+from raftreg_cli.doctor.diagnosis import Check, finding
 from raftreg_cli.doctor.facts import Facts, RemoteService, Skip, known
 from raftreg_cli.doctor.listed import listed
 
@@ -17,34 +18,34 @@ def _joined(facts: Facts) -> tuple[DatacenterJson, ...]:
     return found
 
 
-def _down(facts: Facts) -> Iterator[Finding]:
+def _down(facts: Facts) -> Iterator[Problem]:
     _joined(facts)
     return _outages(facts)
 
 
-def _insecure(facts: Facts) -> Iterator[Finding]:
+def _insecure(facts: Facts) -> Iterator[Problem]:
     for other in _joined(facts):
         if other.insecure:
-            yield Finding(
+            yield finding(
                 f"The datacenter {other.name} was joined with --insecure.",
                 "Without HTTPS, others on the network can read the traffic and pose as either "
                 "side. Without access control, callers can bypass the grants.",
                 "Turn on HTTPS and access control in both, then invite and join with --replace.",
-                Severity.WARNING,
+                warning=True,
             )
 
 
-def _sidecars(facts: Facts) -> Iterator[Finding]:
+def _sidecars(facts: Facts) -> Iterator[Problem]:
     if not facts.remote_services:
         raise Skip
     for service in facts.remote_services:
         if isinstance(service, RemoteService) and service.unreachable:
-            yield Finding(
+            yield finding(
                 f"This host can't reach sidecars of {service.name} in {service.datacenter}: "
                 f"{', '.join(service.unreachable)}.",
                 "Calls to another datacenter go directly from sidecar to sidecar.",
                 "Open these ports, add a route, or set advertise_addr_wan on those hosts.",
-                Severity.WARNING,
+                warning=True,
             )
     for service in facts.remote_services:
         known(service)

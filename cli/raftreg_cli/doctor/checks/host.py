@@ -13,7 +13,7 @@ from raftreg.config.descriptors import MORE_FILES
 from raftreg.config.processes import DEV_DIRECTORY_SUFFIX
 from raftreg.problems import DISK_FREE_MIN, Problem
 from raftreg.problems.thresholds import is_near
-from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
+from raftreg_cli.doctor.diagnosis import Check, finding
 from raftreg_cli.doctor.facts import (
     Answer,
     Certificate,
@@ -26,7 +26,6 @@ from raftreg_cli.doctor.facts import (
     known,
 )
 from raftreg_cli.doctor.listed import listed
-from raftreg_cli.status.host import HostProblem
 
 #: File systems whose content is lost at a restart.
 _VOLATILE: Final = frozenset({"tmpfs", "ramfs", "devtmpfs"})
@@ -74,55 +73,53 @@ _OF_REGISTRATION: Final = frozenset(
     }
 )
 _EXPIRY: Final = "certificate_expiry"
-_listed_expiries: Final = listed(
-    _EXPIRY, "mesh_root_expiry", severity=Severity.WARNING, needs_list=False
-)
+_listed_expiries: Final = listed(_EXPIRY, "mesh_root_expiry", warning=True, needs_list=False)
 
 
-def _settings(facts: Facts) -> Iterator[Finding]:
+def _settings(facts: Facts) -> Iterator[Problem]:
     """Look for settings with which the process would not start, and for those without effect."""
     found = known(facts.settings)
     if found.error:
-        yield Finding(
-            what=f"The settings can't be used: {found.error}",
+        yield finding(
+            fact=f"The settings can't be used: {found.error}",
             why="The process will not start again with them.",
-            fix=f"Correct {found.path or 'the environment variables'}; "
+            remedy=f"Correct {found.path or 'the environment variables'}; "
             "docs/reference/settings.md lists all settings.",
         )
     if found.definitions_error:
-        yield Finding(
-            what=f"A definition can't be used: {found.definitions_error}",
+        yield finding(
+            fact=f"A definition can't be used: {found.definitions_error}",
             why="The process will not start again with it.",
-            fix="Correct that file; docs/guides/services.md describes the form.",
+            remedy="Correct that file; docs/guides/services.md describes the form.",
         )
     for warning in found.warnings:
-        yield Finding(
-            what=f"{warning}.",
+        yield finding(
+            fact=f"{warning}.",
             why="These settings do nothing here.",
-            fix="Remove them, or use the replacement that is named.",
-            severity=Severity.WARNING,
+            remedy="Remove them, or use the replacement that is named.",
+            warning=True,
         )
 
 
-def _registration(facts: Facts) -> Iterator[Finding]:
+def _registration(facts: Facts) -> Iterator[Problem]:
     """Look for a host that the registry does not know, or knows with old services."""
     if isinstance(facts.problems, Unknown) and _lacks_token(facts):
-        yield Finding(
-            what="This agent has no token, and access control is on.",
+        yield finding(
+            fact="This agent has no token, and access control is on.",
             why="It can't register this host, and refuses the requests of all programs.",
-            fix="Create one with `raftreg acl token create --node-identity NODE`, and name the "
+            remedy="Create one with `raftreg acl token create --node-identity NODE`, and name the "
             "file that holds it: agent_token_file in the table [acl].",
         )
         return
     yield from _reported(facts, lambda each: each.code in _OF_REGISTRATION)
 
 
-def _process(facts: Facts) -> Iterator[Finding]:
+def _process(facts: Facts) -> Iterator[Problem]:
     """Look for all other problems that the process reports."""
     return _reported(facts, lambda each: not _has_own_check(facts, each))
 
 
-def _has_own_check(facts: Facts, problem: HostProblem) -> bool:
+def _has_own_check(facts: Facts, problem: Problem) -> bool:
     """Return whether another check shows a problem of the process."""
     if problem.code == "start_file_unusable" and isinstance(facts.settings, SettingsFile):
         return bool(facts.settings.error or facts.settings.definitions_error)
@@ -131,7 +128,7 @@ def _has_own_check(facts: Facts, problem: HostProblem) -> bool:
     return problem.code in {*_OF_REGISTRATION, _EXPIRY}
 
 
-def _reported(facts: Facts, is_wanted: Callable[[HostProblem], bool]) -> Iterator[Finding]:
+def _reported(facts: Facts, is_wanted: Callable[[Problem], bool]) -> Iterator[Problem]:
     """Yield certain problems of the process.
 
     Raises:
@@ -140,12 +137,7 @@ def _reported(facts: Facts, is_wanted: Callable[[HostProblem], bool]) -> Iterato
     found = [problem for problem in known(facts.problems) if is_wanted(problem)]
     if not found:
         known(facts.process)
-    yield from map(_finding, found)
-
-
-def _finding(problem: Problem | HostProblem) -> Finding:
-    severity = Severity.WARNING if problem.warning else Severity.PROBLEM
-    return Finding(what=problem.fact, why="", fix=problem.remedy, severity=severity)
+    yield from found
 
 
 def _lacks_token(facts: Facts) -> bool:
@@ -158,18 +150,18 @@ def _lacks_token(facts: Facts) -> bool:
     return facts.access.mode != "off" and not has_token
 
 
-def _disk_space(facts: Facts) -> Iterator[Finding]:
+def _disk_space(facts: Facts) -> Iterator[Problem]:
     """Look for a disk that is nearly full."""
     disk = known(facts.disk)
     if disk.free < DISK_FREE_MIN:
-        yield Finding(
-            what=f"The disk of {disk.path} is nearly full: {disk.free:.0%} free.",
+        yield finding(
+            fact=f"The disk of {disk.path} is nearly full: {disk.free:.0%} free.",
             why="A server that can't write to its disk stops, and an agent loses registrations.",
-            fix="Make room, or move data_dir to a larger disk.",
+            remedy="Make room, or move data_dir to a larger disk.",
         )
 
 
-def _disk_kind(facts: Facts) -> Iterator[Finding]:
+def _disk_kind(facts: Facts) -> Iterator[Problem]:
     """Look for a file system that loses data, or that other hosts can write to."""
     disk = known(facts.disk)
     if disk.path.endswith(DEV_DIRECTORY_SUFFIX):
@@ -177,46 +169,47 @@ def _disk_kind(facts: Facts) -> Iterator[Finding]:
     if not disk.kind:
         raise Skip("the type of the file system is unknown")
     if disk.kind in _VOLATILE:
-        yield Finding(
-            what=f"The data directory {disk.path} is in memory ({disk.kind}).",
+        yield finding(
+            fact=f"The data directory {disk.path} is in memory ({disk.kind}).",
             why="A restart of the host loses it: a server forgets acknowledged changes and its "
             "votes.",
-            fix="Set data_dir to a directory on a disk.",
+            remedy="Set data_dir to a directory on a disk.",
         )
     elif disk.kind in _NETWORK:
-        yield Finding(
-            what=f"The data directory {disk.path} is on a network file system ({disk.kind}).",
+        yield finding(
+            fact=f"The data directory {disk.path} is on a network file system ({disk.kind}).",
             why="Syncs are slow or not durable, and two hosts could use the same directory.",
-            fix="Set data_dir to a directory on a local disk. Each server has a copy of all data.",
+            remedy="Set data_dir to a directory on a local disk. Each server has a copy of "
+            "all data.",
         )
     elif disk.kind == _CONTAINER:
-        yield Finding(
-            what=f"The data directory {disk.path} is in the writable layer of a container.",
+        yield finding(
+            fact=f"The data directory {disk.path} is in the writable layer of a container.",
             why="It is deleted with the container.",
-            fix="Mount a volume there.",
+            remedy="Mount a volume there.",
         )
 
 
-def _secrets(facts: Facts) -> Iterator[Finding]:
+def _secrets(facts: Facts) -> Iterator[Problem]:
     """Look for keys, tokens and settings that any user of this host can read."""
     yield from _exposed(known(facts.named_files))
     if known(facts.settings).error:
         raise Skip("the settings can't be used")
 
 
-def _data(facts: Facts) -> Iterator[Finding]:
+def _data(facts: Facts) -> Iterator[Problem]:
     """Look for files in the data directory that any user of this host can read."""
     return _exposed(known(facts.data_files))
 
 
-def _exposed(files: Iterable[File]) -> Iterator[Finding]:
+def _exposed(files: Iterable[File]) -> Iterator[Problem]:
     """Report the files that other users can change, and secret ones that they can read."""
     exposed = [(file, right) for file in files if (right := _right_of_others(file))]
     for file, right in exposed[:_FILES_SHOWN_MAX]:
-        yield Finding(
-            what=f"Every user of this host can {right} {file.path}, which holds {file.content}.",
+        yield finding(
+            fact=f"Every user of this host can {right} {file.path}, which holds {file.content}.",
             why="So can every program that runs here.",
-            fix=f"sudo chmod o-{'rw' if file.is_secret else 'w'} {shlex.quote(str(file.path))}",
+            remedy=f"sudo chmod o-{'rw' if file.is_secret else 'w'} {shlex.quote(str(file.path))}",
         )
 
 
@@ -229,9 +222,9 @@ def _right_of_others(file: File) -> str:
     return "read" if file.is_secret and file.mode & stat.S_IROTH else ""
 
 
-def _certificates(facts: Facts) -> Iterator[Finding]:
+def _certificates(facts: Facts) -> Iterator[Problem]:
     """Look for certificates that end soon, or that clients will refuse because of their names."""
-    yield from map(_finding, _expiries(facts))
+    yield from _expiries(facts)
     yield from _listed_expiries(facts)
     found = known(facts.certificates)
     if not found:
@@ -242,20 +235,20 @@ def _certificates(facts: Facts) -> Iterator[Finding]:
             yield from _uncovered(certificate, settings.http.allowed_hosts)
 
 
-def _uncovered(certificate: Certificate, allowed_hosts: tuple[str, ...]) -> Iterator[Finding]:
+def _uncovered(certificate: Certificate, allowed_hosts: tuple[str, ...]) -> Iterator[Problem]:
     called = (each.lower().rstrip(".") for each in allowed_hosts if certificate.use == "HTTPS")
     lacks = [each for each in called if not any(_covers(name, each) for name in certificate.names)]
     if lacks:
-        yield Finding(
-            what=f"The HTTPS certificate {certificate.path} is not for {', '.join(lacks)}.",
+        yield finding(
+            fact=f"The HTTPS certificate {certificate.path} is not for {', '.join(lacks)}.",
             why="Clients that call these names of http.allowed_hosts by HTTPS refuse it.",
-            fix="Have a certificate signed that contains them. A server that issues its own "
+            remedy="Have a certificate signed that contains them. A server that issues its own "
             "certificate adds them when it restarts, unless its CA has name constraints.",
-            severity=Severity.WARNING,
+            warning=True,
         )
 
 
-def _expiries(facts: Facts) -> Iterator[Problem | HostProblem]:
+def _expiries(facts: Facts) -> Iterator[Problem]:
     """Yield the ends of the certificates that the process uses, and of those in its files."""
     own = () if isinstance(facts.problems, Unknown) else facts.problems
     reported = [each for each in own if each.code == _EXPIRY]
@@ -266,14 +259,14 @@ def _expiries(facts: Facts) -> Iterator[Problem | HostProblem]:
             yield from certificate_problems(each.use, [End(each.path, each.ends_s)], facts.now_s)
 
 
-def _misnamed(certificate: Certificate) -> Iterator[Finding]:
+def _misnamed(certificate: Certificate) -> Iterator[Problem]:
     if not any(_covers(name, each) for name in certificate.names for each in certificate.needs):
         has = ", ".join(sorted(certificate.names)) or "no name"
-        yield Finding(
-            what=f"The {certificate.use} certificate {certificate.path} is for {has}.",
+        yield finding(
+            fact=f"The {certificate.use} certificate {certificate.path} is for {has}.",
             why="Clients refuse it, because they expect one of these names: "
             f"{', '.join(sorted(certificate.needs))}.",
-            fix="Have a certificate signed that contains one of these names.",
+            remedy="Have a certificate signed that contains one of these names.",
         )
 
 
@@ -282,7 +275,7 @@ def _covers(name: str, wanted: str) -> bool:
     return name == wanted or (name[:2] == "*." and name[2:] == wanted.partition(".")[2])
 
 
-def _open_files(facts: Facts) -> Iterator[Finding]:
+def _open_files(facts: Facts) -> Iterator[Problem]:
     """Look for a limit of open files that is too low."""
     process = known(facts.process)
     limit, used = process.files_max, process.files_open
@@ -290,65 +283,66 @@ def _open_files(facts: Facts) -> Iterator[Finding]:
         raise Skip("the process does not say how many files it may open")
     is_nearly_reached = used is not None and is_near(used, limit)
     if limit < FILES_MIN or is_nearly_reached:
-        yield Finding(
-            what=f"{process.node} may open {limit} files, and has {used or 'few'} open.",
+        yield finding(
+            fact=f"{process.node} may open {limit} files, and has {used or 'few'} open.",
             why=f"Only half of them are for clients: connection {limit // 2 + 1} is refused.",
-            fix="Raise the limit: LimitNOFILE=65536 in the systemd unit, or `ulimit -n`.",
-            severity=Severity.PROBLEM if is_nearly_reached else Severity.WARNING,
+            remedy="Raise the limit: LimitNOFILE=65536 in the systemd unit, or `ulimit -n`.",
+            warning=not is_nearly_reached,
         )
 
 
-def _names(facts: Facts) -> Iterator[Finding]:
+def _names(facts: Facts) -> Iterator[Problem]:
     """Look for programs that can't resolve the names of services."""
     lookup = known(facts.names)
     if lookup.by_port is Answer.SILENT:
-        yield Finding(
-            what=f"DNS port {lookup.port} of this host does not answer.",
+        yield finding(
+            fact=f"DNS port {lookup.port} of this host does not answer.",
             why="Programs that find services by DNS get no address.",
-            fix="Check dns_port, and that no firewall blocks it.",
+            remedy="Check dns_port, and that no firewall blocks it.",
         )
     elif lookup.by_port is Answer.MISSING:
-        yield Finding(
-            what=f"The DNS of this host does not know {lookup.name}.",
+        yield finding(
+            fact=f"The DNS of this host does not know {lookup.name}.",
             why="Programs that find services by DNS get no address. With access control, DNS shows "
             "only what its token may read.",
-            fix="Give DNS a token with service:read and node:read: dns_token_file in the table "
+            remedy="Give DNS a token with service:read and node:read: dns_token_file in the table "
             "[acl]. If access control is off, check that the agent reaches a server.",
-            severity=Severity.WARNING,
+            warning=True,
         )
     elif lookup.by_resolver is not Answer.FOUND:
-        yield Finding(
-            what=f"The resolver of this host does not know {lookup.name}.",
+        yield finding(
+            fact=f"The resolver of this host does not know {lookup.name}.",
             why="Programs find services by DNS only if they ask the DNS port themselves.",
-            fix=f"Let the resolver forward the domain to port {lookup.port}: deploy/examples has "
-            "files for dnsmasq and unbound.",
-            severity=Severity.WARNING,
+            remedy=f"Let the resolver forward the domain to port {lookup.port}: deploy/examples "
+            "has files for dnsmasq and unbound.",
+            warning=True,
         )
 
 
-def _misplaced(facts: Facts) -> Iterator[Finding]:
+def _misplaced(facts: Facts) -> Iterator[Problem]:
     """Report instances at a wrong address. Never passes: only other hosts can tell."""
-    for what in facts.misplaced:
-        yield Finding(
-            what=what,
+    for fact in facts.misplaced:
+        yield finding(
+            fact=fact,
             why="Its checks may pass, while every call is refused.",
-            fix="Let it listen on the published address, register another one, or add a sidecar.",
-            severity=Severity.WARNING,
+            remedy="Let it listen on the published address, register another one, "
+            "or add a sidecar.",
+            warning=True,
         )
     raise Skip
 
 
-def _restarts(facts: Facts) -> Iterator[Finding]:
+def _restarts(facts: Facts) -> Iterator[Problem]:
     """Report units whose restart is a stop. Never passes: other supervisors are not examined."""
     settings = facts.settings.settings if isinstance(facts.settings, SettingsFile) else None
     if settings is None or settings.leave_on_terminate is not False:
         for unit in facts.stopping_units:
-            yield Finding(
-                what=f"`systemctl restart {PurePath(unit).stem}` sends SIGTERM, like a stop.",
+            yield finding(
+                fact=f"`systemctl restart {PurePath(unit).stem}` sends SIGTERM, like a stop.",
                 why="At each restart this host can lose its instances and locks.",
-                fix=f"sudo cp {shlex.quote(unit)} /etc/systemd/system/ && "
+                remedy=f"sudo cp {shlex.quote(unit)} /etc/systemd/system/ && "
                 "sudo systemctl daemon-reload",
-                severity=Severity.WARNING,
+                warning=True,
             )
     raise Skip
 
