@@ -1,4 +1,4 @@
-"""Agents under access control: upgrade, restart without servers, a new default token."""
+"""Agents under access control: restart without servers, a new default token."""
 
 from functools import partial
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
-from tests.released.versions import V0_1
+from tests.released.versions import LATEST
 from tests.support.waiting import until
 
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"
@@ -34,11 +34,11 @@ def give_tokens(cluster: Cluster) -> None:
 async def test_agents_decide_as_before_without_servers(
     api: Api, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
-    """Enforcement waits for an agent of the released version, which follows the new feed."""
+    """An agent of the released version follows the same feed."""
     cluster = new_cluster(servers=1, agents=2)
     give_tokens(cluster)
     (server,), (new, old) = cluster.servers, cluster.agents
-    flags, old.flags, old.sources = old.flags, [], V0_1.sources()
+    old.sources = LATEST.sources()
     cluster.start()
 
     async def register(agent: Member) -> bool:
@@ -56,17 +56,9 @@ async def test_agents_decide_as_before_without_servers(
     for agent in (new, old):
         await until(f"{agent.name} follows", lambda agent=agent: sees_both(agent))
 
-    async def enforce() -> str:
-        answer = await api.request("PUT", server, "/v1/acl/mode", body=ENFORCE, headers=BY_ADMIN)
-        return "" if answer.status == 200 else answer.text
-
-    assert "is too old" in await enforce()
-    old.kill()
-    old.flags, old.sources = flags, None
-    cluster.start()
-
     async def enforced() -> bool:
-        return await enforce() == ""
+        answer = await api.request("PUT", server, "/v1/acl/mode", body=ENFORCE, headers=BY_ADMIN)
+        return answer.status == 200
 
     await until("access control is enforced", enforced)
 

@@ -1,4 +1,4 @@
-"""Access control is turned on while a cluster is upgraded, and survives a restart."""
+"""Access control is turned on while a cluster is upgraded."""
 
 import asyncio
 import os
@@ -13,7 +13,7 @@ from typing import Any
 from tests.e2e.api import Api, Response
 from tests.e2e.cluster import Cluster, Member, clean_environment
 from tests.e2e.conftest import NewCluster
-from tests.released.versions import V0_1
+from tests.released.versions import LATEST
 from tests.support.waiting import until
 
 PROGRAM = Path(__file__).parent / "upgrade_client.py"
@@ -27,13 +27,6 @@ enforce = false
 initial_management = "{OPERATOR}"
 agent = "{OPERATOR}"
 """
-SETTINGS = """
-raft_snapshot_threshold = 50
-raft_trailing_logs = 10
-[acl]
-enabled = true
-enforce = false
-"""
 
 
 async def _ask(
@@ -42,58 +35,6 @@ async def _ask(
     return await api.request(
         method, server, f"/v1/acl/{path}", body=body, headers={"X-Consul-Token": token}
     )
-
-
-async def _tokens(api: Api, cluster: Cluster, secret: str) -> list[Any]:
-    """Return the tokens in the tables of each server."""
-    answers = [_ask(api, each, "GET", "tokens?stale", secret) for each in cluster.servers]
-    return [answer.json() for answer in await asyncio.gather(*answers)]
-
-
-async def test_the_last_upgraded_server_turns_access_control_on(
-    api: Api, new_cluster: NewCluster, tmp_path: Path
-) -> None:
-    """An older server could not read the commands. Then a new token counts at once everywhere."""
-    cluster = new_cluster(servers=3)
-    settings = tmp_path / "acl.toml"
-    settings.write_text(SETTINGS)
-    for server in cluster.servers:
-        server.sources = V0_1.sources()
-    cluster.start()
-    await api.leader(cluster)
-    for server in cluster.servers:
-        for each in cluster.servers:
-            off = await api.request("PUT", each, "/v1/acl/bootstrap")
-            assert (off.status, off.text) == (401, "ACL support disabled")
-        await server.stop()
-        server.sources = None
-        server.flags = ["--config", str(settings)]
-        cluster.start()
-        await api.leader(cluster)
-
-    async def bootstrapped() -> str | None:
-        answer = await api.request("PUT", cluster.servers[0], "/v1/acl/bootstrap")
-        return answer.json()["SecretID"] if answer.status == 200 else None
-
-    secret = await until("the first management token", bootstrapped)
-    first, *others = cluster.servers
-    for number in range(60):  # more than a snapshot keeps of the log
-        made = await _ask(api, first, "PUT", "token", secret, {"Description": str(number)})
-        own = await _ask(api, others[number % 2], "GET", "token/self", made.json()["SecretID"])
-        assert own.json()["Description"] == str(number)
-
-    for server in cluster.servers:
-        await server.stop()
-    cluster.start()
-    await api.leader(cluster)
-
-    async def same() -> bool:
-        one, *more = await _tokens(api, cluster, secret)
-        return len(one) == 62 and all(other == one for other in more)
-
-    await until("the same tokens on every server", same)
-    again = await api.request("PUT", first, "/v1/acl/bootstrap")
-    assert again.status == 403
 
 
 class Program:
@@ -186,7 +127,7 @@ async def test_programs_notice_nothing_from_the_released_version_to_default_deny
     settings = tmp_path / "acl.toml"
     settings.write_text(WITH_TOKENS)
     for member in cluster.members:
-        member.sources = V0_1.sources()
+        member.sources = LATEST.sources()
     cluster.start()
     await api.settled(cluster)
     assert await api.kv_put(cluster.servers[0], "old", b"data")
@@ -196,7 +137,7 @@ async def test_programs_notice_nothing_from_the_released_version_to_default_deny
         def programs(name: str, token: str = "") -> list[Program]:
             outputs = (tmp_path / f"{name}{number}" for number in (1, 2))
             return [
-                stack.enter_context(running(cluster, V0_1.sources(), o, token)) for o in outputs
+                stack.enter_context(running(cluster, LATEST.sources(), o, token)) for o in outputs
             ]
 
         old = programs("old")

@@ -74,21 +74,23 @@ async def test_an_agent_starts_on_a_full_disk_and_on_a_read_only_one(
         assert "data_dir_not_writable" not in await _problems(api, agent)
 
 
-async def test_statuses_of_the_last_release_count_from_its_last_write(
+async def test_stored_statuses_of_version_0_2_count_from_its_last_write(
     api: Api, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
     """The agent was away for half an hour."""
     cluster = new_cluster(servers=1, agents=1)
     (agent,) = cluster.agents
-    agent.sources = V0_2.sources()
+    for member in cluster.members:
+        member.sources = V0_2.sources()
     await api.settled(cluster)
     for ttl in ("10m", "1h"):
         await api.put(agent, "/v1/agent/check/register", {"Name": ttl, "TTL": ttl})
         await api.put(agent, f"/v1/agent/check/pass/{ttl}")
-    await agent.stop()
+    for member in (agent, *cluster.servers):
+        await member.stop()
+        member.sources = None
     for path in agent.data_dir.iterdir():
         os.utime(path, (0, path.stat().st_mtime - 1800))
-    agent.sources = None
     await api.settled(cluster)
     checks = (await api.get(agent, "/v1/agent/checks")).json()
     assert (checks["10m"]["Status"], checks["1h"]["Status"]) == ("critical", "passing")

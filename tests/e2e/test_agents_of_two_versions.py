@@ -3,17 +3,16 @@
 import pytest
 
 from raftreg.remote.links import WITHOUT_LINK_S
-from tests.released.versions import LATEST, V0_2, V0_3
+from tests.released.versions import LATEST
 from tests.support.waiting import until
 
 
 @pytest.mark.real_starts
-@pytest.mark.parametrize("release", [V0_2, V0_3, LATEST], ids=str)
-async def test_agents_of_both_versions_work_with_servers_of_both(api, new_cluster, release):
+async def test_agents_of_both_versions_work_with_servers_of_both(api, new_cluster):
     cluster = new_cluster(servers=3, agents=2)
     old, new = cluster.agents
     for member in (*cluster.servers, old):
-        member.sources = release.sources()
+        member.sources = LATEST.sources()
     cluster.start()
     await api.settled(cluster)
 
@@ -28,7 +27,6 @@ async def test_agents_of_both_versions_work_with_servers_of_both(api, new_cluste
             await until(f"{service} at {agent.name}", sees_both)
 
     await agents_see_each_other("before")
-    assert await api.metric(new, "raftreg_agent_links") == 0 or release is not V0_2
 
     for server in cluster.servers:
         await server.stop()

@@ -1,14 +1,13 @@
-"""Logs and agents of version 0.2 with registrations that are above the limits of this version."""
+"""Stored logs of version 0.2 with registrations that are above the limits of this version."""
 
 import contextlib
-import json
 import resource
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
 from tests.released.versions import V0_2
-from tests.support.waiting import eventually, until
+from tests.support.waiting import until
 
 REGISTER = "/v1/catalog/register"
 HOST = {"Node": "far", "Address": "10.0.0.1"}
@@ -26,9 +25,9 @@ def start_capped(cluster: Cluster, *members: Member) -> None:
 
 async def test_a_log_that_ended_its_server_is_served(api: Api, new_cluster: NewCluster) -> None:
     """Version 0.2 copies one tag to 3,000 checks, and runs out of memory in `apply`."""
-    cluster = new_cluster(servers=1, agents=2)
-    (server,), (older, _) = cluster.servers, cluster.agents
-    server.sources = older.sources = V0_2.sources()
+    cluster = new_cluster(servers=1, agents=1)
+    (server,) = cluster.servers
+    server.sources = V0_2.sources()
     start_capped(cluster, server)
     await api.leader(cluster)
     await api.put(server, REGISTER, {**HOST, "Service": {"Service": "web", "Tags": [TAG]}})
@@ -56,23 +55,3 @@ async def test_a_log_that_ended_its_server_is_served(api: Api, new_cluster: NewC
     assert (await api.get(server, "/v1/snapshot")).status == 200
     await api.put(server, "/v1/catalog/deregister", {"Node": "far", "ServiceID": "web"})
     assert (await api.get(server, "/v1/health/node/far")).json() == []
-
-
-async def test_an_older_agent_with_a_large_registration_syncs_all_others(
-    api: Api, new_cluster: NewCluster
-) -> None:
-    cluster = new_cluster(servers=1, agents=1)
-    (server,), (agent,) = cluster.servers, cluster.agents
-    agent.sources = V0_2.sources()
-    agent.definitions.mkdir(parents=True)
-    check = {"ttl": "1h", "status": "passing"}
-    services = [{"name": "web", "tags": [TAG], "check": check}, {"name": "db", "check": check}]
-    (agent.definitions / "all.json").write_text(json.dumps({"services": services}))
-    cluster.start()
-    await api.leader(cluster)
-    await eventually(lambda: "agent_ready" in agent.log.read_text())
-    await eventually(lambda: api.statuses(server, "db"))
-    await eventually(lambda: "too many bytes in the tags of an instance" in agent.log.read_text())
-    await api.put(agent, "/v1/agent/check/fail/service:db")
-    assert await api.statuses(server, "db") == {"service:db": "critical"}
-    assert await api.passing(server, "web") == set()

@@ -7,14 +7,14 @@ from bench.issuer import RULE, Issuer
 from raftreg.client.api import RegistryClient
 from raftreg.errors import RaftregError
 from tests.e2e.test_access_at_agents import MANAGEMENT, give_tokens
-from tests.released.versions import V0_3
+from tests.released.versions import LATEST
 from tests.support.waiting import eventually, until
 
 
 async def test_every_returned_secret_works(api, new_cluster):
     cluster, issuer = new_cluster(servers=3, agents=2), Issuer()
     give_tokens(cluster)
-    cluster.agents[1].sources = V0_3.sources()
+    cluster.agents[1].sources = LATEST.sources()
     cluster.start()
     tokens = {agent.url: [] for agent in cluster.agents}
 

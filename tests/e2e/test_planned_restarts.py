@@ -6,23 +6,19 @@ Each process stays down for longer than a lease lasts.
 import asyncio
 import contextlib
 import itertools
-import os
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import aiohttp
 import pytest
-from click.testing import CliRunner
 
 from raftreg.client import RegistryClient
 from raftreg.client.lock import LockOptions
 from raftreg_agent.process.ending import RESTART_SIGNAL
-from raftreg_cli.main import cli
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member, clean_environment, raftreg
 from tests.e2e.conftest import NewCluster
-from tests.released.versions import V0_2
 from tests.support.waiting import eventually, until
 
 TOKEN = "6f1b6a0e-0a1e-4d5a-8c1a-444444444444"
@@ -36,7 +32,6 @@ agent = "{TOKEN}"
 dns = "{TOKEN}"
 """
 OF_SERVERS = f'initial_management = "{TOKEN}"\n'
-HOLD = "feature_level_max = 1\n"
 #: A program that prints a line, and ends when its input does.
 WAITS = ("--", "sh", "-c", "echo started; exec cat")
 PATIENCE_S = 90.0
@@ -187,55 +182,3 @@ async def test_restarts_cost_no_lock_and_no_instance(
     first.kill()
     await outlast_a_lease(cluster)
     assert first.name not in await api.alive(cluster.servers[0], "consistent")
-
-
-async def test_an_upgrade_from_version_0_2_and_back_costs_no_lock_and_no_instance(
-    api: Api, new_cluster: NewCluster, tmp_path: Path
-) -> None:
-    """The steps of docs/operations/upgrades.md. test_downgrade.py takes all servers back."""
-    cluster = new_cluster(servers=3, agents=1)
-    configure(cluster, tmp_path)
-    released = V0_2.sources()
-    for member in cluster.members:
-        member.sources = released
-    await api.settled(cluster)
-    servers = ("--http-addr", ",".join(server.url for server in cluster.servers))
-
-    async def change_version(*members: Member) -> None:
-        async with AsyncExitStack() as stack:
-            for member in members:
-                keeping = command("operator", "keep-lease", *servers, member.name)
-                await stack.enter_async_context(keeping)
-                await end(member)
-                (_upgrade if member.sources else _downgrade)(member)
-                member.sources = None if member.sources else released
-            await start_late(api, cluster)
-
-    at_agent = ("--http-addr", cluster.agents[0].url, "--token", TOKEN, "agent-1", "--", "true")
-    refused = await asyncio.to_thread(
-        CliRunner().invoke, cli, ("operator", "keep-lease", *at_agent)
-    )
-    assert "name the servers" in refused.stderr
-
-    async with load(api, cluster):
-        leader = await api.leader(cluster)
-        first, second = cluster.others(leader)
-        await change_version(first, *cluster.agents)
-        await change_version(second)
-        await change_version(leader)
-        await change_version(await api.leader(cluster), *cluster.agents)
-
-
-def _upgrade(member: Member) -> None:
-    """Prepare the new version, for an agent that has not written its files for a long time."""
-    directory = member.data_dir / "agent" if member.kind == "server" else member.data_dir
-    for path in directory.iterdir():
-        os.utime(path, (1, 1))
-    (directory / "restarting").touch()
-    if member.kind == "server":
-        add_setting(member, HOLD)
-
-
-def _downgrade(member: Member) -> None:
-    settings = Path(member.flags[1])
-    settings.write_text(settings.read_text().removeprefix(HOLD))

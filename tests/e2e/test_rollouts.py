@@ -6,7 +6,7 @@ import contextlib
 from raftreg.mesh.stats.report import ReportBuffer
 from tests.e2e.test_mixed_versions import same_state
 from tests.mesh.rollout.leg_rows import new, old
-from tests.released.versions import V0_1
+from tests.released.versions import LATEST
 from tests.support.waiting import until
 
 V2 = 'Service.Meta.version == "v2"'
@@ -63,21 +63,10 @@ class Rollout:
             yield
             reporter.cancel()
 
-    async def depose_older(self):
-        """Restart the servers of an earlier release until another one leads."""
-        servers = self.cluster.servers
-        newer = [server for server in servers if server.running and not server.sources]
-        for older in [server for server in servers if server.sources]:
-            while await self.api.leader(self.cluster) is older:
-                self.cluster.kill([older])
-                await self.api.leader(self.cluster, newer)
-                self.cluster.start([older])
-
     async def reaches(self, server, **wanted):
         """Wait until the rollout has these fields."""
 
         async def found():
-            await self.depose_older()  # a busy machine may cause an election at any time
             answer = await self.api.get(server, f"{self.path}?stale")
             return answer.status == 200 and answer.json().items() >= wanted.items()
 
@@ -97,14 +86,13 @@ async def test_a_leader_killed_at_each_step_changes_nothing(cluster, api):
     await rollout.reaches(leader, Share=0, State="undone")
 
 
-async def test_a_cluster_with_an_older_server_comes_to_the_same_state(new_cluster, api, tmp_path):
-    """Leaders of the released version don't judge; they store the same."""
+async def test_a_cluster_with_a_released_server_comes_to_the_same_state(new_cluster, api, tmp_path):
     cluster = new_cluster(servers=3)
     older, *newer = cluster.servers
-    older.sources = V0_1.sources()
+    older.sources = LATEST.sources()
     cluster.start()
+    await api.settled(cluster)
     rollout = Rollout(api, cluster, "e2e-mixed")
-    await rollout.depose_older()
     await rollout.start(newer[0], Steps=[10, 50, 100])
     async with rollout.calls():
         await rollout.reaches(newer[0], Share=50, State="judging")

@@ -12,7 +12,7 @@ from raftreg.server.view.stream import ViewStream
 from tests.e2e.api import Api
 from tests.e2e.cluster import Member, raftreg
 from tests.e2e.conftest import NewCluster
-from tests.released.versions import V0_2
+from tests.released.versions import LATEST
 from tests.server.conftest import running
 from tests.support.waiting import eventually, until
 
@@ -43,7 +43,7 @@ async def test_the_released_agent_waits_for_its_copy_and_follows_a_compressed_st
     monkeypatch.setattr(ViewStream, "write", lambda *args: writes.append(args[:2]) or write(*args))
     monkeypatch.setattr(catch_up, "COPIES_MAX", 0)
     (agent,) = new_cluster(servers=0, agents=1).agents
-    agent.sources = V0_2.sources()
+    agent.sources = LATEST.sources()
     async with running(SystemClock()) as server:
         for number in range(100):
             await server.server.write(_instance(number))

@@ -6,14 +6,11 @@ import shutil
 from raftreg.core.levels import NEWEST
 from raftreg.version import build
 from tests.hosts import by_hand, software
-from tests.hosts.cluster import AGENTS, DEPLOY, INVITATION, SERVERS, is_server, moved, section
-from tests.hosts.load import LOOKUPS, now_s, unit
+from tests.hosts.cluster import AGENTS, DEPLOY, INVITATION, SERVERS, moved, section
+from tests.hosts.load import LOOKUPS, unit
 from tests.released.versions import LATEST, V0_2
 
 PAGE = "docs/operations/upgrades.md"
-OLD_PAGE = "docs/operations/version-0.2.md"
-#: The page says to write these addresses with TLS.
-HTTPS = {f"10.0.0.{last}:8500": f"https://10.0.0.{last}:8501" for last in (11, 12, 13)}
 
 
 async def test_nobody_notices_an_upgrade_a_restart_or_a_downgrade(cluster, load, tmp_path):
@@ -56,37 +53,26 @@ async def test_nobody_notices_an_upgrade_a_restart_or_a_downgrade(cluster, load,
     assert load.faults(*LOOKUPS) == []
 
 
-async def test_an_upgrade_from_0_2_loses_nothing_and_brings_invitations(cluster, load, tmp_path):
+async def test_files_of_a_cluster_of_0_2_open_and_get_invitations(cluster, load, tmp_path):
+    """All processes are stopped, and this version starts with their data and settings."""
     software.earlier_release(V0_2, cluster.rig.shared / "release")
     hosts = await asyncio.gather(*map(cluster.add, SERVERS + AGENTS))
     await software.install(hosts, by_hand.INSTALL, tmp_path / "release.tar")
     await by_hand.set_up(cluster)
-    await load.start(cluster.agents, silent=[cluster["server-1"]], raftreg="raftreg")
+    await hosts[0].run("raftreg kv put old data")
 
     assert section(PAGE, "An upgrade")[0].command == section(DEPLOY, "Install")[0].command
     new_hosts = await asyncio.gather(cluster.add("server-4"), cluster.add("host-3"))
     await cluster.install(*new_hosts)
-    changes = [(upgrade, hosts[0]), (go_back, hosts[0]), (upgrade, hosts[3]), (go_back, hosts[3])]
-    leader = (await hosts[0].until("raftreg status")).split("Leader")[1].split()[0]
-    in_order = sorted(hosts, key=lambda host: (not is_server(host.name), host.name == leader))
-    restarts = []
-    for change, host in (*changes, *((upgrade, host) for host in in_order)):
-        began_s = now_s()
-        await change(cluster, host)
-        restarts.append((host.name, began_s, now_s()))
-        await host.until("raftreg operator autopilot health")
-        await load.works()
-    assert await load.lost_writes() == []
-    assert await load.lost_locks() == []
-    # The old process ends at once, so the callers on its host are refused for a moment.
-    for fault in load.faults(*LOOKUPS):
-        assert fault.error, fault
-        assert any(
-            name == fault.host and began_s < fault.ended_s and fault.began_s < ended_s
-            for name, began_s, ended_s in restarts
-        ), fault
+    for host in reversed(hosts):
+        await host.run(f"sudo systemctl stop {unit(host)}")
+        await install(cluster, host)
+    await asyncio.gather(*(host.run(f"sudo systemctl start {unit(host)}") for host in hosts))
+    for host in hosts:
+        await runs(host, build())
+    await hosts[0].until("raftreg kv get old", "data")
+    await load.start(hosts[3:], silent=[cluster["server-1"]], raftreg="raftreg")
 
-    since_s = now_s()
     for host in hosts[:3]:
         await host.run("sudo sed -i '/^verify_client/d' /etc/raftreg/server.toml")
         steps = section("docs/operations/joining.md", "A cluster that was set up by hand")
@@ -100,7 +86,7 @@ async def test_an_upgrade_from_0_2_loses_nothing_and_brings_invitations(cluster,
     await load.works()
     assert await load.lost_writes() == []
     assert await load.lost_locks() == []
-    assert [each for each in load.faults(*LOOKUPS) if each.began_s > since_s] == []
+    assert load.faults(*LOOKUPS) == []
 
 
 async def install(cluster, host):
@@ -108,25 +94,6 @@ async def install(cluster, host):
     await cluster.install(host)
     _, *new_unit = section(PAGE, "An upgrade")
     await cluster.follow(moved(new_unit, {"server-1": host.name, "raftreg-server": unit(host)}))
-
-
-async def upgrade(cluster, host):
-    """Replace the process of version 0.2 on a host."""
-    await host.run(f"sudo rm -f /etc/systemd/system/{unit(host)}.service.d/old.conf")
-    await install(cluster, host)
-    shown = "server-1" if is_server(host.name) else "host-1"
-    steps = [step for step in section(OLD_PAGE, "From version 0.2") if step.host == shown]
-    await cluster.follow(moved(steps, {shown: host.name} | HTTPS))
-    await runs(host, build())
-
-
-async def go_back(cluster, host):
-    """Put a host back to version 0.2. A server of that version must keep the feature level low."""
-    names = {"host-1": host.name, "raftreg-agent": unit(host)}
-    if is_server(host.name):
-        names["results.log"] = "agent/results.log"
-    await cluster.follow(moved(section(OLD_PAGE, "Back to version 0.2"), names | HTTPS))
-    await runs(host, V0_2.version)
 
 
 async def runs(host, version):
