@@ -22,7 +22,7 @@ from raftreg.config.addresses import split_host_port
 from raftreg.config.host_address import with_host_address
 from raftreg.config.listeners import with_listeners
 from raftreg.config.node_name import default_name
-from raftreg.config.processes import AgentSettings, ProcessSettings, ServerSettings
+from raftreg.config.processes import OLDEST_LEVEL, AgentSettings, ProcessSettings, ServerSettings
 from raftreg.config.sources import Sources, Values
 from raftreg.config.tls import check_listeners
 from raftreg.errors import ConfigurationError
@@ -174,6 +174,11 @@ def _check_server(settings: ServerSettings) -> None:
         raise ConfigurationError("mutual TLS needs all of ca_file, cert_file and key_file")
     if any(tls) and settings.encrypt_key_file:
         raise ConfigurationError("set encrypt_key_file or certificates, not both")
+    if (held := settings.feature_level_max) is not None and held < OLDEST_LEVEL:
+        raise ConfigurationError(
+            f"feature_level_max is {held}, but this version raises the level to at least "
+            f"{OLDEST_LEVEL}, and it is never lowered. Write {OLDEST_LEVEL}, or remove the setting"
+        )
 
 
 def require_own_directory(data_dir: str) -> None:

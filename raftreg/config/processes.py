@@ -27,6 +27,8 @@ from raftreg.config.interfaces import is_local_only
 from raftreg.config.node_name import short_host_name
 from raftreg.config.tls import TlsSettings
 
+#: `raftreg.core.levels.OLDEST`, which this layer may not import.
+OLDEST_LEVEL: Final = 4
 #: Half of `RESTORE_BYTES_MAX`, so that the backup of a full store can be restored.
 QUOTA_BYTES_DEFAULT: Final = 512 << 20
 #: End of the name of the data directory of `raftreg dev`, which is deleted at its exit.
@@ -391,7 +393,7 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
         restore: The server restores it before it opens a port. See docs/operations/recovery.md.
         feature_level_max: Highest feature level to which the cluster may rise, so that a downgrade
             stays possible. One server with this setting holds the whole cluster. It never lowers
-            the level. A reload applies a change in the settings file. See
+            the level, and must be at least 4. A reload applies a change in the settings file. See
             docs/operations/upgrades.md#allowing-a-downgrade.
         election_timeout_s: Shortest and longest time without a leader before a server starts an
             election.

@@ -102,10 +102,13 @@ class StateMachine(Protocol):
     """State that a replica replicates. All calls run on the event loop, in log order.
 
     Attributes:
+        oldest_level: Lowest feature level at which this version proposes commands. A leader raises
+            a lower level to it at once, and peers that do not support it are refused.
         newest_level: Highest feature level that this version supports. The cluster's level rises to
             it once every member supports it.
     """
 
+    oldest_level: int
     newest_level: int
 
     @property

@@ -16,8 +16,8 @@ class ClusterClock:
     def __init__(self, clock: Callable[[], float]) -> None:
         self.stamp_ms = 0
         self._clock = clock
-        #: Cluster time minus this server's clock: in force, and by the last stamp alone.
-        self._offset_ms = self._stamp_offset_ms = -self._local_ms()
+        #: Cluster time minus this server's clock.
+        self._offset_ms = -self._local_ms()
 
     def _local_ms(self) -> int:
         return int(self._clock() * 1000)
@@ -30,16 +30,8 @@ class ClusterClock:
         """Note the stamp of an entry or snapshot. It is old, so it never sets the clock back."""
         if stamp_ms > self.stamp_ms:
             self.stamp_ms = stamp_ms
-            self._stamp_offset_ms = stamp_ms - self._local_ms()
-            self._offset_ms = max(self._offset_ms, self._stamp_offset_ms)
+            self._offset_ms = max(self._offset_ms, stamp_ms - self._local_ms())
 
-    def follow(self, leader_ms: int | None) -> None:
-        """Take over the leader's time, also an earlier one: a successor must not jump ahead.
-
-        Args:
-            leader_ms: None from a leader before version 0.4, which continues from the last stamp.
-        """
-        if leader_ms is None:
-            self._offset_ms = self._stamp_offset_ms
-        else:
-            self._offset_ms = max(leader_ms, self.stamp_ms) - self._local_ms()
+    def follow(self, leader_ms: int) -> None:
+        """Take over the leader's time, also an earlier one: a successor must not jump ahead."""
+        self._offset_ms = max(leader_ms, self.stamp_ms) - self._local_ms()

@@ -28,10 +28,9 @@ class _Times(Struct, array_like=True):
 
 
 class _Message(Struct, kw_only=True):
-    """Any message. Servers before version 0.4 do not send these fields."""
+    """Any message. Those of the Raft node have `times`."""
 
     times: _Times | UnsetType = UNSET
-    time_ms: _Number | UnsetType = UNSET
 
 
 class _Typed(Struct):
@@ -47,7 +46,7 @@ def _shape(fields: Mapping[str, Any]) -> type[Struct]:
 
 
 _TERM: Final = {"term": _Number}
-_HEAD: Final = {**_TERM, "commit_index": _Number}
+_HEAD: Final = {**_TERM, "commit_index": _Number, "time_ms": _Number}
 _LOG_END: Final = {**_TERM, "last_log_index": _Number, "last_log_term": _Number}
 _APPEND: Final = _shape(
     {

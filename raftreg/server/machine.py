@@ -44,12 +44,14 @@ class RegistryMachine:
     It implements `raftreg.raft.api.StateMachine`.
 
     Attributes:
+        oldest_level: Lowest feature level at which this version writes.
         newest_level: Highest feature level that this version knows.
         state: The current state. A restore replaces the object.
         on_apply: Gets the index before each command, its bytes and its changes, and must not fail.
         on_snapshot: Is called before each snapshot, and must not fail.
     """
 
+    oldest_level = levels.OLDEST
     newest_level = levels.NEWEST
 
     def __init__(self) -> None:

@@ -236,7 +236,7 @@ def _require_oldest_level(level: int) -> None:
     if level < levels.OLDEST:
         raise NotProposed(
             f"the cluster is at feature level {level}, and this server writes from level "
-            f"{levels.OLDEST} on; try again. If this lasts, see `raftreg status`"
+            f"{levels.OLDEST} on; try again later. If this lasts, see `raftreg status`"
         )
 
 

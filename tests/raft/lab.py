@@ -26,7 +26,7 @@ BY_HAND = Timing(heartbeat_s=0.1, election_min_s=1e6, election_max_s=2e6, fallba
 class CountingMachine:
     """Counts the writes of each key."""
 
-    newest_level = 0
+    oldest_level = newest_level = 0
     size_bytes = erased_index = 0
 
     def __init__(self, applied: Callable[[str], None]) -> None:

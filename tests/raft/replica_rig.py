@@ -25,7 +25,7 @@ STEP_S = 30.0
 class Words:
     """State machine that holds the list of all commands."""
 
-    newest_level = 0
+    oldest_level = newest_level = 0
     size_bytes = erased_index = 0
 
     def __init__(self) -> None:

@@ -160,8 +160,13 @@ def started() -> EnvelopeLab:
 def append_of(lab: EnvelopeLab, **fields: Any) -> dict[str, Any]:
     """An append that A could send to B, with other fields."""
     index, term = lab.last("B")
-    base = {"type": "append_entries", "term": lab.term("A"), "commit_index": index + 1}
-    return {**base, "prevLogIdx": index, "prevLogTerm": term, "entries": [], **fields}
+    base = {
+        "type": "append_entries",
+        "term": lab.term("A"),
+        "commit_index": index + 1,
+        "time_ms": 0,
+    }
+    return {**base, "prevLogIdx": index, "prevLogTerm": term, "entries": [], "time_ms": 0} | fields
 
 
 @pytest.mark.parametrize("kind", [3, 4, 200])
@@ -229,9 +234,9 @@ _ENTRY: list[Any] = [b"\x01", 3, 1]
 #: Messages as a correct server sends them, in the term that A leads.
 _CORRECT: tuple[dict[str, Any], ...] = (
     {"type": "append_entries", "term": 1, "commit_index": 2, "prevLogIdx": 2, "prevLogTerm": 1,
-     "entries": [_ENTRY]},
-    {"type": "append_entries", "term": 1, "commit_index": 2, "serialized": None},
-    {"type": "append_entries", "term": 2, "commit_index": 2,
+     "entries": [_ENTRY], "time_ms": 0},
+    {"type": "append_entries", "term": 1, "commit_index": 2, "serialized": None, "time_ms": 0},
+    {"type": "append_entries", "term": 2, "commit_index": 2, "time_ms": 0,
      "serialized": [b"piece", True, False, f"snapshot-{5:020d}-{1:020d}.snap"]},
     {"type": "next_node_idx", "term": 1, "next_node_idx": 3, "reset": False, "success": True},
     {"type": "request_vote", "term": 2, "last_log_index": 2, "last_log_term": 1},

@@ -8,7 +8,7 @@ import pytest
 from raftreg.raft.errors import ProtocolViolation
 from raftreg.raft.messages import check_fields
 
-HEAD = {"type": "append_entries", "term": 2, "commit_index": 2**64 - 1}
+HEAD = {"type": "append_entries", "term": 2, "commit_index": 2**64 - 1, "time_ms": 5}
 APPEND = {**HEAD, "prevLogIdx": None, "prevLogTerm": 1, "entries": [[b"\x00a", 4, 2]]}
 RELAYED = {"type": "relayed", "from": "a", "to": "b", "run": "r", "to_run": "s", "message": HEAD}
 
@@ -18,7 +18,7 @@ RELAYED = {"type": "relayed", "from": "a", "to": "b", "run": "r", "to_run": "s",
     [
         APPEND,
         RELAYED,
-        {**APPEND, "times": [1, -math.inf, 0.0, "of a later version"], "time_ms": 0, "new": []},
+        {**APPEND, "times": [1, -math.inf, 0.0, "of a later version"], "new": []},
         {**HEAD, "serialized": None},
         {**HEAD, "serialized": [b"", True, False, "name"]},
         {"type": "answer", "id": 1, "code": "no_leader", "error": ""},

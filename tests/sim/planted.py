@@ -187,7 +187,7 @@ def entries_set_the_clock_back(patch: pytest.MonkeyPatch) -> None:
 
     def applied(self: ClusterClock, stamp_ms: int) -> None:
         real(self, stamp_ms)
-        self.follow(None)
+        self.follow(stamp_ms)
 
     patch.setattr(ClusterClock, "applied", applied)
 

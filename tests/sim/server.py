@@ -35,7 +35,7 @@ LIMITS = CompactionLimits(
 class ListMachine:
     """State machine that keeps every command, so that order and repetitions are visible."""
 
-    newest_level = 0
+    oldest_level = newest_level = 0
     size_bytes = erased_index = 0
 
     def __init__(self, world: World, name: str) -> None:

@@ -59,7 +59,7 @@ class Rival(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Fields(msgspec.Struct, frozen=True):
-    """Fields of a hello about clones; see the module. Versions before 0.3 send none."""
+    """Fields of a hello about clones; see the module."""
 
     run: str = ""
     peers: dict[str, str] = {}
@@ -126,7 +126,7 @@ class ServerClones:
 
     def refusal(self, hello: Hello) -> str | None:
         """Return why a process is refused, and note it as a rival; None to accept it."""
-        run, is_own_id = _run_of(hello), hello["id"] == self._node.server.id
+        run, is_own_id = _fields(hello).run, hello["id"] == self._node.server.id
         kept = self._transport.hellos().get(hello["id"])
         if run == self._run:
             return None
@@ -135,7 +135,7 @@ class ServerClones:
             if not (is_own_id and self._node.configuration.servers and not self._node.leader_id):
                 self._note(hello, kept, evident=True)
             return f"two processes have the id of server {hello['name']!r}: {REMEDY}"
-        if _run_of(kept) != run if kept else self._elsewhere(hello):
+        if _fields(kept).run != run if kept else self._elsewhere(hello):
             self._note(hello, kept, evident=False)
             return f"another process with the id of server {hello['name']!r} is still connected"
         return None
@@ -195,7 +195,7 @@ class ServerClones:
 
     def _note(self, hello: Hello, kept: Hello | None, *, evident: bool) -> None:
         """Store a refusal. `kept` is the hello of the connected process, if there is one."""
-        run, now_s = _run_of(hello), self._runner.now()
+        run, now_s = _fields(hello).run, self._runner.now()
         if run not in self._rivals and len(self._rivals) >= _RIVALS_MAX:
             return
         first_s, _ = self._refused_s.get(run, (now_s, now_s))
@@ -208,7 +208,7 @@ class ServerClones:
         self._rivals[run] = Rival(
             id=hello["id"],
             address=address,
-            kept=_run_of(kept) if kept else "",
+            kept=_fields(kept).run if kept else "",
             proved=proved,
             reported=proved or evident or now_s - first_s > 2 * self._limits.silence_s_max,
         )
@@ -234,11 +234,6 @@ def _fields(hello: Hello) -> _Fields:
         return msgspec.convert(hello, _Fields)
     except msgspec.ValidationError:
         return _Fields()
-
-
-def _run_of(hello: Hello) -> str:
-    """Return what tells a process from others with its id: for an old version, its address."""
-    return _fields(hello).run or _advertised(hello)
 
 
 def _advertised(hello: Hello) -> str:

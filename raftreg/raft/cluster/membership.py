@@ -92,8 +92,7 @@ def voters_changed(before: Configuration, after: Configuration) -> int:
     return len(before.voters() ^ after.voters())
 
 
-#: First byte of a msgpack array with one item. Version 0.1 expects a map and stops with an error:
-#: after a downgrade it would otherwise treat new commands as invalid, and its state would diverge.
+#: First byte of a msgpack array with one item. Stored configurations without a level are bare maps.
 _LEVELLED = b"\x91"
 
 _encoder = msgspec.msgpack.Encoder()

@@ -3,7 +3,8 @@
 The leader adds servers that want to join, first as non-voters, and promotes them once they have
 caught up. A server whose data was lost returns with a new id (ADR 0005), so the leader removes its
 old id first. The leader also raises the feature level once every member supports a higher one,
-and as far as no member holds it (ADR 0021).
+and as far as no member holds it (ADR 0021). A level below the oldest one of this version is raised
+before any other change, whoever is absent or holds it (ADR 0069).
 """
 
 import asyncio
@@ -132,11 +133,12 @@ class MembershipChanges:
 
         None if no change is due.
         """
-        server = self._next_server()
-        if server is not None:
+        current = self._node.configuration.level
+        # Writes wait for the oldest level, and a server may need long to catch up.
+        if current >= self._node.oldest_level and (server := self._next_server()) is not None:
             return server
-        level = self._common_level()
-        return level if level > self._node.configuration.level else None
+        level = self._due_level()
+        return level if level > current else None
 
     def _next_server(self) -> Server | None:
         """Return a server that wants to join, can be promoted, or has a new address; else None."""
@@ -153,6 +155,10 @@ class MembershipChanges:
             if known is not None and (not known.voter or known.address != hello["address"]):
                 return _server(hello)
         return None
+
+    def _due_level(self) -> int:
+        """Return the feature level that the cluster should have; never a lower one than it has."""
+        return max(self._node.configuration.level, self._node.oldest_level, self._common_level())
 
     def _common_level(self) -> int:
         """Return the highest feature level that all members support and allow.
@@ -213,7 +219,7 @@ class MembershipChanges:
             await self._admit(change)
         else:
             # The members may have changed while the previous change was being committed.
-            await self._commit(lambda now: now.at_level(max(now.level, self._common_level())))
+            await self._commit(lambda now: now.at_level(self._due_level()))
 
     def _log_failure(self, change: Server | int, reason: str) -> None:
         """Log the reason of a failure, but not again for each retry."""

@@ -152,10 +152,6 @@ class Cluster:
     def hello(self) -> dict[str, Any]:
         """Return the hello that this server sends to its peers."""
         hello = self._own_hello() | self._clones.hello_fields()
-        if self._lineage().recovered_ms:
-            # A replaced server of version 0.2 would refuse the level before it sees its removal.
-            # This server still refuses every peer that is too old.
-            del hello["level"]
         # Peers must not act on a configuration that may never be committed.
         committed = self._node.configuration_tracker.committed
         return hello if committed else {**hello, "members": {}}
@@ -181,7 +177,8 @@ class Cluster:
             "non_voters": [server.id for server in node.configuration.servers if not server.voter],
             "members_at": node.configuration_tracker.position,
             "met": {} if member else self._met(),
-            "level": node.configuration.level,
+            "level": max(node.configuration.level, node.oldest_level),
+            "oldest_level": node.oldest_level,
             "newest_level": node.newest_level,
             **self._lineage_fields(),
         }

@@ -45,7 +45,7 @@ class Contacts:
 
     Attributes:
         connected: Ids of the peers that messages can be sent to.
-        paces: By id. Servers before version 0.4 report none.
+        paces: By id.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:

@@ -12,7 +12,6 @@ import msgspec
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
-#: Field of a hello. Version 0.2 does not send it.
 _HELLO_FIELD: Final = "credentials"
 _DIGITS: Final = 8
 #: The labels that OpenSSL reads from a file of CAs.

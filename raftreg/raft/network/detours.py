@@ -9,8 +9,7 @@ The receiver judges a path, since only it can tell a slow line from a silent one
 - The peer then wraps its messages in `relayed`, and sends them through a member that has brought
   the report. That member passes them on only directly, so there are no loops.
 
-Time is counted in ticks, so a pause of this process is no silence of its peers. Servers before
-version 0.4 ignore these messages.
+Time is counted in ticks, so a pause of this process is no silence of its peers.
 """
 
 import asyncio

@@ -140,7 +140,6 @@ class Dialler:
             self._give_up(connection, str(self.address), error)
         finally:
             self.connection = None
-        # Version 0.2 refuses a key by closing the connection, without a reason.
         self.refusals += bool(connection.peer_id) and not connection.is_authenticated
         return connection.error
 

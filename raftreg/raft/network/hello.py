@@ -6,7 +6,8 @@ the ids of its `non_voters`, and `members_at`, a log index that is higher for a 
 configuration. A server without a cluster sends `met`, the addresses of the servers it is connected
 to, so that new servers find each other through any one of them. `lineage` tells which clusters its
 own has replaced; a recovered cluster adds `led` (it has a leader) and `alone` (it has one member).
-`cluster/clones.py` adds fields of its own. Version 0.1 sends only the required fields.
+`level` is the feature level that a peer must support, and `oldest_level` and `newest_level` are the
+range of the server's version. `cluster/clones.py` adds fields of its own.
 """
 
 import contextlib
@@ -34,6 +35,8 @@ _REQUIRED_FIELDS: Final[Mapping[str, type]] = {
     "version": int,
 }
 _WILDCARD_HOSTS: Final = frozenset({"", "0.0.0.0", "::"})
+#: For a peer that lacks `oldest_level`. The release is the first one with that level.
+UPGRADE_FIRST: Final = "upgrade to 0.5 first, or stop all servers and upgrade them together"
 
 
 class HelloExchange:
@@ -95,13 +98,26 @@ class HelloExchange:
             self._on_error(error)
             raise Refused("the hello could not be checked") from error
         if reason is not None:
-            self._tell_of_recovery(connection, hello)
+            self._explain_refusal(connection, hello)
             raise Refused(reason)
 
-    def _tell_of_recovery(self, connection: Connection, hello: dict[str, Any]) -> None:
-        """Send this server's hello to a refused listener, which may have to stop because of it."""
-        is_related = succession(self._describe(), hello) is not None
-        if connection.side is Side.DIALLER and is_related and (body := self.encode()):
+    def _explain_refusal(self, connection: Connection, hello: dict[str, Any]) -> None:
+        """Send a hello to a refused listener that must act. A dialler has received one already.
+
+        A server whose cluster was replaced stops at it. A server that is too old logs the remedy:
+        the protocol has no frame for a reason, but every version quotes a datacenter that differs.
+        """
+        if connection.side is not Side.DIALLER:
+            return
+        own = self._describe()
+        if succession(own, hello) is not None:
+            body = self.encode()
+        elif _is_outdated(own, hello):
+            remedy = f"{own['datacenter']}, but its version is too new: {UPGRADE_FIRST}"
+            body = encode_map(own | {"datacenter": remedy})
+        else:
+            return
+        if body is not None:
             connection.write(Kind.HELLO, body)
 
 
@@ -123,7 +139,7 @@ def advertised_address(remote: str, hello: Mapping[str, Any]) -> Address:
 
 
 def number(hello: Mapping[str, Any], field: str) -> int:
-    """Return an integer field of a hello; 0 if an older peer does not send it."""
+    """Return an integer field of a hello; 0 if it is missing or invalid."""
     value = hello.get(field)
     return value if type(value) is int else 0
 
@@ -134,7 +150,7 @@ def members_of(hello: Mapping[str, Any]) -> dict[str, Address]:
 
 
 def voters_of(hello: Mapping[str, Any]) -> set[str]:
-    """Return the ids of the voters in a peer's cluster; for version 0.2, those of all members."""
+    """Return the ids of the voters in a peer's cluster."""
     others = hello.get("non_voters")
     return {each for each in members_of(hello) if not (isinstance(others, list) and each in others)}
 
@@ -235,6 +251,11 @@ def is_same_datacenter(own: Mapping[str, Any], theirs: Mapping[str, Any]) -> boo
     return str(own["datacenter"]).lower() == str(theirs.get("datacenter", "")).lower()
 
 
+def _is_outdated(own: Mapping[str, Any], theirs: Mapping[str, Any]) -> bool:
+    """Return whether a peer's version is older than every version that this one works with."""
+    return number(theirs, "newest_level") < number(own, "oldest_level")
+
+
 def refusal(own: Mapping[str, Any], theirs: Mapping[str, Any]) -> str | None:
     """Return why a peer must be refused, as a sentence for the log; None to accept it.
 
@@ -252,6 +273,8 @@ def refusal(own: Mapping[str, Any], theirs: Mapping[str, Any]) -> str | None:
         return f"server {name!r} {_SUCCESSION_REFUSALS[found]}"
     if relation(own, theirs) is Relation.STRANGER:
         return f"server {name!r} belongs to another cluster than this server ({own['name']!r})"
+    if _is_outdated(own, theirs):
+        return f"server {name!r} runs a version that is too old for this one: {UPGRADE_FIRST}"
     needed, known = number(own, "level"), number(theirs, "newest_level")
     if known < needed:
         return (

@@ -4,7 +4,7 @@ A follower that loses its connection to the leader asks for an election at once,
 replaced before it is closed: when the credentials of either end have changed, the dialler opens a
 second connection and then gives up the first. If that fails, the first one stays. It ends only if
 a key or CA that was accepted at its start has been withdrawn, and it is still open some seconds
-later. That also ends the connections of version 0.2, which replaces none and dials again.
+later.
 """
 
 from collections.abc import Callable, Iterable

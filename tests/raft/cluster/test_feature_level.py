@@ -13,7 +13,7 @@ from raftreg.raft.cluster.membership import (
     encode_configuration,
 )
 from raftreg.raft.errors import NewerData
-from raftreg.raft.network.hello import refusal
+from raftreg.raft.network.hello import UPGRADE_FIRST, refusal
 from tests.raft.replica_rig import SMALL, STEP_S, Words, cluster_in
 from tests.support.waiting import eventually
 
@@ -24,25 +24,22 @@ class _Newer(Words):
     newest_level = 1
 
 
-class _ReleasedConfiguration(msgspec.Struct):
-    """Configuration as version 0.1 decodes it."""
+class _Latest(Words):
+    """A machine two versions after `Words`: it works only with `_Newer`."""
 
-    servers: tuple[Server, ...] = ()
+    oldest_level, newest_level = 1, 2
 
 
-def test_the_released_version_stops_at_a_configuration_with_a_level() -> None:
-    """At the first level it reads everything; above, it must not go on."""
+def test_a_stored_configuration_is_read_with_and_without_a_level() -> None:
     configuration = Configuration.of([Server(id="a", name="a", address="a:1")])
-    read = msgspec.msgpack.Decoder(_ReleasedConfiguration).decode
-    assert read(encode_configuration(configuration)).servers == configuration.servers
+    bare = msgspec.msgpack.encode({"servers": configuration.servers})
+    assert decode_configuration(bare) == configuration
     raised = configuration.at_level(1)
     assert decode_configuration(encode_configuration(raised)) == raised
-    with pytest.raises(msgspec.ValidationError, match="got `array`"):
-        read(encode_configuration(raised))
 
 
 def test_who_is_refused() -> None:
-    """Each side judges by both hellos; the first release says nothing of levels."""
+    """Each side judges by both hellos."""
     own = {
         "id": "a",
         "name": "a",
@@ -55,6 +52,7 @@ def test_who_is_refused() -> None:
     assert refusal(own, {**same, "level": 0, "newest_level": 1}) is None
     assert refusal({**own, "level": 0}, same) is None
     assert "'b' runs a version that is too old" in (refusal(own, same) or "")
+    assert UPGRADE_FIRST in (refusal({**own, "oldest_level": 1}, same) or "")
     newer = {**same, "level": 3, "newest_level": 3}
     assert "this version is too old for the cluster of server 'b'" in (refusal(own, newer) or "")
     other = {**same, "datacenter": "dc2", "newest_level": 2}
@@ -118,3 +116,43 @@ async def test_the_leader_tells_who_keeps_the_level_down(tmp_path: Path) -> None
             await eventually(lambda: "feature_level_waits" in {e["event"] for e in logged}, STEP_S)
     (told,) = [entry for entry in logged if entry["event"] == "feature_level_waits"]
     assert (told["feature_level"], told["newest"], told["older_servers"]) == (0, 1, ["a"])
+
+
+async def test_a_leader_raises_the_oldest_level_despite_absence_and_holds(tmp_path: Path) -> None:
+    """It goes no further: the absent member may not support more."""
+    async with cluster_in(tmp_path) as cluster:
+        await cluster.begin("a", "b", "c")
+        await cluster.replicas["a"].propose(b"before")
+        await cluster.all_have(b"before")
+        for name in "abc":
+            await cluster.stop(name)
+        cluster.machine = _Latest
+        await cluster.start("a", expect=3)
+        await cluster.start("b", expect=3, level_max=0)
+        await eventually(lambda: {cluster.words[name].level for name in "ab"} == {1}, STEP_S)
+        await cluster.replicas["a"].propose(b"after")
+        await cluster.all_have(b"after")
+        assert cluster.words["b"].words == [b"before", b"after"]
+        assert cluster.replicas["a"].status().level == 1
+
+
+async def test_a_server_that_skips_a_version_changes_nothing(tmp_path: Path) -> None:
+    """Both sides log the remedy, and the server can go back."""
+    async with cluster_in(tmp_path) as cluster:
+        await cluster.begin("a", "b", "c")
+        await cluster.stop("c")
+        cluster.machine = _Latest
+        with structlog.testing.capture_logs() as logged:
+            await cluster.start("c", expect=3)
+
+            def is_logged(server: str) -> bool:
+                reasons = (entry.get("reason", "") for entry in logged)
+                return any(UPGRADE_FIRST in it and f"server {server!r}" in it for it in reasons)
+
+            await eventually(lambda: all(map(is_logged, "abc")), STEP_S)
+        await cluster.stop("c")
+        cluster.machine = Words
+        await cluster.start("c", expect=3)
+        await cluster.replicas[await cluster.leader()].propose(b"back")
+        await cluster.all_have(b"back")
+        assert {replica.status().level for replica in cluster.replicas.values()} == {0}

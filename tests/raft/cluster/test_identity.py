@@ -32,7 +32,7 @@ def _hello(server_id: str, members: str, at: int) -> dict[str, Any]:
             Relation.FRIEND,
         ),  # a reads old entries
         (_hello("a", "abc", 5), _hello("d", "", 0), Relation.FRIEND),  # d is new
-        (_hello("a", "abc", 5), {"id": "b"}, Relation.FRIEND),  # b is of version 0.1
+        (_hello("a", "abc", 5), {"id": "b"}, Relation.FRIEND),
         (_hello("a", "abc", 5), {"id": "b", "members": 7}, Relation.FRIEND),
     ],
 )

@@ -158,7 +158,6 @@ async def test_two_keys_reach_a_server_with_either(tmp_path: Path, key: bytes) -
 
 
 async def test_a_peer_that_replaces_no_connection_loses_it(tmp_path: Path) -> None:
-    """Version 0.2 is such a peer."""
     node = Keyed(tmp_path, "a", OLD, NEW, limits=_STRICT)
     async with running(node), RawConnection.dial(node) as raw:
         await raw.join("b", OLD)
@@ -183,7 +182,7 @@ async def test_a_connection_that_awaits_its_replacement_ends_with_its_peer(tmp_p
     "content", [OLD + b"\n" + NEW + b"\n", OLD + b"\r\n" + NEW + b"\r\n", bytes(range(256))]
 )
 async def test_a_whole_file_is_one_key(tmp_path: Path, content: bytes) -> None:
-    """Only white space at its ends does not count, as in version 0.2."""
+    """Only white space at its ends does not count."""
     a = Keyed(tmp_path, "a", content)
     b = Node("b", security=shared_key(content.strip()))
     async with running(a, b):
@@ -195,7 +194,7 @@ async def test_a_whole_file_is_one_key(tmp_path: Path, content: bytes) -> None:
 async def test_a_key_with_a_byte_order_mark_fits_both_of_its_readings(
     tmp_path: Path, encoding: str
 ) -> None:
-    """Version 0.2 takes the mark as part of the key; a file without a mark has only the text."""
+    """The mark may be part of the key that peers have, or only a trace of an editor."""
     content = f"{OLD.decode()}\r\n".encode(encoding)
     for key in (content.strip(), OLD):
         for names in ("ab", "ba"):  # each side dials once
