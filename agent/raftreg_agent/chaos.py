@@ -21,6 +21,8 @@ from raftreg.mesh.chaos.targets import OF_THE_AGENT, may_be_hit
 from raftreg.model import Status
 from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
+from raftreg_agent.parts import Context, Parts
+from raftreg_agent.registration.host import Host
 from raftreg_agent.registration.registrations import Registrations
 from raftreg_agent.registration.state import LocalState, Source
 
@@ -33,6 +35,15 @@ ABLE_S: Final = 3.0
 KILLED_S: Final = 60.0
 
 _log = structlog.get_logger(__name__)
+
+
+def setup(context: Context, parts: Parts, host: Host) -> HostChaos:
+    """Carry out the orders that come with the lease."""
+    chaos = HostChaos(
+        context.settings.chaos, host.state, host.registrations, context.clock, host.registrar.kick
+    )
+    parts.loop("chaos orders", chaos.run)
+    return chaos
 
 
 class HostChaos:

@@ -32,6 +32,9 @@ from raftreg.model import SERVER_SERVICE, Coordinate
 from raftreg.runtime.clock import Clock
 from raftreg.schema.coordinate_json import coord_json
 from raftreg.schema.servers import HTTP_META
+from raftreg_agent.cluster.server_tls import server_tls
+from raftreg_agent.cluster.uplink import Uplink
+from raftreg_agent.parts import Context, Parts
 
 PING_PATH = "/v1/internal/ping"
 UPDATE_PATH = "/v1/coordinate/update"
@@ -250,6 +253,23 @@ def servers_of(catalog: Catalog) -> list[str]:
     return list(dict.fromkeys(row.meta[HTTP_META] for row in rows if row.meta.get(HTTP_META)))
 
 
+def setup(context: Context, parts: Parts, uplink: Uplink) -> CoordinateKeeper:
+    """Measure the distance to the servers, and report the coordinate of this host."""
+    settings, clock, rng = context.settings, context.clock, context.rng
+
+    def fellow_servers() -> list[str]:
+        fellows = servers_of(uplink.catalog()) if settings.server else []
+        return list(dict.fromkeys((*settings.join, *fellows)))
+
+    prober = HttpProber(settings.node, clock, rng, server_tls(settings), uplink.tunnel)
+    targets = uplink.ping_targets or fellow_servers
+    keeper = CoordinateKeeper(
+        settings.node, uplink.client, targets, prober, clock, rng, uplink.hosts
+    )
+    parts.loop("own coordinate", keeper.run)
+    return keeper
+
+
 class CoordinateKeeper:
     """Measures and reports this host's coordinate.
 
@@ -260,10 +280,10 @@ class CoordinateKeeper:
         prober: Sends the pings.
         clock: Source of time.
         rng: Spreads rounds and chooses directions.
+        hosts: Returns the size of the fleet once it is known. None in servers: they keep the pace
+            of one host, since all others measure their distance to them.
 
     Attributes:
-        hosts: Returns the size of the fleet once it is known. Servers keep the pace of one host,
-            since all others measure their distance to them.
         rounds: Number of rounds.
         reports: Number of reports.
     """
@@ -276,6 +296,7 @@ class CoordinateKeeper:
         prober: Prober,
         clock: Clock,
         rng: Random,
+        hosts: Callable[[], Awaitable[int]] | None = None,
     ) -> None:
         self._node = node
         self._client = client
@@ -287,7 +308,7 @@ class CoordinateKeeper:
         self._reporting = Reporting()
         self._turn = 0
         self._scale = 1.0
-        self.hosts: Callable[[], Awaitable[int]] = _one_host
+        self._hosts = hosts or _one_host
         self.rounds = 0
         self.reports = 0
 
@@ -299,10 +320,10 @@ class CoordinateKeeper:
     async def run(self) -> None:
         """Measure and report until cancelled."""
         try:
-            if (scale := scale_of(await self.hosts())) > 1:
+            if (scale := scale_of(await self._hosts())) > 1:
                 await asyncio.sleep(pace_s(0, scale) * self._rng.random())
             while True:
-                self._scale = scale_of(await self.hosts())
+                self._scale = scale_of(await self._hosts())
                 await self.round()
                 spread = 1 + SPREAD * (2 * self._rng.random() - 1)
                 await asyncio.sleep(pace_s(self.rounds, self._scale) * spread)

@@ -4,6 +4,7 @@ import asyncio
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from ipaddress import ip_address
 from typing import Final
 from urllib.parse import urlsplit
@@ -11,8 +12,10 @@ from urllib.parse import urlsplit
 from raftreg.client.failures import DENIALS
 from raftreg.config import is_loopback
 from raftreg.errors import NoLeader
+from raftreg.http.readiness import Readiness
 from raftreg.model import SERVER_SERVICE
 from raftreg.problems import Problem, disk_problems
+from raftreg.remote.servers import ServerFinder
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.wording import listed
 from raftreg_agent.access.host_rights import (
@@ -21,6 +24,7 @@ from raftreg_agent.access.host_rights import (
     service_token_remedy,
 )
 from raftreg_agent.local import LocalAgent
+from raftreg_agent.parts import AppParts
 
 #: Age from which a view counts as frozen, and changes as not sent. An election is over sooner.
 LASTING_S: Final = 5.0
@@ -29,6 +33,17 @@ ROWS_SHOWN_MAX: Final = 10
 DISK_EVERY_S: Final = 15.0
 _NOT_FOUND: Final = "its services are not found"
 _READ_THE_LOG: Final = "The logs of this process and of the servers tell more."
+
+
+def setup(
+    parts: AppParts, local: LocalAgent, view: CatalogView, servers: ServerFinder
+) -> Readiness:
+    """Report these problems for `raftreg agent`, and answer its readiness probes."""
+    readiness = Readiness(partial(why_not_ready, local, view))
+    parts.routes(readiness)
+    parts.loop("disk", partial(watch_disk, local))
+    parts.problems(partial(host_problems, local, view, join=lambda: servers.seeds))
+    return readiness
 
 
 def host_problems(
@@ -57,7 +72,7 @@ def host_problems(
     if view is not None:
         yield from _of_view(view, has_cause=cause is not None)
     yield from _refused_rows(local)
-    for name in local.denied.services():
+    for name in local.host.denied.services():
         fact = f"A program of this host may not register the service {name}."
         yield Problem("registration_refused", fact, program_remedy(local, name))
     yield from _loopback(local, view)

@@ -34,6 +34,7 @@ from raftreg.schema.catalog.checks import CheckDefinition, CheckKind, check_defi
 from raftreg.schema.catalog.node_sync import check_key, service_key
 from raftreg.schema.catalog.service_definition import ServiceDefinition, service_definition
 from raftreg_agent.local import LocalAgent
+from raftreg_agent.parts import Context
 from raftreg_agent.registration.own_rows import maintenance_check
 from raftreg_agent.registration.state import KnownStatus, LocalService, Source
 from raftreg_agent.registration.store import RowToken, StoredRegistrations
@@ -48,6 +49,14 @@ _ANSWER_S_MAX: Final = 2.0
 log = structlog.get_logger(__name__)
 
 
+def setup(context: Context, local: LocalAgent) -> ConsulAgent | None:
+    """Return Consul's agent on this host; None if there is none to replace, or not any more."""
+    settings = context.settings
+    if not settings.replace_consul or Path(settings.data_dir, DONE_NAME).exists():
+        return None
+    return ConsulAgent(settings, local, context.clock, context.rng)
+
+
 class ConsulAgent:
     """Consul's agent on this host.
 
@@ -56,9 +65,6 @@ class ConsulAgent:
         local: The agent that takes its place.
         clock: Source of time.
         rng: Source of jitter.
-
-    Attributes:
-        runs: False if this agent has had the ports before: it has replaced Consul's.
     """
 
     def __init__(
@@ -67,7 +73,6 @@ class ConsulAgent:
         self._settings = settings
         self._directory = Path(settings.replace_consul)
         self._done = Path(settings.data_dir) / DONE_NAME
-        self.runs = not self._done.exists()
         self._local = local
         self._found = StoredRegistrations()
         self._refused: set[str] = set()
@@ -171,7 +176,7 @@ class ConsulAgent:
     def _runs_here(self, check: CheckDefinition) -> bool:
         """Return whether this agent may run a check; log once why not."""
         try:
-            self._local.registrations.admit(check)
+            self._local.host.registrations.admit(check)
         except InvalidRequest as error:
             if check.check_id not in self._refused:
                 self._refused.add(check.check_id)
@@ -198,7 +203,7 @@ class ConsulAgent:
             return
         before, self._found = self._found, found
         self._remove(before, found)
-        registrations = self._local.registrations
+        registrations = self._local.host.registrations
         with _reported(self._directory):
             for service in found.services:
                 if service not in before.services:
@@ -214,10 +219,10 @@ class ConsulAgent:
         checks = {check.check_id for check in found.checks}
         for check in before.checks:
             if check.check_id not in checks:
-                self._local.registrations.remove_check(check.check_id)
+                self._local.host.registrations.remove_check(check.check_id)
         for service in before.services:
             if service.service.id not in services:
-                self._local.registrations.remove_service(service.service.id)
+                self._local.host.registrations.remove_service(service.service.id)
 
 
 def _is_defined(service: LocalService | None) -> bool:

@@ -26,8 +26,8 @@ from raftreg.problems import Problems
 from raftreg.remote.known_servers import LINKS_KEPT, Member
 from raftreg.remote.links import spread_s
 from raftreg_agent.access.host_rights import REPORT_EVERY_S, send_report
-from raftreg_agent.app import ATTEMPT_S
 from raftreg_agent.cluster import trust
+from raftreg_agent.cluster.connections import ATTEMPT_S
 from raftreg_agent.cluster.problem_reports import report_problems
 from raftreg_agent.coordinates import YOUNG_ROUNDS, CoordinateKeeper, HttpProber, pace_s, scale_of
 from raftreg_agent.expiry.lease import HEDGES, LeaseKeeper
@@ -111,8 +111,8 @@ class Agent:
             renew_s=RENEW_S,
             ttl_s=TTL_S,
             replace_id=None,
+            is_in_large_fleet=lambda: network.links.is_in_large_fleet,
         )
-        self._lease.is_in_large_fleet = lambda: network.links.is_in_large_fleet
         self._finder = self._new_finder(join)
         self._renewals.on_change = feeds.on_change = self._finder.wake
         self._coordinates = CoordinateKeeper(
@@ -122,8 +122,8 @@ class Agent:
             _Prober(self, rng),
             CLOCK,
             rng,
+            self.count_hosts,
         )
-        self._coordinates.hosts = self.count_hosts
 
     async def count_hosts(self) -> int:
         """Return the size of the fleet, once the view is ready."""

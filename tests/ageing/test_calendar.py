@@ -15,7 +15,6 @@ from raftreg.model import SERF_HEALTH, Status
 from raftreg.schema.catalog import external_checks
 from raftreg.server.access import problems, upkeep
 from raftreg.server.expiry import time_records
-from raftreg_agent import local
 from tests.ageing.changing_site import changing_site
 from tests.ageing.deadlines import DEADLINES, NOT_VISITED, VISITED, write_raft_certificate
 from tests.ageing.durations import long_durations, time_fields
@@ -103,7 +102,7 @@ class Calendar:
 async def test_the_calendar(tmp_path, virtual_time, monkeypatch):
     # Each step of the clocks starts the waits of a new leader again, so these must be short.
     monkeypatch.setattr(lease, "GRACE_S", 0.5)
-    monkeypatch.setattr(local, "REAP_EVERY_S", 1.0)
+    monkeypatch.setattr("raftreg_agent.registration.host.REAP_EVERY_S", 1.0)
     monkeypatch.setattr(upkeep, "REPORTS_MS", 0)
     monkeypatch.setattr(external_checks, "HOST_INTERVAL_S", 1.0)
     monkeypatch.setattr(problems, "ABSENT_HOSTS_MIN", 2)

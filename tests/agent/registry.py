@@ -16,9 +16,11 @@ from raftreg.runtime.clock import SystemClock
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.api.routes import agent_routes
+from raftreg_agent.cluster.uplink import Uplink
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.metrics.collector import AgentCollector
+from raftreg_agent.parts import Context
 from raftreg_cli.processes.adapters import mesh_registry
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
@@ -66,8 +68,10 @@ async def registry(history_dir: Path | None = None, **fields: Any) -> AsyncItera
             lease_ttl_s=settings.lease_ttl_s,
             renew_s=settings.renew_s,
         )
-        local = LocalAgent(embedded, client, clock, rng, catalog=lambda: machine.state.catalog)
-        local.remote.config = lambda: machine.state.config
+        uplink = Uplink(
+            client, catalog=lambda: machine.state.catalog, config=lambda: machine.state.config
+        )
+        local = LocalAgent(Context(embedded, clock, rng), uplink)
         server = RegistryServer(
             settings,
             replica,

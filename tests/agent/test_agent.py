@@ -181,7 +181,7 @@ async def test_the_agent_works_around_a_bad_server(
     async with servers(2) as (bad, good):
         bad.mood = mood
         async with running(settings_for(bad, good)) as app:
-            for client in (app._sync_client, app._lease_client, app._request_client):
+            for client in (app.connections.sync, app.connections.lease, app.connections.requests):
                 client.distrust(f"http://{good.address}")  # the bad one is asked first
             http = Http(app.http_address, session)
             assert (await http("PUT", "/v1/agent/service/register", WEB))[0] == 200
@@ -247,7 +247,7 @@ async def test_a_refused_row_does_not_hold_up_the_others(session: Any) -> None:
     async with servers() as (server,), running(settings_for(server)) as app:
         http = Http(app.http_address, session)
         row = ServiceInstance(node="n1", id="bad", name="bad", proxy={"deep": deep})
-        app.local.registrations.put_service(
+        app.local.host.registrations.put_service(
             ServiceDefinition(row), Source.API, replace_checks=False
         )
         answers = await asyncio.gather(
@@ -474,10 +474,10 @@ async def test_a_critical_service_is_deregistered_in_time() -> None:
     async with servers() as (server,), running(settings_for(server), clock=clock) as app:
         await app.local.requests.register_service(service_definition(definition, node="n1"))
         clock.advance(59.0)
-        await app.local.clean_up_once()
+        await app.local.host.clean_up()
         assert list(app.local.state.services) == ["web"]
         clock.advance(1.0)
-        await app.local.clean_up_once()
+        await app.local.host.clean_up()
         assert (app.local.state.services, app.local.state.checks) == ({}, {})
 
 

@@ -102,7 +102,7 @@ async def test_a_removal_after_a_timeout_names_the_check(tmp_path: Path) -> None
         await client.request("PUT", "/v1/agent/check/fail/db", params={"note": "no database"})
         await eventually(lambda: (row := catalog.check("n1", "db")) and row.output)
         clock.advance(61)
-        await app.local.clean_up_once()
+        await app.local.host.clean_up()
         await eventually(lambda: not catalog.service("n1", "web"))
         while (why := await client.history.why("web")).problem:
             assert "retry later" in why.problem

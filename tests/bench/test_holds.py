@@ -54,7 +54,7 @@ async def test_every_route_of_a_server_has_an_input(requests: list[Request]) -> 
 
 async def test_every_route_of_an_agent_has_an_input(requests: list[Request]) -> None:
     agent = AgentApp(AgentSettings(node="n1"), SystemClock(), Random(1))
-    app = agent._web_app(agent._source, agent._clock)
+    app = agent.application
     assert routes_of(app) - await reached(app, [each for each in requests if each.agent]) == set()
 
 

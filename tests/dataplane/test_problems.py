@@ -146,7 +146,7 @@ async def test_a_refused_token_counts_only_for_a_known_process_or_service():
         await env.instance("web")
         assert await report("client") == 200
         await turn_on(env.registry)
-        await eventually(lambda: env.agent.access.is_on)
+        await eventually(lambda: env.agent.access.authorizer.is_on)
         assert [await report(name) for name in ("web", "client", "stranger")] == [403] * 3
         assert set(own(env)) == {
             ("sidecar_token_refused", f"service {n}") for n in ("web", "client")

@@ -165,7 +165,7 @@ async def test_its_place_is_kept_for_a_minute_while_its_service_stays(
             await web.registration.withdraw()
         assert await steps_aside(client) is aside
         clock.advance(61.0)
-        await app.local.clean_up_once()
+        await app.local.host.clean_up()
         assert await registered(client) is None
         assert await client.agent.service("web-1") is not None
 

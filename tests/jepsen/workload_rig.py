@@ -121,7 +121,7 @@ async def _agent(
     app = AgentApp(settings, SystemClock(), Random(settings.node))
     await app.start(tasks)
     parts.push_async_callback(app.stop, leave=False)
-    await app.dns_ready.wait()
+    await app.dns.ready.wait()
     return Endpoint(settings.client, app.http_port, app.dns_port)
 
 

@@ -15,8 +15,10 @@ from raftreg.server import openapi
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.api.routes import agent_routes
+from raftreg_agent.cluster.uplink import Uplink
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
+from raftreg_agent.parts import Context
 from raftreg_cli.processes.adapters import mesh_registry
 
 
@@ -26,7 +28,8 @@ def application() -> web.Application:
     settings = ServerSettings(node="s1", data_dir=tempfile.mkdtemp(prefix="raftreg-openapi-"))
     replica = InMemoryReplica(Server(id="1", name="s1", address="127.0.0.1:8300"), machine, clock)
     client = RegistryClient([settings.local_http], clock=clock, rng=rng)
-    local = LocalAgent(settings.agent(), client, clock, rng, catalog=lambda: machine.state.catalog)
+    uplink = Uplink(client, catalog=lambda: machine.state.catalog)
+    local = LocalAgent(Context(settings.agent(), clock, rng), uplink)
     server = RegistryServer(
         settings,
         replica,

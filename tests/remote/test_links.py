@@ -95,11 +95,11 @@ async def test_an_agent_needs_one_connection_for_everything():
         await eventually(lambda: app.forwarder.watches == 20)
         await client.kv.put("large", b"x" * 500_000)
         assert {each.body for each in await asyncio.gather(*waiting)} == {b"x" * 500_000}
-        assert app.links.dials_total == 1
+        assert app.connections.links.dials_total == 1
         assert len(found.server._http.links) == 1
         others = [each for each in found.server._http._connections if not each.is_stream]
         assert len(others) < len(waiting)  # of the agent inside the server
-        assert f"http://{found.address}" in app.links
+        assert f"http://{found.address}" in app.connections.links
 
 
 @pytest.mark.usefixtures("patient")

@@ -47,7 +47,7 @@ OF_BOTH = (
     "raftreg_agent.checks.scheduler:CheckScheduler.run",
     "raftreg_agent.coordinates:CoordinateKeeper.run",
     "raftreg_agent.expiry.lease:LeaseKeeper.run",
-    "raftreg_agent.local:LocalAgent._clean_up",
+    "raftreg_agent.registration.host:Host.keep_clean",
     "raftreg_agent.mesh.reports:ReportForwarder.run",
     "raftreg_agent.registration.persistence:RegistrationPersistence.run",
     "raftreg_agent.registration.registrar:Registrar.run",
@@ -133,8 +133,8 @@ async def test_an_agent_loses_no_change_to_a_bug(monkeypatch):
 
 
 async def test_a_check_goes_on_after_a_bug_with_its_result(monkeypatch, tmp_path):
-    Bug(monkeypatch, "raftreg_agent.local:LocalAgent._observed")
-    expiry = Bug(monkeypatch, "raftreg_agent.local:LocalAgent._expired")
+    Bug(monkeypatch, "raftreg_agent.registration.host:Host._observed")
+    expiry = Bug(monkeypatch, "raftreg_agent.registration.host:Host._expired")
     async with server_process(tmp_path) as (parts, http):
         probe = {"Name": "probe", "TCP": parts.settings.local_http, "Interval": "1s"}
         for check in ({"Name": "ttl", "TTL": "10ms"}, probe):

@@ -74,13 +74,13 @@ class HostRights:
     def __init__(self, local: LocalAgent, view: CatalogView, authorizer: Authorizer) -> None:
         self._local = local
         self._authorizer = authorizer
-        authorizer.held_secrets = local.row_tokens.held
+        authorizer.held_secrets = local.host.row_tokens.held
         #: The leader may have a report that is not empty, also from before a restart.
         self._has_reported = True
         self._changed = asyncio.Event()
         view.on_access(self._changed.set)
         local.tokens.on_change(self._changed.set)
-        local.on_change(self._changed.set)
+        local.host.on_change(self._changed.set)
 
     def lacks(self) -> Iterator[Lack]:
         """Yield what servers that enforce access control would refuse to this agent."""
@@ -106,7 +106,7 @@ class HostRights:
         services = state.service_rows()
         rows = map(state.check_row, state.check_ids())
         checks = [row for row in rows if row is not None and row.service_id in services]
-        secrets = self._local.row_tokens.of_rows(services.values(), checks)
+        secrets = self._local.host.row_tokens.of_rows(services.values(), checks)
         for service in services.values():
             key = service_key(service.id)
             yield from ((key, name, secrets.get(key, "")) for name in written_services(service))

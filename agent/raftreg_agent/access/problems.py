@@ -76,7 +76,7 @@ class HeldTokens:
             tokens.agent: TokenKind.AGENT,
             tokens.default: TokenKind.DEFAULT,
         }
-        for secret in (*kinds, *sorted(self._local.row_tokens.held() - kinds.keys())):
+        for secret in (*kinds, *sorted(self._local.host.row_tokens.held() - kinds.keys())):
             row, kind = table.token_with(hash_secret(secret)), kinds.get(secret)
             if row is None or not row.expires_ms or row.origin.method:
                 continue

@@ -21,6 +21,7 @@ from raftreg.core.access.rights import Level, Resource, Rights, Rule
 from raftreg.errors import ConfigurationError, InvalidRequest, Rejected
 from raftreg.runtime.background import finish_in_thread
 from raftreg.runtime.durable import exists, write_durably
+from raftreg_agent.parts import Context, Parts
 
 FILE_NAME: Final = "tokens.json"
 POLL_S: Final = 5.0
@@ -64,6 +65,20 @@ SETTINGS: Final[Mapping[TokenKind, TokenName]] = {
     TokenKind.FILES: "config_file_service_registration",
     TokenKind.RECOVERY: "agent_recovery",
 }
+_RELOADED: Final = tuple(
+    setting
+    for name in SETTINGS.values()
+    for setting in (f"acl.{name}_token_file", f"acl.tokens.{name}")
+)
+
+
+def setup(context: Context, parts: Parts) -> ProcessTokens:
+    """Load the tokens, and follow their files and settings."""
+    tokens = ProcessTokens(context.settings.acl, context.data_dir, context.settings.node)
+    tokens.load()
+    parts.loop("token files", tokens.run)
+    parts.on_reload(_RELOADED, lambda new: tokens.use(new.acl))
+    return tokens
 
 
 class ProcessTokens:

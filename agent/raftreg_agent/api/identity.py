@@ -137,7 +137,7 @@ class IdentityRoutes:
         state = self._local.state
         own = {
             "agent": {
-                "check_monitors": str(self._local.scheduler.running),
+                "check_monitors": str(self._local.host.scheduler.running),
                 "check_ttls": str(sum(c.definition.ttl_s > 0 for c in state.checks.values())),
                 "checks": str(len(state.checks)),
                 "services": str(len(state.services)),

@@ -46,10 +46,8 @@ class CheckScheduler:
         rng: Source of jitter.
         observed: Called with a check's id and the result of a probe.
         expired: Called with the id of a TTL check whose TTL may be over.
-        in_flight_max: Largest number of probes over the network at once.
-
-    Attributes:
         aimed: Returns a check with the target of its next probe.
+        in_flight_max: Largest number of probes over the network at once.
     """
 
     def __init__(
@@ -60,6 +58,7 @@ class CheckScheduler:
         *,
         observed: Callable[[str, CheckResult], None],
         expired: Callable[[str], None],
+        aimed: Callable[[CheckDefinition], CheckDefinition] = lambda check: check,
         in_flight_max: int = IN_FLIGHT_MAX,
     ) -> None:
         self._runners = runners
@@ -67,6 +66,7 @@ class CheckScheduler:
         self._rng = rng
         self._observed = observed
         self._expired = expired
+        self._aimed = aimed
         self._in_flight_max = min(in_flight_max, descriptor_limit() // 8)
         self._definitions: dict[str, CheckDefinition] = {}
         self._schedule = Schedule()
@@ -79,7 +79,6 @@ class CheckScheduler:
         self._wake = asyncio.Event()
         self._next_s: float | None = None  # time at which the loop wakes up by itself
         self.probes_total = 0
-        self.aimed: Callable[[CheckDefinition], CheckDefinition] = lambda check: check
 
     @property
     def running(self) -> int:
@@ -181,7 +180,7 @@ class CheckScheduler:
         """
         started_s = self._clock.monotonic()
         try:
-            result = await self._runners[check.kind].run(self.aimed(check))
+            result = await self._runners[check.kind].run(self._aimed(check))
         except Exception as error:
             log.exception("check_runner_failed", check=check.check_id)
             result = critical(reason(error), check)

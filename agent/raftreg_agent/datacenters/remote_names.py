@@ -34,7 +34,9 @@ from raftreg.schema.remote_rows import (
     RowsQuery,
     RowsReply,
 )
+from raftreg_agent.cluster.uplink import Uplink
 from raftreg_agent.datacenters.copy_client import CopyClient, OwnServers
+from raftreg_agent.process.background_tasks import BackgroundTasks
 
 __all__ = ["RemoteNames", "RemoteRows"]
 
@@ -91,23 +93,29 @@ class _Datacenter:
     is_down: bool = False
 
 
+def setup(uplink: Uplink, background: BackgroundTasks) -> RemoteNames:
+    """Follow the names of other datacenters that this host asks for."""
+    servers = uplink.own_servers or OwnServers(uplink.client)
+    return RemoteNames(servers, uplink.config, background.start)
+
+
 class RemoteNames:
     """Follows names of other datacenters.
 
     Args:
         servers: The own servers.
-        spawn: Starts a task. Raises `NotProposed` unless the agent runs.
-
-    Attributes:
-        servers: See the argument.
         config: Returns the entries that list the datacenters.
+        spawn: Starts a task. Raises `NotProposed` unless the agent runs.
     """
 
     def __init__(
-        self, servers: OwnServers, spawn: Callable[[Coroutine[Any, Any, None]], None]
+        self,
+        servers: OwnServers,
+        config: Callable[[], Mapping[tuple[str, str], ConfigEntry]],
+        spawn: Callable[[Coroutine[Any, Any, None]], None],
     ) -> None:
-        self.servers = servers
-        self.config: Callable[[], Mapping[tuple[str, str], ConfigEntry]] = dict
+        self._servers = servers
+        self._config = config
         self._spawn = spawn
         self._now = servers.client.clock.monotonic
         self._entry: ConfigEntry | None = None
@@ -119,9 +127,9 @@ class RemoteNames:
 
     def directory(self) -> Directory:
         """Return the datacenters, as one object until they change. Drop the rows of former ones."""
-        entry = self.config().get(ENTRY)
+        entry = self._config().get(ENTRY)
         if entry is not self._entry:
-            self._entry, self._directory = entry, directory_of(self.config())
+            self._entry, self._directory = entry, directory_of(self._config())
             for datacenter in list(self._followed.values()):
                 peer = self._directory.peers.get(datacenter.name)
                 if peer is None or peer.id != datacenter.client.join:
@@ -169,7 +177,7 @@ class RemoteNames:
         if peer is None or len(key[1]) > NAME_CHARS_MAX:
             return None
         if (datacenter := self._followed.get(where)) is None:
-            datacenter = _Datacenter(where, CopyClient(self.servers, where, peer.id))
+            datacenter = _Datacenter(where, CopyClient(self._servers, where, peer.id))
             try:
                 self._spawn(keep_running("remote names", partial(self._follow, datacenter)))
             except NotProposed:
@@ -197,7 +205,7 @@ class RemoteNames:
                 if not failures:
                     log.info("remote_rows_failed", datacenter=datacenter.name, error=error.message)
                 await datacenter.client.compare()
-                pause_s += BACKOFF.delay_s(failures, self.servers.client.rng)
+                pause_s += BACKOFF.delay_s(failures, self._servers.client.rng)
                 failures += 1
             self.directory()
             self._trim(datacenter if failures > 1 else None)

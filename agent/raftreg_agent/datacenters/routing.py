@@ -21,6 +21,10 @@ class AgentRouter(DatacenterRouter):
     """The argument `datacenters` of `answer_errors`, for an agent.
 
     Unknown names go to a server, too: the agent's view may be behind.
+
+    Attributes:
+        here: Forwards requests for this datacenter.
+        elsewhere: Forwards requests for other datacenters.
     """
 
     def __init__(
@@ -31,17 +35,17 @@ class AgentRouter(DatacenterRouter):
         elsewhere: DatacenterForwarder,
     ) -> None:
         super().__init__(setting, directory, self._remote)
-        self._here, self._other = here, elsewhere
+        self.here, self.elsewhere = here, elsewhere
 
     @undocumented(needs=PUBLIC)  # a server checks it
     async def forward(self, request: web.Request) -> web.StreamResponse:
         """Forward a request, whose body may name another datacenter."""
         known = self._directory()
         if known.peers and not known.is_own(await datacenter_in_body(request), self._setting):
-            return await self._other.forward(request)
-        return await self._here.handle(request)
+            return await self.elsewhere.forward(request)
+        return await self.here.handle(request)
 
     async def _remote(self, request: web.Request, _: str, local: Handler) -> web.StreamResponse:
         if request.path.startswith("/v1/internal/") and not request.path.startswith(_INTERNAL):
             return await local(request)
-        return await self._other.forward(request)
+        return await self.elsewhere.forward(request)

@@ -105,12 +105,12 @@ class LeaseKeeper:
         renew_s: Seconds between renewals.
         ttl_s: Duration of the lease in seconds.
         replace_id: Gives this host a new id; see `NodeClaim`.
+        chaos: Gets the orders that come with responses; None: they are ignored.
+        is_in_large_fleet: Returns whether the agents together can overload the servers.
 
     Attributes:
         claim: Decides if this host may register.
         renewed_at_s: Monotonic time of the last renewal; None before the first.
-        chaos: Gets the orders that come with responses.
-        is_in_large_fleet: Returns whether the agents together can overload the servers.
     """
 
     def __init__(  # noqa: PLR0913 - the parts of an agent
@@ -125,6 +125,8 @@ class LeaseKeeper:
         renew_s: float,
         ttl_s: float,
         replace_id: Callable[[], Awaitable[None]] | None,
+        chaos: HostChaos | None = None,
+        is_in_large_fleet: Callable[[], bool] = lambda: False,
     ) -> None:
         self._client = client
         self._ledger = ledger
@@ -137,8 +139,8 @@ class LeaseKeeper:
         self._process = new_id()[:8]
         self._renew_s = renew_s
         self._ttl_s = ttl_s
-        self.chaos: HostChaos | None = None
-        self.is_in_large_fleet: Callable[[], bool] = lambda: False
+        self._chaos = chaos
+        self._is_in_large_fleet = is_in_large_fleet
         self.renewed_at_s: float | None = None
         self._due_revision = 0  # of the ledger, when the lease was last seen to have ended
         self.renewals_total = 0
@@ -186,7 +188,7 @@ class LeaseKeeper:
                 self._failed(error)
             spent_s = self._clock.monotonic() - started_s
             pause_s = self._pace.pause_s(spent_s, failed=self.failing)
-            if self.chaos is not None and self.chaos.has_orders:
+            if self._chaos is not None and self._chaos.has_orders:
                 pause_s = min(pause_s, RENEW_S_MAX)
             await asyncio.sleep(pause_s)
 
@@ -251,15 +253,15 @@ class LeaseKeeper:
         claim: dict[str, object] = {"digest": (self._ledger.digest() or "") if quiet else ""}
         if not revives:
             claim["revives"] = False
-        if self.chaos is not None and (report := self.chaos.report()) is not None:
+        if self._chaos is not None and (report := self._chaos.report()) is not None:
             claim["chaos"] = report
         asked_s = self._clock.monotonic()
         answer = await self._send(claim)
         result = answer.nodes[node.name]
         if not await self.claim.renewed(node, answer.clones, id_taken=answer.id_taken):
             return result
-        if self.chaos is not None:
-            self.chaos.take(answer.orders, asked_s)
+        if self._chaos is not None:
+            self._chaos.take(answer.orders, asked_s)
         self.renewed_at_s = self._clock.monotonic()
         self.renewals_total += 1
         self.outage.ends()
@@ -309,7 +311,7 @@ class LeaseKeeper:
         Raises:
             RaftregError: It failed.
         """
-        is_patient = self._pace.is_slow and not self.is_in_large_fleet()
+        is_patient = self._pace.is_slow and not self._is_in_large_fleet()
         async with self._sending:
             attempts = HEDGES if is_patient else 3
             return await self._request(claim, attempts * ATTEMPT_SHARE * self._ttl_s)
@@ -324,7 +326,7 @@ class LeaseKeeper:
             headers=_NO_REQUEST_ID,
             deadline_s=deadline_s,
             # A fleet that left slow servers after `attempt_timeout_s` would keep all of them slow.
-            wait_s=self._ttl_s if self._pace.is_slow and self.is_in_large_fleet() else 0.0,
+            wait_s=self._ttl_s if self._pace.is_slow and self._is_in_large_fleet() else 0.0,
         )
         answer: _Answer = response.json(_Answer)
         if node.name not in answer.nodes:

@@ -260,7 +260,7 @@ class RegisterRoute:
             if is_checked:
                 silent = Authorization(access.principal, Mode.ENFORCE, access.source, None)
                 require_registration(silent, local, definition)
-                local.denied.forget(definition.service.name)
+                local.host.denied.forget(definition.service.name)
         except RaftregError:
             return None
         return definition

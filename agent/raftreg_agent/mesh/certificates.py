@@ -25,7 +25,7 @@ from raftreg.config.certificate_ends import last_end_s
 from raftreg.core.access.records import ANONYMOUS_SECRET
 from raftreg.core.changes import Topic
 from raftreg.core.mesh.spiffe import ServiceIdentity
-from raftreg.errors import Forbidden, InvalidRequest, RaftregError
+from raftreg.errors import Forbidden, InvalidRequest, NotProposed, RaftregError
 from raftreg.http.reads.watch import WatchHub
 from raftreg.mesh.clock_offset import BACKDATED_S
 from raftreg.problems import Problem
@@ -33,7 +33,9 @@ from raftreg.problems.thresholds import Failures
 from raftreg.runtime.clock import Clock
 from raftreg.schema.certificate_json import LeafJson, RootsJson
 from raftreg.wording import listed
+from raftreg_agent.cluster.uplink import Uplink
 from raftreg_agent.mesh.leaf_keys import new_key, validity_s
+from raftreg_agent.parts import Context, Parts
 
 ROOTS_PATH = "/v1/connect/ca/roots"
 SIGN_PATH = "/v1/internal/connect/sign"
@@ -84,6 +86,16 @@ class Roots(msgspec.Struct, frozen=True):
 
     index: int
     json: RootsJson
+
+
+def setup(context: Context, parts: Parts, uplink: Uplink) -> MeshCertificates:
+    """Follow the roots of the mesh, and get certificates for the services of this host."""
+    datacenter = context.settings.datacenter
+    certificates = MeshCertificates(uplink.client, datacenter, context.clock, context.rng)
+    parts.loop("mesh roots", certificates.run)
+    parts.problems(certificates.problems)
+    parts.on_stop(lambda: certificates.hub.close(NotProposed("the agent is stopping")))
+    return certificates
 
 
 class MeshCertificates:

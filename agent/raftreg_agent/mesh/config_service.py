@@ -103,7 +103,7 @@ class ProxyConfigService:
         local.problems.add_source(
             lambda: ignored_restrictions(each.row for each in local.state.services.values())
         )
-        local.on_change(self._check_sidecars)
+        local.host.on_change(self._check_sidecars)
         local.state.on_registered(self._log_ignored_settings)
         local.certificates.on_roots(lambda: registry.hub.publish([ROOTS]))
         local.on_stop(lambda: registry.hub.close(NotProposed("the agent is stopping")))

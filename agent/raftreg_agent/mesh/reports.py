@@ -30,7 +30,9 @@ from raftreg.mesh.stats.report import (
 from raftreg.mesh.stats.report_pace import LEGS_S_MAX, PAUSE_MAX_S, REPORT_EVERY_S, ROUTINE_PER_S
 from raftreg.mesh.stats.traffic import KEYS_MAX
 from raftreg.runtime.clock import Clock, new_id
+from raftreg_agent.cluster.uplink import Uplink
 from raftreg_agent.mesh.problems import ProxyProblems
+from raftreg_agent.parts import Context, Parts
 
 PATH: Final = "/v1/internal/mesh/report"
 FORWARD_S: Final = REPORT_EVERY_S
@@ -44,6 +46,13 @@ EARLY_SHARE: Final = 0.2
 _JITTER: Final = 0.1
 
 _log = structlog.get_logger(__name__)
+
+
+def setup(context: Context, parts: Parts, uplink: Uplink) -> ReportForwarder:
+    """Forward the reports of this host's proxies."""
+    reports = ReportForwarder(uplink.client, context.clock, context.rng, uplink.hosts)
+    parts.loop("reports of proxies", reports.run)
+    return reports
 
 
 class ReportForwarder:

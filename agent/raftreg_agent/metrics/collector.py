@@ -85,7 +85,7 @@ class AgentCollector(Collector):
         for status in ("passing", "warning", "critical"):
             family.add_metric((status,), counts[status])
         yield family
-        scheduler = self._local.scheduler
+        scheduler = self._local.host.scheduler
         yield _counter("probes", "Probes of checks that ended", scheduler.probes_total)
         yield _gauge("probes_running", "Probes of checks in flight", scheduler.running)
 

@@ -11,13 +11,7 @@ import structlog
 
 from raftreg.config import DnsSettings
 from raftreg.config.processes import ProcessSettings
-from raftreg_agent.access import tokens
 
-TOKENS: Final = tuple(
-    setting
-    for name in tokens.SETTINGS.values()
-    for setting in (f"acl.{name}_token_file", f"acl.tokens.{name}")
-)
 #: Settings of `[dns]` that other parts use too, or that the listeners have copied.
 _DNS_FIXED: Final = (
     "domain",

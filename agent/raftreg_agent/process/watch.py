@@ -15,9 +15,8 @@ from raftreg_agent.process.limits import ProcessLimits, count_open_files
 from raftreg_agent.process.own_address import OwnAddress
 from raftreg_agent.process.reloading import SettingsReloader
 from raftreg_agent.process.start_files import StartFiles
-from raftreg_agent.registration.addresses import InstanceAddresses
-from raftreg_agent.registration.registrations import Registrations
-from raftreg_agent.registration.state import LocalState, Source
+from raftreg_agent.registration.host import Host
+from raftreg_agent.registration.state import Source
 
 
 class ProcessWatch:
@@ -31,16 +30,10 @@ class ProcessWatch:
         reload_error: Error of the last reload. It is a problem already, and is not repeated.
     """
 
-    def __init__(
-        self,
-        settings: AgentSettings,
-        state: LocalState,
-        registrations: Registrations,
-        now: Callable[[], float],
-    ) -> None:
-        self._settings, self._state, self._registrations = settings, state, registrations
-        self._address = OwnAddress(state.node.address, now)
-        self.addresses = InstanceAddresses(state, now)
+    def __init__(self, settings: AgentSettings, host: Host, now: Callable[[], float]) -> None:
+        self._settings, self._state, self._registrations = settings, host.state, host.registrations
+        self._address = OwnAddress(host.state.node.address, now)
+        self.addresses = host.addresses
         self._defined: set[str] | None = None
         self.limits, self.start_files = ProcessLimits(now), StartFiles(now, self._dropped)
         self.looks: list[Callable[[], None]] = [self._address.look]

@@ -8,6 +8,7 @@ disk follow it. `registrations` changes one service or check, with everything th
 `ledger` knows which rows the servers have acknowledged, and computes the differences to `state`,
 in whole `groups`. `registrar` sends them until there are none. `persistence` decides what is
 stored, and `store` writes it. `causes` keeps the reason of each change for the history.
+`host` connects these parts.
 
 `state`, `ledger`, `groups` and `checks.machine` are pure: no I/O, and time is an argument.
 """

@@ -9,20 +9,15 @@ from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE
 from raftreg.core.results import quoted
 from raftreg.errors import NotFound, NotProposed, Rejected
 from raftreg.model import SIDECAR_CHECK_PREFIX, Status
-from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg.schema.catalog.node_sync import RowCause, check_key, service_key
 from raftreg.schema.catalog.service_definition import ServiceDefinition
-from raftreg_agent.checks.scheduler import CheckScheduler
 from raftreg_agent.expiry.lease import LeaseKeeper
+from raftreg_agent.parts import Context, Parts
 from raftreg_agent.registration.causes import UNKNOWN
-from raftreg_agent.registration.ledger import SyncLedger
+from raftreg_agent.registration.host import Host
 from raftreg_agent.registration.own_rows import maintenance_check
-from raftreg_agent.registration.persistence import RegistrationPersistence
-from raftreg_agent.registration.programs import Programs
-from raftreg_agent.registration.registrar import Registrar
-from raftreg_agent.registration.registrations import Registrations
-from raftreg_agent.registration.state import LocalState, Source
+from raftreg_agent.registration.state import Source
 
 #: Longest time that a registration request waits until the catalog has it. Then it succeeds anyway.
 SYNC_WAIT_S = 5.0
@@ -33,55 +28,43 @@ SUGGESTIONS_MAX = 3
 COMPARED_MAX = 1000
 
 
+def setup(context: Context, parts: Parts, host: Host, lease: LeaseKeeper) -> RegistrationRequests:
+    """Accept changes until the agent stops."""
+    requests = RegistrationRequests(context, host, lease)
+    parts.on_stop(requests.stop)
+    return requests
+
+
 class RegistrationRequests:
     """Changes services, checks and maintenance of this host for API clients.
 
     The argument `by` of a method names the caller for the history.
 
     Args:
-        state: Services and checks of this host.
-        registrations: Makes the changes.
-        scheduler: Ends the TTLs of checks.
-        persistence: Stores registrations over a restart.
-        ledger: Knows the changes that the registry lacks or has refused.
-        registrar: Sends the changes.
+        context: Has the clock, and the data directory for error texts.
+        host: The registrations.
         lease: Reports whether the servers can be reached.
-        clock: Source of time.
-        data_dir: The data directory, for error texts.
 
     Attributes:
         programs: The instances that belong to a `raftreg run`.
     """
 
-    def __init__(  # noqa: PLR0913 - the parts of an agent, by name
-        self,
-        *,
-        state: LocalState,
-        registrations: Registrations,
-        scheduler: CheckScheduler,
-        persistence: RegistrationPersistence,
-        ledger: SyncLedger,
-        registrar: Registrar,
-        lease: LeaseKeeper,
-        clock: Clock,
-        data_dir: str,
-    ) -> None:
-        self._state = state
-        self._registrations = registrations
-        self._scheduler = scheduler
-        self._persistence = persistence
-        self._ledger = ledger
-        self._registrar = registrar
+    def __init__(self, context: Context, host: Host, lease: LeaseKeeper) -> None:
+        self._state = host.state
+        self._registrations = host.registrations
+        self._scheduler = host.scheduler
+        self._persistence = host.persistence
+        self._ledger = host.ledger
+        self._registrar = host.registrar
         self._lease = lease
-        self._clock = clock
-        self._data_dir = data_dir
+        self._clock = context.clock
+        self._data_dir = context.settings.data_dir
         self._stopped = False
-        self.programs = Programs(state, registrations, clock.monotonic, registrar.kick)
+        self.programs = host.programs
 
     def stop(self) -> None:
         """Refuse all further changes with `NotProposed`."""
         self._stopped = True
-        self.programs.stop()
 
     async def register_service(
         self,

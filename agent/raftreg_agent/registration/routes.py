@@ -76,7 +76,7 @@ class ServiceRoutes:
     def __init__(self, local: LocalAgent, watches_max: int) -> None:
         self._local = local
         self._hub = WatchHub(watches_max)
-        local.on_change(lambda: self._hub.publish([LOCAL_CHANGE]))
+        local.host.on_change(lambda: self._hub.publish([LOCAL_CHANGE]))
 
     @route(
         "GET /v1/agent/services", needs=BY_HANDLER, query=FILTER, answer=dict[str, AgentServiceJson]
@@ -131,7 +131,7 @@ class ServiceRoutes:
         access = authorization_of(request)
         if access is not UNCHECKED and (name := Fields(body).text("Name", "Service")):
             is_local = connection_kind(request.transport).is_local
-            with self._local.denied.checking(name) if is_local else nullcontext():
+            with self._local.host.denied.checking(name) if is_local else nullcontext():
                 refuse_early(access, Resource.SERVICE, name)
         definition = service_definition(body, node=self._local.node.name)
         definition = with_own_checks(definition, self._local.state.services)

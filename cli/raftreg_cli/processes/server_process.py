@@ -37,6 +37,7 @@ from raftreg_agent.access.problems import HeldTokens, narrowed_tokens
 from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.catalog.dns_backends import backends_elsewhere
 from raftreg_agent.checks.written_statuses import WrittenStatuses
+from raftreg_agent.cluster.uplink import Uplink
 from raftreg_agent.datacenters.copy_client import OwnServers
 from raftreg_agent.expiry.lease import ATTEMPT_SHARE, HEDGES
 from raftreg_agent.fastpath.router import local_endpoints
@@ -47,6 +48,7 @@ from raftreg_agent.mesh.proxy_metrics import ProxyMetrics
 from raftreg_agent.mesh.routes import watch_refused_reports
 from raftreg_agent.metrics.collector import AgentCollector, ExternalCollector
 from raftreg_agent.metrics.listener import MetricsListener
+from raftreg_agent.parts import Context
 from raftreg_agent.process.ending import RESTART_SIGNAL, Ending, ending_of
 from raftreg_agent.process.notify import READY, RELOADING, STOPPING, keep_sockets, sd_notify
 from raftreg_agent.process.reloading import DNS, SettingsReloader, reloaded_dns
@@ -164,9 +166,14 @@ async def run_server_process(parts: ServerParts) -> None:
         asyncio.TaskGroup() as tasks,
         AsyncExitStack() as stack,
     ):
-        agent = LocalAgent(host, client, clock, rng, lease_client=renewing, catalog=parts.catalog)
-        agent.remote.config = lambda: parts.machine.state.config
-        agent.remote.servers = OwnServers(client, home=lambda: _OWN_ADDRESS)
+        uplink = Uplink(
+            client,
+            lease_client=renewing,
+            catalog=parts.catalog,
+            config=lambda: parts.machine.state.config,
+            own_servers=OwnServers(client, home=lambda: _OWN_ADDRESS),
+        )
+        agent = LocalAgent(Context(host, clock, rng), uplink)
         keep_sockets(agent.settings)
         hangup = asyncio.Event()
         with stop_on_signals(hangup.set, also=(RESTART_SIGNAL,)) as stop:
@@ -207,8 +214,7 @@ async def _start(
     """Start the parts in the order of their dependencies; the stack stops them in reverse."""
     settings, replica, machine = parts.settings, parts.replica, parts.machine
     reloader = parts.reloader or SettingsReloader(settings)
-    agent.follow(reloader)
-    agent.reload_first = parts.reload
+    agent.follow(reloader, parts.reload)
     proxies = ProxyConfigService(agent, mesh_registry(replica, machine))
     # Created before the replica starts, so that it observes every change of role.
     server = own.server = RegistryServer(
@@ -235,7 +241,7 @@ async def _start(
     server.renew_certificates = parts.renew_certificates or server.renew_certificates
     _add_problems(agent, server, parts)
     agent.tokens.on_change(server.authorizer.default_token_changed)
-    server.authorizer.held_secrets = agent.row_tokens.held
+    server.authorizer.held_secrets = agent.host.row_tokens.held
     watch_refused_reports(server.authorizer, agent)
     for collector in (AgentCollector(agent), *parts.collectors):
         server.metrics.register(collector)

@@ -107,7 +107,7 @@ async def test_a_local_default_token_does_not_count_for_the_network(
 async def test_every_route_names_a_permission() -> None:
     """One without a declaration would need `acl:write`."""
     app = AgentApp(AgentSettings(node="n1"), SystemClock(), Random(1))
-    routes = app._web_app(app._source, app._clock).router.routes()
+    routes = app.application.router.routes()
     assert not [route for route in routes if needs_of(route.handler) is UNDECLARED]
 
 
@@ -262,7 +262,7 @@ async def test_a_saved_view_from_before_enforcement_opens_nothing(
     async with agent(found, "", data_dir=str(tmp_path)) as (app, http):
         await eventually(lambda: app.view.refusal)
         assert (await http("GET", path))[0] == 403
-        assert not app._dns_view.catalog().instances("consul")
+        assert not app.dns.view.catalog().instances("consul")
 
 
 async def test_a_new_cluster_without_an_epoch_feeds_agents() -> None:
@@ -342,7 +342,7 @@ async def test_an_agent_that_needs_access_control_is_closed_without_it(
             assert (status, "RAFTREG_ACL_OPEN" in text) == (403, True)
         assert "access_control_missing" in [each.code for each in app.local.problems.all()]
         await turn_on(found)
-        await eventually(lambda: not app.access.lacks_tables())
+        await eventually(lambda: not app.access.authorizer.lacks_tables())
         assert await http("PUT", "kv/a", MANAGEMENT) == (200, "true")
 
 

@@ -120,7 +120,7 @@ def test_every_route_that_needs_a_permission_is_tried() -> None:
     app = AgentApp(AgentSettings(node="n1"), SystemClock(), Random(1))
     closed = {
         f"{route.method} {route.resource.canonical}"
-        for route in app._web_app(app._source, app._clock).router.routes()
+        for route in app.application.router.routes()
         if route.resource is not None
         and route.method != "HEAD"
         and needs_of(route.handler) is not PUBLIC

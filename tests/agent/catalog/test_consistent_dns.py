@@ -22,7 +22,7 @@ async def test_without_stale_reads_a_name_is_there_as_soon_as_it_is_written(tmp_
             found, data_dir=str(tmp_path), dns_port=0, dns=DnsSettings(allow_stale=False)
         )
         async with running(settings) as app, RegistryClient([found.address]) as client:
-            await app.dns_ready.wait()
+            await app.dns.ready.wait()
             await app.view.ready.wait()
             for number in range(1, 21):
                 body = {

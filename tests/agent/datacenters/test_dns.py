@@ -103,7 +103,7 @@ async def test_waiting_remote_lookups_leave_room_for_local_ones(host, monkeypatc
 
     monkeypatch.setattr(host.remote, "fetch", fetch)
     monkeypatch.setattr(responder, "CONTENT_WAIT_S", LIMIT_S)
-    host.app._dns.configure(msgspec.structs.replace(host.app.settings.dns, recursions_max=1))
+    host.app.dns.server.configure(msgspec.structs.replace(host.app.settings.dns, recursions_max=1))
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(host.dig("a.service.east"))
         await eventually(lambda: waiting)

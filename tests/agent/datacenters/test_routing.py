@@ -86,11 +86,11 @@ async def test_an_http_lookup_alone_makes_the_agent_watch_the_copy(pair, host):
 
 
 async def test_remote_watches_have_their_own_limit(pair, host):
-    host.app.forwarder._watches_max = host.app._remote_forwarder._watches_max = 1
+    host.app.forwarder._watches_max = host.app.router.elsewhere._watches_max = 1
     path = f"/v1/catalog/nodes?index={pair[0].of(pair[1]).copy.catalog.index}&dc=east"
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(host.get(path))
-        await eventually(lambda: host.app._remote_forwarder.watches)
+        await eventually(lambda: host.app.router.elsewhere.watches)
         async with host.http.get(path) as response:
             assert response.status == 429
         await host.get("/v1/catalog/nodes?index=999999&wait=1ms")
@@ -141,6 +141,6 @@ async def test_a_cached_watch_needs_no_current_server(pair, host):
     index = pair[0].of(pair[1]).copy.catalog.index
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(host.get(f"/v1/catalog/nodes?dc=east&cached&index={index}"))
-        await eventually(lambda: host.app._current.reads)
-        assert not any(read.needs_current for read in host.app._current.reads)
+        await eventually(lambda: host.app.connections.current.reads)
+        assert not any(read.needs_current for read in host.app.connections.current.reads)
         await pair[1].add("n2", "api")

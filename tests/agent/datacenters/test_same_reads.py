@@ -6,7 +6,6 @@ same rows, and east grants everything.
 
 import asyncio
 import re
-from random import Random
 from typing import NamedTuple
 
 import pytest
@@ -14,7 +13,6 @@ import pytest
 from raftreg.core.access.rights import EVERYTHING
 from raftreg.core.datacenters.rights import packed
 from raftreg.server.datacenters.protocol import RULES_HEADER
-from raftreg_agent.catalog.discovery import ViewSource
 from tests.server.access_rig import MANAGEMENT, by, token
 from tests.server.datacenters.leaderless import lose_leader
 from tests.support.waiting import eventually
@@ -96,8 +94,7 @@ async def test_a_remote_read_is_like_the_local_one(twins, host, monkeypatch, at_
     west, _ = twins
     base = f"http://{host.app.http_address}" if at_agent else west.url
     secrets = {"all": MANAGEMENT, "some": await token(west, RULES), "none": "", "bad": "unknown"}
-    agent = host.app._web_app(ViewSource(host.app.view, "dc1", west.clock, Random()), west.clock)
-    paths = paths_of(west.server.application(), agent)
+    paths = paths_of(west.server.application(), host.app.application)
     await eventually(lambda: host.app.view.catalog.index >= west.machine.state.index)
     if not has_leader:
         lose_leader(west, monkeypatch)

@@ -49,7 +49,7 @@ async def test_nor_is_one_that_ended_during_a_partition(monkeypatch: pytest.Monk
         catalog = found.machine.state.catalog
         await app.local.requests.register_service(service_definition(body, node="n1"))
         with monkeypatch.context() as cut:
-            for client in (app._sync_client, app._lease_client):
+            for client in (app.connections.sync, app.connections.lease):
                 cut.setattr(client, "request", unreachable)
             await eventually(lambda: found.status("n1") is Status.CRITICAL)
             await app.local.requests.set_check_status("service:web", Status.CRITICAL, "")

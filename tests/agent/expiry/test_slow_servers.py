@@ -31,8 +31,15 @@ async def test_after_a_failure_renewals_wait_until_one_is_quick_again(monkeypatc
 
     host = Mock(node=Node(name="n1", address="10.1.1.1", datacenter="dc1"))
     parts = Mock(request=request), Mock(synced=0, revision=0), host, Mock()
-    lease = LeaseKeeper(*parts, clock, Random(1), renew_s=1.0, ttl_s=3.0, replace_id=None)
-    lease.is_in_large_fleet = lambda: is_large
+    lease = LeaseKeeper(
+        *parts,
+        clock,
+        Random(1),
+        renew_s=1.0,
+        ttl_s=3.0,
+        replace_id=None,
+        is_in_large_fleet=lambda: is_large,
+    )
     lease.claim.granted.set()
     pauses = [None] * (len(durations_s) - 1) + [asyncio.CancelledError]
     monkeypatch.setattr(

@@ -96,7 +96,7 @@ async def test_frequent_requests_need_neither_the_client_nor_a_framework(session
         base = f"http://{app.http_address}/v1"
         async with session.get(f"{base}/kv/k") as answer:  # opens the connection to the server
             assert answer.status == 404
-        monkeypatch.setattr(app._request_client, "request", Mock(side_effect=AssertionError))
+        monkeypatch.setattr(app.connections.requests, "request", Mock(side_effect=AssertionError))
         monkeypatch.setattr(kv_routes, "split_target", Mock(side_effect=AssertionError))
         monkeypatch.setattr(txn_routes, "options_of", Mock(side_effect=AssertionError))
         for method, path, body in (

@@ -20,7 +20,9 @@ from raftreg.tls.reloading import CertificateFiles
 from raftreg_agent.access.decisions import new_lookup_token
 from raftreg_agent.access.problems import HeldTokens
 from raftreg_agent.access.tokens import TokenKind
+from raftreg_agent.cluster.uplink import Uplink
 from raftreg_agent.local import LocalAgent
+from raftreg_agent.parts import Context
 from raftreg_agent.process.limits import ProcessLimits, count_open_files
 from raftreg_agent.process.reloading import SettingsReloader
 
@@ -38,7 +40,7 @@ async def local(tmp_path):
         f'config_dir = "{tmp_path}/services"\n[tls]\nca_file = "{tmp_path}/ca.pem"\n'
     )
     read = partial(load, AgentSettings, flags={}, env={}, file=file)
-    agent = LocalAgent(read(), Mock(), ManualClock(), Random(1))
+    agent = LocalAgent(Context(read(), ManualClock(), Random(1)), Uplink(Mock()))
     agent.follow(SettingsReloader(read(), read, file))
     assert not await _problems(agent)
     yield agent
@@ -48,7 +50,7 @@ async def local(tmp_path):
 async def _problems(local, looks=3):
     for _ in range(looks):
         local._clock.advance(10)
-        await local.watch.start_files.look(local._reloader)
+        await local.watch.start_files.look(local._reload.reloader)
         found = local.problems.all()
     return found
 

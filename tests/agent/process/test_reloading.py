@@ -44,7 +44,7 @@ async def agent(found, directory, **first):
     write(**first)
     async with running(read()) as app:
         app.follow(SettingsReloader(app.settings, read))
-        await app.dns_ready.wait()
+        await app.dns.ready.wait()
         yield app, partial(reload, app)
 
 

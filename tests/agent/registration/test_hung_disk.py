@@ -21,7 +21,7 @@ async def test_changes_take_effect_and_are_written_later(tmp_path, monkeypatch):
                     status, text = await put(app.http_address, *request)
                     assert (status, "the disk does not answer" in text) == (500, True)
                 assert found.machine.state.catalog.check("n1", "c").status is Status.PASSING
-                assert "does not answer" in str(list(app.local._persistence.problems()))
+                assert "does not answer" in str(list(app.local.host.persistence.problems()))
             finally:
                 works.set()
         assert await put(app.http_address, "/v1/agent/check/warn/c") == (200, "")

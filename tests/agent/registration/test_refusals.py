@@ -68,7 +68,7 @@ async def test_a_check_stays_until_its_replacement_is_accepted(host):
     await host.mark("pass", "longer")
     assert stored(host.found) == {"c": "passing"}
     host.leave_room(1 << 20)
-    await host.app.local.clean_up_once()
+    await host.app.local.host.clean_up()
     await eventually(lambda: not host.app.local.ledger.refused)
     assert stored(host.found) == {"longer": "passing"}
 

@@ -51,5 +51,5 @@ async def test_a_stored_script_that_may_no_longer_run_keeps_its_status(tmp_path,
         async with running(agent_of(found, enable_local_script_checks=True, **given)) as app:
             await eventually(lambda: catalog.check("n1", "db"))
             assert app.local.state.checks["db"].machine.status is Status.CRITICAL
-            assert "db" not in app.local.scheduler._definitions
+            assert "db" not in app.local.host.scheduler._definitions
             assert "check_not_run" in [each.code for each in app.local.problems.all()]

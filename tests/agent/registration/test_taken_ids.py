@@ -72,14 +72,14 @@ async def test_a_reload_renames_an_instance_but_takes_no_check_of_a_client(tmp_p
     write(tmp_path, a={"service": shop(1)})
     async with registry() as found, running(agent_of(found, config_dir=str(tmp_path))) as app:
         write(tmp_path, a={"service": shop(2)})
-        await app.local.registrations.reload()
+        await app.local.host.registrations.reload()
         assert owners(app) == {"shop-port": "shop-v2"}
 
         other = CHECK | {"id": "other"}
         assert await put(app.http_address, REGISTER, shop(3, check=other)) == (200, "")
         write(tmp_path, a={"service": shop(2, check=other)})
         with pytest.raises(ConfigurationError, match='belongs to the instance "shop-v3"'):
-            await app.local.registrations.reload()
+            await app.local.host.registrations.reload()
         assert owners(app) == {"shop-port": "shop-v2", "other": "shop-v3"}
 
 

@@ -85,7 +85,7 @@ async def test_enforcement_can_be_forced(found: Registry, tmp_path: Path) -> Non
         await until_listed(admin, *(("registration", "service:write", name) for name in names))
         await eventually(lambda: app.local.registrar.quiet)
         assert await admin.row("acl", "enforce", "--force") == {"Mode": "enforce"}
-        await eventually(lambda: app.access.mode is Mode.ENFORCE)
+        await eventually(lambda: app.access.authorizer.mode is Mode.ENFORCE)
         (warning,) = app.local.problems.all()
         assert "of this agent, the registry may refuse web, web-sidecar-proxy" in warning.fact
 

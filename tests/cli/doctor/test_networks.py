@@ -48,7 +48,7 @@ async def test_a_name_with_only_an_ipv6_address_is_found() -> None:
         registry() as found,
         running(agent_of(found, dns_port=0)) as app,
     ):
-        await app.dns_ready.wait()
+        await app.dns.ready.wait()
         resolver = dns.asyncresolver.Resolver(configure=False)
         resolver.nameservers, resolver.port = ["127.0.0.1"], app.dns_port
         await found.server.write(Register(node=Node(name="six", address="fd00::11")))

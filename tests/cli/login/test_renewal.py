@@ -130,5 +130,5 @@ async def test_a_registration_gets_the_new_token(host, kind):
         for _ in range(20):
             await asyncio.sleep(0.5)
             assert await host.statuses() == {"passing"}
-        assert host.agent.local.row_tokens.held() - {""} == {"second"}
+        assert host.agent.local.host.row_tokens.held() - {""} == {"second"}
         keeping.cancel()

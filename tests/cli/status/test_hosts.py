@@ -214,7 +214,7 @@ async def test_dns_without_a_token_is_a_warning_until_it_is_asked(
         await until_codes(app, "dns_token_insufficient")
         ran = await shell.run("status")
         assert (ran.code, ran.out.splitlines()[0]) == (0, "No problem, 1 warning.")
-        await app.dns_ready.wait()
+        await app.dns.ready.wait()
         query = dns.message.make_query("consul.service.consul.", "A")
         await dns.asyncquery.tcp(query, "127.0.0.1", port=app.dns_port)
         await eventually(lambda: not app.local.problems.all()[0].warning)
@@ -225,7 +225,7 @@ async def test_dns_without_a_token_is_a_warning_until_it_is_asked(
         assert "PUT /v1/agent/token/dns" in problem.remedy, "a file would have no effect"
         await app.local.tokens.put(TokenKind.DNS, MANAGEMENT)
         await until_codes(app)
-        await eventually(lambda: not app.access.denials.all())
+        await eventually(lambda: not app.access.authorizer.denials.all())
 
 
 async def test_a_token_file_that_is_gone_is_shown(found: Registry, tmp_path: Path) -> None:

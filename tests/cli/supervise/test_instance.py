@@ -122,10 +122,10 @@ async def test_a_pause_of_the_agent_keeps_the_instance(settings):
         await add_sidecar(app, instance.owner.check_id)
         await asyncio.sleep(3)
         clock.advance(600)
-        app.local.scheduler.step()
+        app.local.host.scheduler.step()
         assert passing(app) == {"web": 0, "web-sidecar-proxy": 1}
         clock.advance(10)  # the sidecar stays silent
-        app.local.scheduler.step()
+        app.local.host.scheduler.step()
         assert passing(app) == {"web": 0}
 
 

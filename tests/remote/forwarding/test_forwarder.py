@@ -130,7 +130,7 @@ async def test_a_write_whose_answer_is_lost_acts_once(session: Any) -> None:
     """The agent names it, so that its repetition at another server has no further effect."""
     async with servers(2) as (bad, good), running(settings_for(bad, good)) as app:
         bad.mood = Mood.FORGETFUL
-        app._request_client.distrust(f"http://{good.address}")
+        app.connections.requests.distrust(f"http://{good.address}")
         url = f"http://{app.http_address}/v1/kv/k"
         async with session.put(url, data=b"v") as answer:
             assert await answer.read() == b"true"

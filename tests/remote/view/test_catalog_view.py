@@ -206,7 +206,7 @@ async def test_dns_keeps_answering(session: Any, eventually: Any) -> None:
         row = ServiceInstance(node="n1", id="web", name="web", port=80)
         server.history.apply(NodeSync(node=app.local.node, services=(row,)))
         put(server, "a")
-        await app.dns_ready.wait()
+        await app.dns.ready.wait()
         await eventually(lambda: "a" in ids(app))
         await server.stop()
         await eventually(lambda: app.local.lease.failing)
@@ -236,7 +236,7 @@ async def test_dns_without_a_view_denies_no_name_and_resolves_other_domains(
         await server.stop()
         recursors = (f"127.0.0.1:{recursor.port}",)
         async with running(settings_for(server, dns_port=0, recursors=recursors)) as app:
-            await app.dns_ready.wait()
+            await app.dns.ready.wait()
             assert await rcode("web.service.example") == dns.rcode.NOERROR
             assert await rcode("db.service.consul") == dns.rcode.SERVFAIL
             await server.start()

@@ -56,7 +56,7 @@ def assert_all_see(waiting):
 def attach(world, agent, server):
     """Let an agent use one server for everything."""
     url = f"http://{server.machine.address}:8500"
-    for client in agent.app._clients:
+    for client in agent.app.connections.clients:
         client.prefer(url)
     agent.app.view.move()
     world.run(1.5)
@@ -141,7 +141,7 @@ def test_watches_and_reads_of_an_agent_leave_a_useless_server(world, fault, has_
     if has_view:
         waiting.append(watch(world, agent, WEB, stale=""))
     else:
-        view = next(task for task in agent.app._loops if task.get_name() == "view")
+        view = next(task for task in agent.app._parts._running if task.get_name() == "view")
         agent.loop.call_soon(view.cancel)
 
     FAULTS[fault](world, server)

@@ -137,12 +137,12 @@ def test_hosts_are_served_with_round_trips_of_600_ms(make_world, also_between_se
     world.run(5)
     restarts.start()
     world.run(20)
-    dials = stays.app.links.dials_total
+    dials = stays.app.connections.links.dials_total
 
     assert_reports_a_check(world, restarts, within_s=6)
     assert_is_served(stays)
     assert_is_served(restarts)
-    assert stays.app.links.dials_total == dials
+    assert stays.app.connections.links.dials_total == dials
     assert lost_leases(world) == {restarts.name}
     assert world.json(world.leader(), "GET", "health/state/critical")[0]["CheckID"] == "job"
 
@@ -182,13 +182,16 @@ def test_8_mb_in_each_direction_of_a_slow_line_cost_no_renewal(make_world):
     agent = world.agents["a1"]
     for server in world.servers:
         world.network.slow(agent.name, server, bits_per_s=10e6)
-    dials, failures = agent.app.links.dials_total, agent.app.local.lease.failures_total
+    dials, failures = agent.app.connections.links.dials_total, agent.app.local.lease.failures_total
 
     for number in range(16):
         assert world.json(agent, "PUT", f"kv/big/{number}", bytes(500_000))
     world.request(agent, "GET", "kv/big", recurse="")
 
-    assert (agent.app.links.dials_total, agent.app.local.lease.failures_total) == (dials, failures)
+    assert (agent.app.connections.links.dials_total, agent.app.local.lease.failures_total) == (
+        dials,
+        failures,
+    )
     assert not lost_leases(world)
 
 

@@ -184,7 +184,7 @@ class World:
         """Wait until the agent's view, the alias checks and the catalog agree."""
         while True:
             index = self.registry.machine.state.index
-            await self.agent.access._confirming.join()
+            await self.agent.access.authorizer._confirming.join()
             for local in (self.registry.local, self.agent.local):
                 await _sync(local)
             if self.registry.machine.state.index == index:
@@ -192,7 +192,7 @@ class World:
 
     def routes(self) -> dict[str, Any]:
         """Return the handlers of the server and the agent, by method and path pattern."""
-        agent = self.agent._web_app(self.agent._source, self.agent._clock)
+        agent = self.agent.application
         return {
             f"{route.method} {route.resource.canonical}": route.handler
             for app in (agent, self.registry.server.application())
@@ -204,7 +204,7 @@ class World:
 
 async def _sync(local: LocalAgent) -> None:
     """Send all changes of an agent now, also outputs, which would wait for a second."""
-    local.aliases.update()
+    local.host.aliases.update()
     local.registrar.kick()
     await eventually(lambda: local.registrar.quiet and not local.ledger._outputs)
 
