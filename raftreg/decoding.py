@@ -13,9 +13,6 @@ import msgspec
 
 #: The integers that msgpack can store, in the log and in snapshots.
 _INTEGERS: Final = range(-(2**63), 2**64)
-#: With all digits replaced by zeros, a search for an integer outside of `_INTEGERS` is fast.
-_DIGITS_TO_ZEROS: Final = bytes.maketrans(b"123456789", b"000000000")
-_LONG_NUMBER: Final = b"0" * len(str(2**63))
 _POSITION: Final = re.compile(r"\(byte (\d+)\)$")
 
 
@@ -40,32 +37,36 @@ def file_text(data: bytes) -> str:
 
 
 def json_value(data: bytes) -> Any:
-    """Decode JSON of any shape. An integer that needs more than 64 bits becomes a float.
+    """Decode JSON of any shape. Its integers may have any size; see `storable`.
 
     Raises:
-        msgspec.DecodeError: The bytes are not JSON, a number is too large for a float, or the
-            nesting exhausts the stack. A syntax error names its line and column.
+        msgspec.DecodeError: The bytes are not JSON, or the nesting exhausts the stack. A syntax
+            error names its line and column.
     """
     try:
-        value = msgspec.json.decode(data)
-        return _storable(value) if _LONG_NUMBER in data.translate(_DIGITS_TO_ZEROS) else value
+        return msgspec.json.decode(data)
     except msgspec.DecodeError as error:
         raise msgspec.DecodeError(_with_line(str(error), data)) from error
     except UnicodeDecodeError as error:
         raise msgspec.DecodeError(f"invalid UTF-8: {error.reason}") from error
-    except OverflowError as error:
-        raise msgspec.DecodeError("Number out of range") from error
     except RecursionError as error:
         raise msgspec.DecodeError("nested too deeply") from error
 
 
-def _storable(value: Any) -> Any:
-    """Return a decoded value in which floats replace the integers outside of `_INTEGERS`."""
+def storable(value: Any) -> Any:
+    """Return a decoded value in which floats replace the integers beyond 64 bits.
+
+    Raises:
+        msgspec.DecodeError: An integer is too large for a float.
+    """
     if type(value) is dict:
-        return {name: _storable(member) for name, member in value.items()}
+        return {name: storable(member) for name, member in value.items()}
     if type(value) is list:
-        return [_storable(item) for item in value]
-    return float(value) if type(value) is int and value not in _INTEGERS else value
+        return [storable(item) for item in value]
+    try:
+        return float(value) if type(value) is int and value not in _INTEGERS else value
+    except OverflowError:
+        raise msgspec.DecodeError("Number out of range") from None
 
 
 def _with_line(message: str, data: bytes) -> str:

@@ -9,7 +9,7 @@ import msgspec
 
 from raftreg.config import hcl
 from raftreg.config.text_files import read_bytes
-from raftreg.decoding import file_text, json_value
+from raftreg.decoding import file_text, json_value, storable
 from raftreg.errors import ConfigurationError
 from raftreg.runtime.durable import exists
 
@@ -113,7 +113,7 @@ def _json(text: str) -> Any:
     if not text.strip():
         return {}
     try:
-        return json_value(text.encode())
+        return storable(json_value(text.encode()))
     except msgspec.DecodeError:
         try:
             return hcl.loads_json(text)

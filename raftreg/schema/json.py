@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftreg.decoding import json_value
+from raftreg.decoding import json_value, storable
 from raftreg.errors import InvalidRequest, TooLarge
 
 DEPTH_MAX = 64
@@ -22,6 +22,9 @@ _SHORT_MAX: Final = 32
 _FLAT_MAX: Final = 1_024
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 _INDENT: Final = b"    "
+#: With all digits replaced by zeros, the search for an integer beyond 64 bits is fast.
+_DIGITS_TO_ZEROS: Final = bytes.maketrans(b"123456789", b"000000000")
+_LONG_NUMBER: Final = b"0" * len(str(2**63))
 _encode: Final = msgspec.json.encode
 
 
@@ -144,11 +147,11 @@ def loads(body: bytes) -> Any:
         raise _too_many_values()  # making lists and objects takes longest
     try:
         value = json_value(body)
+        if brackets >= DEPTH_MAX or len(body) > VALUES_MAX:
+            _check_size(value)
+        return storable(value) if _LONG_NUMBER in body.translate(_DIGITS_TO_ZEROS) else value
     except msgspec.DecodeError as error:
         raise InvalidRequest(f"Request decode failed: {error}") from error
-    if brackets >= DEPTH_MAX or len(body) > VALUES_MAX:
-        _check_size(value)
-    return value
 
 
 def _check_size(value: object) -> None:

@@ -63,7 +63,10 @@ async def test_a_server_without_history(run):
 
 
 async def test_why_adds_refused_registrations(run):
-    problems = [{"Code": "registration_refused", "Fact": "No."}, {"Code": "other", "Fact": "Disk."}]
+    problems = [
+        {"Code": code, "Fact": fact, "Remedy": "", "Warning": False}
+        for code, fact in (("registration_refused", "No."), ("other", "Disk."))
+    ]
     report = says({"Node": "h1", "Server": False, "Complete": True, "Problems": problems})
     why = says({"Instances": []})
     ran = await run("why web --token=t", why, says([]), says([]), report, says(""), says({}))
