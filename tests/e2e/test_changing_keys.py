@@ -18,7 +18,7 @@ from raftreg_cli.main import cli
 from tests.e2e.api import Api
 from tests.e2e.cluster import PATIENT, Cluster, Member
 from tests.e2e.load import loading
-from tests.released.versions import V0_2
+from tests.released.versions import LATEST
 from tests.support.waiting import eventually, until
 
 
@@ -84,11 +84,11 @@ async def _is_shut_out(api: Api, cluster: Cluster, cause: str) -> None:
     await eventually(lambda: all(cause in server.log.read_text() for server in others))
 
 
-async def test_the_key_changes_beside_a_server_of_version_0_2(api, new_cluster, tmp_path):
+async def test_the_key_changes_beside_a_server_of_the_last_release(api, new_cluster, tmp_path):
     """That server takes the first new key by a restart. It misses the second, and stays out."""
     cluster = new_cluster(servers=3)
     *new, old = cluster.servers
-    old.sources = V0_2.sources()
+    old.sources = LATEST.sources()
     keys = [b"a first key\r\nof two \xff lines", b"the second key of the cluster", b"3" * 32]
     for server in cluster.servers:
         server.directory.mkdir()
@@ -119,11 +119,11 @@ async def test_the_key_changes_beside_a_server_of_version_0_2(api, new_cluster, 
     assert not any(key in server.log.read_bytes() for key in keys for server in new)
 
 
-async def test_a_key_with_a_byte_order_mark_fits_version_0_2(api, new_cluster, tmp_path):
+async def test_a_key_with_a_byte_order_mark_fits_the_last_release(api, new_cluster, tmp_path):
     """As in a rolling upgrade of hosts that all have such a file: no connection is refused."""
     cluster = new_cluster(servers=3)
     old = cluster.servers[1]
-    old.sources = V0_2.sources()
+    old.sources = LATEST.sources()
     (tmp_path / "key").write_text("the key of the cluster\r\n", "utf-16")
     for server in cluster.servers:
         server.directory.mkdir()

@@ -1,18 +1,16 @@
-"""Under `feature_level_max` a whole cluster is upgraded from a release, and goes back to it."""
+"""Under `feature_level_max` a whole cluster is upgraded from 0.5, and goes back to it."""
 
 import asyncio
 import signal
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from raftreg.core import levels
 from raftreg.runtime.clock import new_id
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member, clean_environment, raftreg
 from tests.e2e.test_released_data import contained
-from tests.released.versions import LATEST, V0_2, V0_3
+from tests.released.versions import LATEST
 from tests.support.waiting import eventually, until
 
 _TOKEN = "0b6c3a52-7f0e-4d6a-9c55-3e1f8a2d4b70"
@@ -93,7 +91,7 @@ async def _switch(api: Api, cluster: Cluster, sources: Path | None) -> None:
         await api.settled(cluster)
 
 
-async def _output(command: str, member: Member) -> str:
+async def output_of(command: str, member: Member) -> str:
     process = await asyncio.create_subprocess_exec(
         *raftreg(command, "--http-addr", member.url),
         stdout=asyncio.subprocess.PIPE,
@@ -102,17 +100,16 @@ async def _output(command: str, member: Member) -> str:
     return " ".join((await process.communicate())[0].decode().split())
 
 
-@pytest.mark.parametrize("release", [V0_2, V0_3, LATEST], ids=str)
-async def test_a_held_cluster_goes_back_with_all_that_it_wrote(api, new_cluster, release, tmp_path):
+async def test_a_held_cluster_goes_back_with_all_that_it_wrote(api, new_cluster, tmp_path):
     cluster = new_cluster(servers=3, agents=1)
-    released = release.sources()
+    released = LATEST.sources()
     (agent,), first = cluster.agents, cluster.servers[0]
     (tmp_path / "server.toml").write_text(_SETTINGS)
     for server in cluster.servers:
         server.flags = ["--config", str(tmp_path / "server.toml")]
     for member in cluster.members:
         member.sources = released
-    cluster.servers[1].variables = {"RAFTREG_FEATURE_LEVEL_MAX": str(release.level)}
+    cluster.servers[1].variables = {"RAFTREG_FEATURE_LEVEL_MAX": str(LATEST.level)}
     await api.settled(cluster)
 
     await _switch(api, cluster, None)
@@ -129,11 +126,9 @@ async def test_a_held_cluster_goes_back_with_all_that_it_wrote(api, new_cluster,
     await _write_all_kinds(api, agent, "in-the-log")
     before = await _contents(api, first)
     backup = (await api.request("GET", first, "/v1/snapshot", headers=_AS_ADMIN)).body
-    if release.level < levels.NEWEST:
-        for said in await asyncio.gather(_output("status", agent), _output("doctor", first)):
-            assert f"held at {release.level} by server-2" in said
-            assert levels.FEATURES[levels.NEWEST] in said
-            assert ("invitations" in said) == (release.level < levels.INVITATIONS)
+    for said in await asyncio.gather(output_of("status", agent), output_of("doctor", first)):
+        assert f"held at {LATEST.level} by server-2" in said
+        assert levels.FEATURES[levels.NEWEST] in said
 
     logged = len(agent.log.read_text())
     await _switch(api, cluster, released)
@@ -143,8 +138,7 @@ async def test_a_held_cluster_goes_back_with_all_that_it_wrote(api, new_cluster,
     services = (await api.get(agent, "/v1/agent/services")).json()
     assert set(services) == {"in-a-snapshot", "in-the-log"}
     said = agent.log.read_text()[logged:]
-    # Versions before 0.4 ignore the saved view, which a server replaces.
-    assert ("it has another format" in said) == (release.level <= V0_3.level)
+    assert "it has another format" not in said
     assert "damaged" not in said
 
     await _send(api, first, "kv/?recurse", None, "DELETE")
@@ -157,21 +151,26 @@ async def test_a_held_cluster_goes_back_with_all_that_it_wrote(api, new_cluster,
 async def test_a_reload_lifts_the_hold_and_ends_the_way_back(api, new_cluster, tmp_path):
     cluster = new_cluster(servers=1)
     (server,), settings = cluster.servers, tmp_path / "server.toml"
-    settings.write_text("feature_level_max = 1\n")
     server.flags = ["--config", str(settings)]
+    settings.write_text(f"feature_level_max = {levels.OLDEST - 1}\n")
+    cluster.start()
+    await eventually(lambda: not server.running)
+    assert f"Write {levels.OLDEST}, or remove the setting" in server.log_tail()
+
+    settings.write_text(f"feature_level_max = {levels.OLDEST}\n")
     await api.settled(cluster)
 
     async def has_level(level: int) -> bool:
         return (await api.raft(server))["feature_level"] == str(level)
 
-    await until("the held level", lambda: has_level(1))
+    await until("the held level", lambda: has_level(levels.OLDEST))
     settings.write_text("")
     await eventually(lambda: "server_started" in server.log_tail())
     server.send(signal.SIGHUP)
     await until("the newest level", lambda: has_level(levels.NEWEST))
 
     await server.stop()
-    server.sources = V0_2.sources()
+    server.sources = LATEST.sources()
     cluster.start()
     await eventually(lambda: not server.running)
     assert "start the newer version again; nothing was changed" in server.log_tail()

@@ -13,7 +13,7 @@ from tests.e2e.cluster import Cluster, Member, clean_environment, raftreg
 from tests.e2e.conftest import NewCluster
 from tests.e2e.test_access_at_agents import BY_ADMIN, ENFORCE, give_tokens
 from tests.e2e.test_joining import own, run, set_up, voters, well
-from tests.released.versions import V0_2
+from tests.released.versions import LATEST
 from tests.support.waiting import eventually, until
 
 
@@ -148,11 +148,10 @@ async def test_clients_go_on_after_a_recovery(
     assert clients.anonymous <= {403, 429, 500}
 
 
-async def test_servers_of_the_released_version_learn_that_they_are_out(
+async def test_servers_of_the_released_version_stop_after_a_recovery(
     new_cluster: NewCluster, api: Api, tmp_path: Path
 ) -> None:
-    """They can't stop, but take the recovered server for a peer that has removed them."""
-    cluster, sources = new_cluster(servers=3), V0_2.sources()
+    cluster, sources = new_cluster(servers=3), LATEST.sources()
     for server in cluster.servers:
         server.sources = sources
     cluster.start()
@@ -163,12 +162,10 @@ async def test_servers_of_the_released_version_learn_that_they_are_out(
     survivor.sources = None
     await _recover(survivor)
     cluster.start()
-    await eventually(lambda: all("server_removed" in server.log.read_text() for server in lost))
-    for server in lost:
-        assert "was removed" in (await api.request("PUT", server, "/v1/kv/dark")).text
+    await eventually(lambda: not any(server.running for server in lost))
+    assert all("replaced" in server.log_tail() for server in lost)
     await until("a write", lambda: api.kv_put(survivor, "new", b"2"))
     assert await api.kv_tree(survivor, "") == {"old": b"1", "new": b"2"}
-    await eventually(lambda: "that this one has replaced" in survivor.log.read_text())
 
 
 async def test_both_ways_in_a_cluster_from_init(new_cluster: NewCluster, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""A cluster is upgraded from a released version, one server at a time, under load."""
+"""A cluster is upgraded from 0.5, one server at a time, under load. 0.4 is refused."""
 
 import asyncio
 import contextlib
@@ -9,16 +9,17 @@ import tarfile
 from collections.abc import AsyncIterator
 from pathlib import Path
 
-import pytest
-
 from raftreg.core import levels
 from raftreg.core.snapshots.decoding import restore
 from raftreg.core.snapshots.encoding import snapshot
+from raftreg.raft.network.hello import UPGRADE_FIRST
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
-from tests.released.versions import LATEST, V0_1, V0_3, Release
-from tests.support.waiting import until
+from tests.e2e.load import loading
+from tests.e2e.test_downgrade import output_of
+from tests.released.versions import LATEST, V0_4
+from tests.support.waiting import eventually, until
 
 
 async def _state(api: Api, server: Member) -> bytes:
@@ -69,9 +70,8 @@ async def _levels(api: Api, cluster: Cluster) -> set[str]:
     return {stats.get("feature_level", "none") for stats in raft}
 
 
-@pytest.mark.parametrize("release", [V0_1, V0_3, LATEST], ids=str)
 async def test_an_upgrade_keeps_all_states_equal(
-    api: Api, new_cluster: NewCluster, release: Release, tmp_path: Path
+    api: Api, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
     """Old rules count until the last server is new; then the level rises, and the old is kept out.
 
@@ -82,7 +82,7 @@ async def test_an_upgrade_keeps_all_states_equal(
     settings = tmp_path / "often.toml"
     settings.write_text("raft_snapshot_threshold = 300\nraft_trailing_logs = 50\n")
     for server in cluster.servers:
-        server.sources = release.sources()
+        server.sources = LATEST.sources()
         server.flags = ["--config", str(settings)]
     cluster.start()
     await api.leader(cluster)
@@ -103,53 +103,80 @@ async def test_an_upgrade_keeps_all_states_equal(
         await api.leader(cluster)
     await same_state(api, cluster)
 
-    if release.level == levels.NEWEST:
-        return
     back = cluster.servers[0]
     await back.stop()
-    back.sources = release.sources()
+    back.sources = LATEST.sources()
     cluster.start()
 
     async def ended() -> bool:
         return not back.running
 
     await until("the end of the server that was put back", ended)
-    said = back.log_tail().splitlines()[-2 if release is V0_1 else -1]
+    said = back.log_tail().splitlines()[-1]
     assert said.startswith("Error: ")
-    assert release is V0_1 or f"feature level {levels.NEWEST}" in said
+    assert f"feature level {levels.NEWEST}" in said
     back.sources = None
     cluster.start()
     await api.leader(cluster)
     await same_state(api, cluster)
 
 
-@pytest.mark.parametrize("older", ["first", "second"])
-async def test_a_second_agent_of_another_version_is_refused(
-    api: Api, new_cluster: NewCluster, older: str
+async def test_a_hold_below_the_oldest_level_ends_with_the_first_new_leader(
+    api: Api, new_cluster: NewCluster
 ) -> None:
-    """Whichever of two agents with one name is of version 0.1, the first one stays.
+    """Until then, upgraded servers refuse writes, and `status` says why."""
+    cluster = new_cluster(servers=3)
+    for server in cluster.servers:
+        server.sources = LATEST.sources()
+        server.variables = {"RAFTREG_FEATURE_LEVEL_MAX": str(levels.OLDEST - 1)}
+    leader = await api.settled(cluster)
+    new, holder = cluster.others(leader)
+    async with loading(api, [leader, holder], "held") as load:
+        await load.more(20)
+        await new.stop()
+        new.sources, new.variables = None, {}
+        cluster.start()
+        assert await api.leader(cluster) is leader
+        refused = await api.request("PUT", new, "/v1/kv/early", limit_s=5)
+        assert "feature level 3" in refused.text
+        assert f"held at 3 by {min(leader.name, holder.name)}" in await output_of("status", new)
 
-    That version does not end; it says why nothing of it is registered.
-    """
-    cluster = new_cluster(servers=1, agents=2)
-    first, second = cluster.agents
-    second.name = first.name
-    (first if older == "first" else second).sources = V0_1.sources()
-    cluster.start([*cluster.servers, first])
-    await api.leader(cluster)
-    instance = await until("the first agent listens", lambda: api.register(first, "web"))
-    node = (await api.get(first, f"/v1/catalog/node/{first.name}")).json()["Node"]
-    cluster.start([second])
+        await api.request("POST", leader, f"/v1/operator/raft/transfer-leader?id={new.name}")
+        await until("a write at the new server", lambda: api.kv_put(new, "late", b""))
+        await load.more(20)
+    assert await load.lost(new) == []
+    assert await _levels(api, cluster) == {str(levels.OLDEST)}
+    await same_state(api, cluster)
 
-    async def refused() -> bool:
-        return "belongs to another agent" in second.log_tail()
 
-    await until("the reason in the second agent's log", refused)
-    if older == "first":
+async def test_a_cluster_of_0_4_is_told_to_upgrade_to_0_5_first(
+    api: Api, new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    """A server that was upgraded by mistake changes nothing, and can go back."""
+    cluster = new_cluster(servers=3)
+    settings = tmp_path / "often.toml"
+    settings.write_text("raft_snapshot_threshold = 50\n")
+    for server in cluster.servers:
+        server.sources, server.flags = V0_4.sources(), ["--config", str(settings)]
+    leader = await api.settled(cluster)
+    mistaken, other = cluster.others(leader)
 
-        async def ended() -> bool:
-            return not second.running
+    async def restart(sources: Path | None) -> None:
+        await mistaken.stop()
+        mistaken.sources = sources
+        cluster.start()
 
-        await until("the end of the second agent", ended)
-    assert await api.passing(cluster.servers[0], "web") == {instance}
-    assert (await api.get(first, f"/v1/catalog/node/{first.name}")).json()["Node"] == node
+    async def status_says_it() -> bool:
+        return UPGRADE_FIRST in await output_of("status", mistaken)
+
+    async with loading(api, [leader, other], "old") as load:
+        await load.more(200)
+        await restart(None)
+        await eventually(lambda: all(UPGRADE_FIRST in it.log.read_text() for it in cluster.servers))
+        await until("the remedy in `status`", status_says_it, limit_s=120, poll_s=2)
+        await load.more(20)
+        await restart(V0_4.sources())
+        await api.settled(cluster)
+    await same_state(api, cluster)
+    assert await load.lost(mistaken, "&stale") == []
+    assert await _levels(api, cluster) == {str(V0_4.level)}

@@ -15,10 +15,12 @@ import pytest
 
 from raftreg.client import RegistryClient
 from raftreg.client.lock import LockOptions
+from raftreg.core import levels
 from raftreg_agent.process.ending import RESTART_SIGNAL
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member, clean_environment, raftreg
 from tests.e2e.conftest import NewCluster
+from tests.released.versions import LATEST
 from tests.support.waiting import eventually, until
 
 TOKEN = "6f1b6a0e-0a1e-4d5a-8c1a-444444444444"
@@ -103,19 +105,24 @@ async def load(api: Api, cluster: Cluster) -> AsyncIterator[None]:
 
     await until("all instances in DNS", sees_all)
     async with AsyncExitStack() as stack:
-        clients, sessions = {}, set()
+        clients, sessions = {}, {}
         for member in cluster.members:
             client = RegistryClient([member.url], token=TOKEN, timeout_s=PATIENCE_S)
             clients[member] = await stack.enter_async_context(client)
             checks = ("serfHealth", f"service:web-at-{member.name}")
             lock = client.lock(member.name, LockOptions(ttl_s=PATIENCE_S, checks=checks))
-            sessions.add((await stack.enter_async_context(lock)).session)
+            sessions[member.name] = (await stack.enter_async_context(lock)).session
         async with asyncio.TaskGroup() as tasks:
             workers = [tasks.create_task(work(*each)) for each in clients.items()]
             yield
+            before = len(written)
+            await eventually(lambda: len(written) > before)
             for worker in workers:
                 worker.cancel()
-        assert {session.id for session in await client.session.list()} == sessions
+        assert {session.id for session in await client.session.list()} == {*sessions.values()}
+        keys = (await api.get(cluster.servers[0], "/v1/kv/?recurse")).json()
+        held = {(row["Session"], row["LockIndex"]) for row in keys if row.get("Session")}
+        assert held == {(session, 1) for session in sessions.values()}  # each was acquired once
     assert written.items() <= (await api.kv_tree(cluster.servers[0], "load/")).items()
 
 
@@ -182,3 +189,38 @@ async def test_restarts_cost_no_lock_and_no_instance(
     first.kill()
     await outlast_a_lease(cluster)
     assert first.name not in await api.alive(cluster.servers[0], "consistent")
+
+
+async def test_an_upgrade_and_a_downgrade_cost_no_write_no_lock_and_no_instance(
+    api: Api, new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    """The steps of docs/operations/upgrades.md: up with a held level, back, and up for good."""
+    cluster = new_cluster(servers=3, agents=1)
+    configure(cluster, tmp_path)
+    released, holder = LATEST.sources(), cluster.servers[1]
+    for member in cluster.members:
+        member.sources = released
+        add_setting(member, "restart_lease_s = 600\n")  # a busy machine starts slowly
+    holder.variables = {"RAFTREG_FEATURE_LEVEL_MAX": str(LATEST.level)}
+    await api.settled(cluster)
+
+    async def change_version(sources: Path | None, level: int) -> None:
+        leader = await api.leader(cluster)
+        first, second = cluster.others(leader)
+        for members in ([first, *cluster.agents], [second], [leader]):
+            for member in members:
+                await end(member)
+                member.sources = sources
+            await start_late(api, cluster)
+
+        async def has_level() -> bool:
+            found = {(await api.raft(server))["feature_level"] for server in cluster.servers}
+            return found == {str(level)}
+
+        await until(f"feature level {level}", has_level)
+
+    async with load(api, cluster):
+        await change_version(None, LATEST.level)
+        await change_version(released, LATEST.level)
+        holder.variables = {}
+        await change_version(None, levels.NEWEST)

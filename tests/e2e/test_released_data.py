@@ -12,6 +12,7 @@ Since 0.4 they are the datacenter `east`, joined with `west`, whose only server 
 import asyncio
 import itertools
 import shutil
+import subprocess
 import sys
 import tarfile
 from collections.abc import Awaitable, Callable
@@ -24,11 +25,12 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
+from raftreg.core import levels
 from raftreg_cli.main import cli
 from tests.docs.page import Step
 from tests.docs.terminal import terminal
 from tests.e2e.api import Api
-from tests.e2e.cluster import Cluster, Member
+from tests.e2e.cluster import Cluster, Member, clean_environment, raftreg
 from tests.e2e.conftest import NewCluster
 from tests.support.tools import find
 from tests.support.waiting import until
@@ -172,6 +174,42 @@ async def test_data_directories_open_whole(api: Api, new_cluster: NewCluster, re
     await until("the agent's registrations", agent_knows)
     for server in cluster.servers:
         assert differing(old, await contents(api, server, released)) == [], server.name
+    await _takes_writes_at_the_newest_level(api, cluster.servers[0])
+
+
+async def _takes_writes_at_the_newest_level(api: Api, server: Member) -> None:
+    await until("a write", lambda: api.kv_put(server, "new", b"1"))
+
+    async def has_risen() -> bool:
+        return (await api.raft(server))["feature_level"] == str(levels.NEWEST)
+
+    await until("the newest feature level", has_risen)
+
+
+@pytest.mark.parametrize("source", ["directory", "backup"])
+async def test_a_lost_cluster_is_recovered_whole(
+    api: Api, new_cluster: NewCluster, released: Path, source: str
+):
+    """By `operator recover`, or by `--restore`. The new cluster also opens its own data again."""
+    cluster = cluster_for(new_cluster, released, servers=1)
+    (server,) = cluster.servers
+    server.name = "s1"
+    if source == "backup":
+        server.flags = [*server.flags, "--restore", str(released / "backup.snap")]
+    else:
+        shutil.copytree(released / "s1", server.data_dir)
+        recover = raftreg("operator", "recover", "--yes", "--data-dir", str(server.data_dir))
+        await asyncio.to_thread(subprocess.run, recover, check=True, env=clean_environment())
+    old = recorded(released)
+    del old["agent-services"], old["roots"]  # a recovery replaces the root of the mesh
+    cluster.start()
+    await api.leader(cluster)
+    await _takes_writes_at_the_newest_level(api, server)
+    await api.request("DELETE", server, "/v1/kv/new")
+    await server.stop()
+    cluster.start()
+    await api.leader(cluster)
+    assert differing(old, await contents(api, server, released)) == []
 
 
 def unpack_hosts(archive: Path, home: Path) -> None:

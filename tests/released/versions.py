@@ -46,12 +46,9 @@ class Release:
         return tree
 
 
-#: The last version without feature levels and access control.
-V0_1 = Release("0.1.0", "c154c9fe11fba9ed1d08c26c1dd997c0dc4d8c05", level=0)
-#: The last version without limits of rows, invitations and planned restarts.
+#: Writes data that the archives lack.
 V0_2 = Release("0.2.0", "3cd60fb5643ecd7c5284bd5b442309acd4b2096e", level=1)
-#: The last version without grants, history, login and datacenters.
-V0_3 = Release("0.3.0", "052d196db1b77be3160fe05b08b3464688e83053", level=2)
+#: Its servers are refused.
 V0_4 = Release("0.4.0", "4e4355075431c5d572c80b8f3024baf28f2e37e2", level=3)
 V0_5 = Release("0.5.0", "5849e6519e9416f8858cb077b8f2d80cc54a444f", level=4)
 #: The upgrade tests start from this version.
