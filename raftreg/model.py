@@ -176,7 +176,7 @@ class Session(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         node_checks: Ids of the node checks that the session depends on.
         service_checks: Ids of the service checks that the session depends on.
         owner: Accessor of the grant that has created it; "" for any other creator. Unset before
-            `levels.SESSION_OWNERS`.
+            version 0.5.
     """
 
     id: str
@@ -333,8 +333,8 @@ class Lineage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def marks(self, members: Iterable[str]) -> tuple[str, ...]:
         """Return the ids of which any one in a `replaces` means this cluster.
 
-        The members count for a cluster that was never recovered: below `levels.OWN_IDENTITY` a
-        restore through the log changes its id.
+        The members count for a cluster that was never recovered: a restore before version 0.5 may
+        have changed its id.
 
         Args:
             members: Ids of its servers.

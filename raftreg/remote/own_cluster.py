@@ -2,7 +2,7 @@
 
 An agent keeps to the first cluster that it finds with a leader. A server belongs to that cluster if
 it has the cluster's id, is a known member, or replaces either since a recovery. Members count
-because a restore below feature level 4 changes the id.
+because a restore before version 0.5 may have changed the id that the agent has saved.
 
 The agent never returns to a cluster that a recovery has replaced. It moves to any other cluster
 only if its own one does not answer, and one of these holds:

@@ -148,22 +148,12 @@ def _of_data(server: Member) -> Iterator[Problem]:
 
 def _held_level(servers: Sequence[Member]) -> Iterator[Problem]:
     holds = {each.name: each.holds_level for each in servers if each.holds_level is not None}
-    if not holds:
-        return
-    held, holders = min(holds.values()), ", ".join(sorted(holds))
-    if held < levels.OLDEST:
-        yield Problem(
-            "feature_level_held",
-            f"The feature level is held at {held} by {holders}. Upgraded servers refuse writes "
-            f"below level {levels.OLDEST}.",
-            f"Set feature_level_max to {levels.OLDEST} there, and reload (restart, if it is a "
-            "variable).",
-        )
-    else:
+    if holds:
+        held = min(holds.values())
         lacks = ", ".join(text for level, text in levels.FEATURES.items() if level > held)
         yield Problem(
             "feature_level_held",
-            f"The feature level is held at {held} by {holders}. Until "
+            f"The feature level is held at {held} by {', '.join(sorted(holds))}. Until "
             f"it rises to {levels.NEWEST}, the cluster lacks {lacks}.",
             "Once you will not go back to the older version, remove feature_level_max there, and "
             "reload (restart, if it is a variable).",
