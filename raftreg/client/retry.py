@@ -108,7 +108,7 @@ class AddressPool:
 
     Servers that did not respond in time come after those that refused a request. A refusal costs
     no time, and a server without a leader still answers stale reads, while a server behind a
-    network partition would use up the caller's deadline. `Requester` calls `order` before each
+    network partition would use up the caller's deadline. `Retries` calls `order` before each
     round.
 
     Args:
