@@ -110,7 +110,7 @@ async def _queries(settings: RunSettings, directory: Path) -> list[Row]:
         keys = await _fill(
             server, replica, "keys", _overwrite, SERVICES if settings.quick else KEYS
         )
-        note, rows = f"files of {server.recorder.coverage().size_bytes >> 20} MiB", []
+        note, rows = f"files of {server.history.coverage().size_bytes >> 20} MiB", []
         for name, target, expected in (
             ("why", "history/why/svc-%d", b'"Problem":""'),
             ("a service at the oldest moment", f"health/service/svc-%d?at={catalog}", b'"Checks"'),
@@ -141,7 +141,7 @@ async def _fill(
         ends.append(done.index)
         while True:
             with contextlib.suppress(Busy):
-                oldest = await server.recorder.run(lambda of: of.files[part].head.spans[0].after)
+                oldest = await server.history.run(lambda of: of.files[part].head.spans[0].after)
                 break
             await asyncio.sleep(0.1)
     return oldest

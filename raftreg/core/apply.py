@@ -27,6 +27,7 @@ from raftreg.core.login.declarations import COMMANDS as LOGIN
 from raftreg.core.mesh.declarations import COMMANDS as MESH
 from raftreg.core.migration import owners
 from raftreg.core.migration.declarations import COMMANDS as MIGRATION
+from raftreg.core.migration.shared_keys import ENTRY as SHARED_KEYS
 from raftreg.core.prepared_queries import operations as prepared_queries
 from raftreg.core.prepared_queries.declarations import COMMANDS as PREPARED_QUERIES
 from raftreg.core.results import Refused, Result
@@ -75,7 +76,9 @@ def apply(state: State, command: Command, time_ms: int) -> Applied:
     refused = declared.refusal(state, command) if state.level >= levels.LIMITS else None
     if declared.flaw is not None and state.level >= levels.FLAWS:
         refused = refused or declared.flaw_refusal(state, command)
-    result = refused or owners.refusal(state, command) or declared.handler(state, command, changes)
+    if SHARED_KEYS in state.config:
+        refused = refused or owners.refusal(state, command)
+    result = refused or declared.handler(state, command, changes)
     if changes.deltas:
         state.catalog.commit(changes, index)
         absences.follow(state, changes)

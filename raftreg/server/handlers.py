@@ -2,66 +2,24 @@
 
 from collections.abc import Callable
 from copy import copy
-from dataclasses import dataclass
 from typing import Any
 
 from aiohttp import web
 
-from raftreg.config import ServerSettings
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.catalog.frozen import frozen
 from raftreg.core.changes import Topic
-from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.reads import Found
 from raftreg.core.state import State
-from raftreg.http.access.authorizer import Authorizer, WaitingCaller
+from raftreg.http.access.authorizer import WaitingCaller
 from raftreg.http.access.permissions import UNCHECKED, Authorization, authorization_of
-from raftreg.http.error_responses import OtherDatacenter
 from raftreg.http.middleware import UNTIMED
-from raftreg.http.overload.signs import OverloadSigns
 from raftreg.http.params import DEFAULT_READ, ReadOptions, uncached
-from raftreg.http.reads.delta_streams import DeltaStreams
 from raftreg.http.reads.discovery import ReadHead, read_head_bytes
 from raftreg.http.reply import Reply, value_reply
 from raftreg.http.request_options import options_of
-from raftreg.raft.api import ReplicaAPI
-from raftreg.runtime.clock import Clock
-from raftreg.server.cluster.leader_channel import LeaderChannel
-from raftreg.server.expiry.renewals import RenewalQueue
-from raftreg.server.machine import RegistryMachine
-from raftreg.server.reads import Reads
-from raftreg.server.store import Store
-from raftreg.server.view import ViewFeed
-from raftreg.server.writes import Writes
-
-
-@dataclass(frozen=True, slots=True)
-class Context:
-    """The parts of a server that handlers use.
-
-    Attributes:
-        new_id: Makes a random UUID.
-    """
-
-    settings: ServerSettings
-    authorizer: Authorizer
-    replica: ReplicaAPI
-    machine: RegistryMachine
-    reads: Reads
-    writes: Writes
-    store: Store
-    leader: LeaderChannel
-    overload: OverloadSigns
-    renewals: RenewalQueue
-    feed: ViewFeed
-    streams: DeltaStreams
-    clock: Clock
-    new_id: Callable[[], str]
-
-    def check_datacenter(self, name: str) -> None:
-        """Check the datacenter in a body, before any permission. Raises `OtherDatacenter`."""
-        if not directory_of(self.machine.state.config).is_own(name, self.settings.datacenter):
-            raise OtherDatacenter(name)
+from raftreg.server.context import Context
+from raftreg.server.store import Stores
 
 
 class Endpoints:
@@ -89,6 +47,14 @@ class Endpoints:
         if authorization_of(request) is not UNCHECKED:
             await self._context.reads.ready(DEFAULT_READ)
         return WaitingCaller(request).check()
+
+
+class StoreEndpoints(Endpoints):
+    """Base class of the endpoints of keys, sessions and transactions."""
+
+    def __init__(self, context: Context, stores: Stores) -> None:
+        super().__init__(context)
+        self._stores = stores
 
 
 class ReadRequest:

@@ -49,6 +49,7 @@ class RegistryMachine:
         state: The current state. A restore replaces the object.
         on_apply: Gets the index before each command, its bytes and its changes, and must not fail.
         on_snapshot: Is called before each snapshot, and must not fail.
+        on_level: Is called after each entry that may have raised the feature level.
     """
 
     oldest_level = levels.OLDEST
@@ -58,6 +59,7 @@ class RegistryMachine:
         self.state = State()
         self.on_apply: Callable[[int, bytes, Sequence[Replaced]], None] = lambda *_: None
         self.on_snapshot: Callable[[], None] = lambda: None
+        self.on_level: Callable[[], None] = lambda: None
         self._listeners: list[Listener] = []
         self._key_listeners: list[Listener] = []  # those that do not ignore keys
         self._topics: dict[Topic, None] = {}
@@ -107,6 +109,7 @@ class RegistryMachine:
         before, self.state.level = self.state.level, level
         if before < levels.ABSENCES:
             absences.restart(self.state)
+        self.on_level()
 
     def apply(self, command: bytes, time_ms: int) -> Outcome:
         """Apply one command. Undecodable bytes are refused, and count as a command for the index.

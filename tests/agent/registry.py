@@ -14,6 +14,7 @@ from raftreg.raft.api import Server as Member
 from raftreg.raft.memory_replica import InMemoryReplica
 from raftreg.runtime.clock import SystemClock
 from raftreg.server.app import RegistryServer
+from raftreg.server.context import Process
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.cluster.uplink import Uplink
@@ -78,18 +79,20 @@ async def registry(history_dir: Path | None = None, **fields: Any) -> AsyncItera
             machine,
             clock,
             rng,
-            extra_routes=agent_routes(
-                local,
-                lambda: machine.state.catalog,
-                proxy_configs=ProxyConfigService(local, mesh_registry(replica, machine)),
+            Process(
+                routes=agent_routes(
+                    local,
+                    lambda: machine.state.catalog,
+                    proxy_configs=ProxyConfigService(local, mesh_registry(replica, machine)),
+                ),
+                own_token=OWN_TOKEN,
+                history_dir=history_dir,
             ),
-            own_token=OWN_TOKEN,
-            history_dir=history_dir,
         )
-        server.metrics.register(AgentCollector(local))
+        server.parts.registry.register(AgentCollector(local))
         await replica.start()
         await server.start(tasks)
-        server.overload.stop()  # a busy machine must not change the responses
+        server.context.overload.stop()  # a busy machine must not change the responses
         await local.start(tasks)
         found = Registry(machine, local, settings.local_http, server)
         try:

@@ -24,11 +24,11 @@ AGREED = ChaosHostSettings(enabled=True)
 def _order(found: Registry, kind: FaultKind = FaultKind.MAINTENANCE, for_ms: int = 10_000) -> None:
     """Let the leader order a fault of `w1` with every renewal."""
     order = Order(experiment="7", instance="w1", fault=Fault(kind=kind), for_ms=for_ms)
-    found.server.chaos._orders = lambda node, now_s: (order,) if node == "n1" else ()
+    found.server.chaos.leader._orders = lambda node, now_s: (order,) if node == "n1" else ()
 
 
 def _order_nothing(found: Registry) -> None:
-    found.server.chaos._orders = lambda node, now_s: ()
+    found.server.chaos.leader._orders = lambda node, now_s: ()
 
 
 def _checks(found: Registry) -> list[str]:
@@ -52,8 +52,8 @@ async def test_maintenance_lasts_as_long_as_it_is_ordered(eventually: Any) -> No
     async with registry() as found, running(agent_of(found, chaos=AGREED)) as app:
         await eventually(lambda: found.status("n1") is Status.PASSING)
         await _register(app)
-        await eventually(lambda: found.server.chaos._seen.host("n1") is not None)
-        assert found.server.chaos._seen.host("n1").faults == tuple(
+        await eventually(lambda: found.server.chaos.leader._seen.host("n1") is not None)
+        assert found.server.chaos.leader._seen.host("n1").faults == tuple(
             sorted(k.value for k in FaultKind)
         )
         _order(found)
@@ -114,7 +114,7 @@ async def test_a_host_without_agreement_ignores_orders(
     async with registry() as found, running(agent_of(found, chaos=settings)) as app:
         await eventually(lambda: found.status("n1") is Status.PASSING)
         await _register(app)
-        assert found.server.chaos._seen.host("n1") is None
+        assert found.server.chaos.leader._seen.host("n1") is None
         app.local.chaos.take(
             [
                 {
@@ -144,10 +144,12 @@ async def test_a_parent_process_gets_the_orders_for_its_instance(eventually: Any
     ):
         await eventually(lambda: found.status("n1") is Status.PASSING)
         await _register(app)
-        await eventually(lambda: found.server.chaos._seen.host("n1") is not None)
+        await eventually(lambda: found.server.chaos.leader._seen.host("n1") is not None)
         query = {"instance": "w1", "able": "pause,fly", "wait": "60s"}
         waiting = tasks.create_task(_ask(session, query))
-        await eventually(lambda: found.server.chaos._seen.host("n1").able == {"w1": ("pause",)})
+        await eventually(
+            lambda: found.server.chaos.leader._seen.host("n1").able == {"w1": ("pause",)}
+        )
         _order(found, FaultKind.PAUSE)
         (order,) = await waiting
         assert (order["Experiment"], order["Fault"]) == ("7", {"Kind": "pause"})

@@ -6,9 +6,9 @@ import aiohttp
 import pytest
 
 from raftreg.dataplane.tls_contexts import TlsContexts
-from raftreg.runtime.clock import ManualClock, SystemClock
 from tests.envoy.environment import SIDECARS, environment
 from tests.envoy.test_between_sidecars import answered, intend
+from tests.server.mesh.old_roots import let_roots_age
 from tests.support.waiting import LIMIT_S, eventually
 
 NO_CHAT = {"Permissions": [{"Action": "deny", "HTTP": {"PathPrefix": "/chat"}}]}
@@ -63,7 +63,7 @@ async def is_served(caller, service) -> bool:
 
 @pytest.mark.parametrize("protocol", ["http", "tcp"])
 async def test_connections_of_a_removed_root_end(monkeypatch, protocol):
-    monkeypatch.setattr("raftreg.server.upkeep.MARK_EVERY_S", 0.1)
+    monkeypatch.setattr("raftreg.server.upkeep.PERIOD_S", 0.1)
     async with environment() as env, AsyncExitStack() as parts:
 
         async def context(service):
@@ -94,7 +94,7 @@ async def test_connections_of_a_removed_root_end(monkeypatch, protocol):
             await sidecar.start()
         ended = [await connected(sidecar, old) for sidecar in sidecars.values()]
         kept = await connected(sidecars["own"], await context("shop"))
-        env.registry.server._upkeep._clock = ManualClock(SystemClock().wall() + 6.01 * 86_400)
+        let_roots_age(monkeypatch, days=6.01)
         for socket in ended:
             await eventually(lambda socket=socket: has_ended(socket))
         assert await talks(kept)

@@ -7,9 +7,9 @@ from contextlib import suppress
 
 from raftreg.dataplane.client import MeshClient
 from raftreg.dataplane.tls_contexts import TlsContexts
-from raftreg.runtime.clock import ManualClock, SystemClock
 from tests.envoy.environment import SIDECARS, environment
 from tests.envoy.test_between_sidecars import answered
+from tests.server.mesh.old_roots import let_roots_age
 from tests.support.waiting import LIMIT_S, eventually
 
 
@@ -42,7 +42,7 @@ class Caller:
 
 
 async def test_the_old_key_is_refused_and_the_mesh_works_on(monkeypatch):
-    monkeypatch.setattr("raftreg.server.upkeep.MARK_EVERY_S", 0.1)
+    monkeypatch.setattr("raftreg.server.upkeep.PERIOD_S", 0.1)
     async with environment() as env:
         leaf = await env.ask("GET", "/v1/agent/connect/ca/leaf/web")
         roots = await env.ask("GET", "/v1/agent/connect/ca/roots")
@@ -64,7 +64,7 @@ async def test_the_old_key_is_refused_and_the_mesh_works_on(monkeypatch):
             assert (await client.get("http://envoy/")).status == 200
             identity = client._source.identity
             assert len(identity.outgoing().get_ca_certs()) == 2
-            env.registry.server._upkeep._clock = ManualClock(SystemClock().wall() + 6.01 * 86_400)
+            let_roots_age(monkeypatch, days=6.01)
             for caller in callers:
                 await eventually(caller.is_refused)
             await eventually(lambda: len(identity.outgoing().get_ca_certs()) == 1)

@@ -137,7 +137,7 @@ async def serving(*, fast_path: bool, **limits: Any) -> AsyncIterator[FastpathSe
     server = RegistryServer(settings, replica, machine, clock, Random(7))
     async with asyncio.TaskGroup() as tasks:
         await server.start(tasks)
-        server.overload.stop()  # a busy machine must not change the responses
+        server.context.overload.stop()  # a busy machine must not change the responses
         await replica.start()
         try:
             yield FastpathServer(server, machine, clock)

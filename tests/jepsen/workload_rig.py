@@ -24,6 +24,7 @@ from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
 from raftreg.runtime.clock import SystemClock
 from raftreg.server.app import RegistryServer
+from raftreg.server.context import Process
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.app import AgentApp
 from tests.jepsen.lying import LyingClient
@@ -68,7 +69,9 @@ async def registry(
     machine = RegistryMachine()
     replica = InMemoryReplica(Server(id="s1", name="s1", address=f"{HOST}:8300"), machine, clock)
     history_dir = directory / "changes" if history else None
-    server = RegistryServer(settings, replica, machine, clock, rng, history_dir=history_dir)
+    server = RegistryServer(
+        settings, replica, machine, clock, rng, Process(history_dir=history_dir)
+    )
     dns = DnsServer(
         lambda: machine.state.catalog,
         settings.dns,

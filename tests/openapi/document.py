@@ -13,6 +13,7 @@ from raftreg.raft.memory_replica import InMemoryReplica
 from raftreg.runtime.clock import ManualClock
 from raftreg.server import openapi
 from raftreg.server.app import RegistryServer
+from raftreg.server.context import Process
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.cluster.uplink import Uplink
@@ -36,10 +37,12 @@ def application() -> web.Application:
         machine,
         clock,
         rng,
-        extra_routes=agent_routes(
-            local,
-            lambda: machine.state.catalog,
-            proxy_configs=ProxyConfigService(local, mesh_registry(replica, machine)),
+        Process(
+            routes=agent_routes(
+                local,
+                lambda: machine.state.catalog,
+                proxy_configs=ProxyConfigService(local, mesh_registry(replica, machine)),
+            ),
         ),
     )
     return server.application()

@@ -12,10 +12,11 @@ import aiohttp
 import pytest
 
 from raftreg.config import HttpLimits, ServerSettings
-from raftreg.raft.api import Server
+from raftreg.raft.api import Role, Server
 from raftreg.raft.memory_replica import InMemoryReplica
 from raftreg.runtime.clock import Clock, ManualClock, SystemClock
 from raftreg.server.app import RegistryServer
+from raftreg.server.context import Process
 from raftreg.server.machine import RegistryMachine
 from tests.support.waiting import eventually
 
@@ -61,8 +62,23 @@ class Running:
         """Move the manual clock. A long step looks like a stall: expiries are late then."""
         assert isinstance(self.clock, ManualClock)
         self.clock.advance(seconds)
-        for part in (self.server.leases, self.server.expiry, self.server.external_ttls):
+        for part in self.server.expiry:
             part.timer.wake()
+
+    @property
+    def term(self) -> int | None:
+        """The term in which the server leads; None if it does not."""
+        return self.server.context.leadership.term
+
+    def become(self, *roles: Role) -> None:
+        """Report each of these roles to the server, in the only term of its replica."""
+        for role in roles:
+            for changed in self.replica._role_changed:
+                changed(role, self.replica.TERM)
+
+    async def keep_up(self) -> None:
+        """Run the leader's upkeep once."""
+        await self.server.context.upkeep.run_steps(self.replica.TERM)
 
     async def advance_until(self, condition: Callable[[], object]) -> None:
         """Move the manual clock in small steps until the condition holds."""
@@ -72,7 +88,7 @@ class Running:
 
     async def waiting(self, count: int) -> None:
         """Returns when so many blocking queries wait."""
-        await eventually(lambda: self.server.hub.count >= count)
+        await eventually(lambda: self.server.context.reads.hub.count >= count)
 
     async def register(self, name: str, service: str = "", **fields: Any) -> None:
         """Registers a node (with an instance) through the catalog."""
@@ -116,13 +132,11 @@ async def running(
         machine,
         clock,
         Random(seed),
-        history_dir=history_dir,
-        copies_dir=copies_dir,
-        undo_dir=undo_dir,
+        Process(history_dir=history_dir, copies_dir=copies_dir, undo_dir=undo_dir),
     )
     async with asyncio.TaskGroup() as tasks:
         await server.start(tasks)
-        server.overload.stop()  # a busy machine must not change the responses
+        server.context.overload.stop()  # a busy machine must not change the responses
         await replica.start()
         connector = aiohttp.TCPConnector(limit=0)
         async with aiohttp.ClientSession(connector=connector) as http:

@@ -3,18 +3,22 @@
 import asyncio
 import pkgutil
 import threading
+from random import Random
 
 import aiohttp
 import pytest
 
-from raftreg.config import AccessSettings
+from raftreg.config import AccessSettings, ServerSettings
 from raftreg.config.processes import ExternalCheckSettings
 from raftreg.core import commands
 from raftreg.core.commands import KVOp, KVVerb, Register
 from raftreg.model import Node
+from raftreg.raft.api import Server
+from raftreg.raft.memory_replica import InMemoryReplica
 from raftreg.runtime import background
 from raftreg.runtime.background import finish_in_thread
 from raftreg.runtime.clock import SystemClock
+from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.checks import external
 from tests.agent.registry import agent_of, registry
@@ -218,11 +222,14 @@ async def test_a_server_that_can_not_end_leases_stops(loop, monkeypatch):
     async def run(*_):
         raise KeyError("a bug")
 
-    async with running(SystemClock()) as api:
-        await api.json("PUT", "/v1/kv/started")
-        monkeypatch.setattr(f"raftreg.server.expiry.{loop}.run", run)
-        with pytest.raises(ExceptionGroup, match="TaskGroup"):
-            await api.server._run()
+    monkeypatch.setattr(f"raftreg.server.expiry.{loop}.run", run)
+    clock, machine = SystemClock(), RegistryMachine()
+    replica = InMemoryReplica(Server(id="1", name="s1", address="127.0.0.1:8300"), machine, clock)
+    settings = ServerSettings(node="s1", data_dir="unused")
+    server = RegistryServer(settings, replica, machine, clock, Random(1))
+    await replica.start()
+    with pytest.RaisesGroup(KeyError, flatten_subgroups=True):
+        await server.parts.run()
 
 
 async def test_a_cancelled_write_ends_before_the_next_one_begins():

@@ -431,7 +431,7 @@ async def test_a_feed_that_fails_breaks_off(
     reader, writer = await asyncio.open_connection("127.0.0.1", api.server.port)
     writer.write(b"GET /v1/internal/view HTTP/1.1\r\nHost: s1\r\n\r\n")
     answer = await reader.readuntil(b"beat")
-    api.server.hub.close(NoLeader("this server is stopping"))
+    api.server.context.reads.hub.close(NoLeader("this server is stopping"))
     with contextlib.suppress(ConnectionError):
         while piece := await reader.read(65536):
             answer += piece
@@ -463,7 +463,7 @@ async def test_a_view_of_another_history_starts_anew(api: Running) -> None:
 async def test_a_shared_content_is_as_new_as_the_state(api: Running) -> None:
     """A reset made of an older content and what followed it carries the index of now."""
     await api.register("n1", "web")
-    feed = api.server._context.feed
+    feed = api.server.context.feed
     async with api.http.get(api.url + "/v1/internal/view") as answer:
         await _until_beat(View().follow(answer))
     await api.register("n2", "web")
@@ -494,4 +494,4 @@ async def test_streams_of_views_count_as_blocking_queries() -> None:
         assert (first.status, first.headers["Content-Encoding"]) == (200, "gzip")
         assert (await api.ask("GET", "/v1/internal/view"))[0] == 429
         first.close()
-        await eventually(lambda: api.server.hub.count == 0)
+        await eventually(lambda: api.server.context.reads.hub.count == 0)

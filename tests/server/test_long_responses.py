@@ -90,7 +90,7 @@ async def test_a_change_between_slices_is_not_seen(
     fill(api.machine.state)
     status, whole, first = await api.ask("GET", f"/v1/{path}", **caller)
     assert status == 200
-    api.server.reads.rendered.clear()
+    api.server.context.reads.rendered.clear()
     in_small_parts()
     take_turn, turns = slices._take_turn, []
 
@@ -156,7 +156,7 @@ async def test_hidden_keys_are_not_looked_at(api, monkeypatch):
     await turn_on(api)
     for number in range(3_000):
         apply(api.machine.state, KVOp(verb=KVVerb.SET, key=f"k/{number}"), 0)
-    rights = type(api.server.authorizer.principals.find("", 0).rights)
+    rights = type(api.server.context.authorizer.principals.find("", 0).rights)
     asked, allows = [], rights.allows
     monkeypatch.setattr(rights, "allows", lambda *given: asked.append(given) or allows(*given))
     assert await api.json("GET", "/v1/kv/?keys") == []

@@ -186,7 +186,7 @@ async def hosts(write):
 def write(request, virtual_time, monkeypatch):
     """A client with a seed. Only its requests change rollouts and experiments."""
     for part in (ChaosLeader, RolloutLeader):
-        monkeypatch.setattr(part, "run", lambda _: asyncio.Event().wait())
+        monkeypatch.setattr(part, "run", lambda *_: asyncio.Event().wait())
     return Client(Random(request.param))
 
 

@@ -62,7 +62,7 @@ async def _fill(api: Running) -> None:
     await api.json("PUT", "/v1/config", json=entry, headers={"X-Raftreg-Message": MARKUP})
     rollout = {"New": "v2", "Filter": 'Service.Meta.version == "v2"'}
     await api.json("PUT", "/v1/mesh/rollouts/api", json=rollout)
-    api.server.own_problems.set("broken", f"{MARKUP} fails.", f"Run `{'x' * 80}`.")
+    api.server.context.own_problems.set("broken", f"{MARKUP} fails.", f"Run `{'x' * 80}`.")
     await _call(api, "life")
     await report(api, "shop", {"api": [DENIED]})
 

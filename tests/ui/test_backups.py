@@ -12,7 +12,7 @@ async def test_the_age_of_the_newest_backup_and_a_failure(
 ) -> None:
     """A failure is a warning with its cause."""
     reports = [BackupReport(age_s=3 * 3600.0)]
-    monkeypatch.setattr(api.server._disks, "_backup", lambda: reports[-1])
+    monkeypatch.setattr(api.server.cluster.disks, "_backup", lambda: reports[-1])
     await browser.open(f"{api.url}/ui/#/cluster")
     await browser.shows("3 h old", "tbody")
     reports.append(BackupReport(problem="the disk is full. Make room."))

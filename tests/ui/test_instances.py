@@ -72,7 +72,7 @@ async def test_the_last_15_minutes(browser: Browser) -> None:
     async with running(ManualClock()) as api:
         await register(api, "api", "n1", "passing")
         await register(api, "api", "n2", "critical")
-        await api.server.history.sample()
+        await api.server.mesh.history.sample()
         api.advance(STEP_S)
         await report(api, "web", {"api": [OK] * 21 + [BAD] * 3 + [DENIED] * 6})
         api.advance(STEP_S)

@@ -19,9 +19,9 @@ async def test_a_hidden_page_sends_no_request(api: Running, browser: Browser) ->
     await register(api, "api", "n1", "passing")
     await browser.open(f"{api.url}/ui/")
     await browser.shows("All services are healthy", "h1")
-    assert api.server.hub.count == 1
+    assert api.server.context.reads.hub.count == 1
     await browser.js(_SET_STATE, "hidden")
-    await eventually(lambda: not api.server.hub.count)
+    await eventually(lambda: not api.server.context.reads.hub.count)
     await register(api, "api", "n1", "critical")
     await browser.js(_SET_STATE, "visible")
     await browser.shows("1 service critical", "h1")

@@ -52,8 +52,8 @@ async def test_a_disk_is_nearly_full(
     async def known(**_: object) -> dict[str, DiskReport]:
         return {"6a3f": own}
 
-    monkeypatch.setattr(api.server._disks, "known", known)
-    monkeypatch.setattr(api.server._disks, "at_leader", lambda: {"6a3f": own})
+    monkeypatch.setattr(api.server.cluster.disks, "known", known)
+    monkeypatch.setattr(api.server.cluster.disks, "at_leader", lambda: {"6a3f": own})
     await browser.open(f"{api.url}/ui/#/cluster")
     await browser.shows("server s1", ".problems")
     await browser.shows("2 GB", "td.critical")

@@ -23,7 +23,7 @@ async def test_each_view_shows_its_problems(
     """Although all checks pass. A problem that is settling raises no alarm."""
     monkeypatch.setattr("raftreg.server.problems.ledger.SETTLE_S", 3600)
     monkeypatch.setattr("raftreg.server.problems.ledger.LOOK_EVERY_S", 0)
-    api.server.own_problems.add_source(lambda: FOUND)
+    api.server.context.own_problems.add_source(lambda: FOUND)
     for name in ("api", "cart"):
         await register(api, name, "n1", "passing")
     await browser.open(f"{api.url}/ui/")

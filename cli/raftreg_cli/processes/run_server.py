@@ -13,8 +13,8 @@ from raftreg.raft.network.problems import refused_peers
 from raftreg.raft.replica import open_replica
 from raftreg.runtime.clock import SystemClock
 from raftreg.runtime.durable import for_this_process
+from raftreg.server.cluster.metrics import RaftCertificateCollector
 from raftreg.server.machine import RegistryMachine
-from raftreg.server.metrics import RaftCertificateCollector
 from raftreg.tls.own_certificates import OwnCertificates
 from raftreg_agent.process.reloading import SettingsReloader
 from raftreg_cli.processes.collector import ShortCollections

@@ -31,6 +31,7 @@ from raftreg.runtime.background import keep_running, watch_crashes
 from raftreg.runtime.clock import Clock, new_id
 from raftreg.server.access.start_check import require_no_surprise
 from raftreg.server.app import RegistryServer
+from raftreg.server.context import Process
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.access.decisions import DnsIdentity
 from raftreg_agent.access.problems import HeldTokens, narrowed_tokens
@@ -192,7 +193,7 @@ async def run_server_process(parts: ServerParts) -> None:
             stack.callback(tasks.create_task(_announce(agent, parts.ready)).cancel)
             failure = await _wait_for_end(stop, agent, parts.failed)
             begin_stop()
-            server.readiness.is_stopping = True
+            server.cluster.readiness.is_stopping = True
             sd_notify(STOPPING)
             if stop.number is not None and failure is None and not agent.left.is_set():
                 await _end_host(ending_of(stop.number, agent.settings), agent, parts.replica)
@@ -223,28 +224,30 @@ async def _start(
         machine,
         parts.clock,
         parts.rng,
-        extra_routes=agent_routes(
-            agent,
-            parts.catalog,
-            stats=lambda: raft_stats(replica),
-            proxy_configs=proxies,
+        Process(
+            routes=agent_routes(
+                agent,
+                parts.catalog,
+                stats=lambda: raft_stats(replica),
+                proxy_configs=proxies,
+            ),
+            own_token=own_token,
+            default_token=lambda: agent.tokens.default,
+            recovery=agent.tokens.own_principal,
+            renew_certificates=parts.renew_certificates,
+            history_dir=parts.history_dir,
+            copies_dir=parts.copies_dir,
+            undo_dir=parts.undo_dir,
+            problems=agent.problems,
         ),
-        extra_endpoints=(partial(local_endpoints, agent),),
-        own_token=own_token,
-        default_token=lambda: agent.tokens.default,
-        recovery=agent.tokens.own_principal,
-        history_dir=parts.history_dir,
-        copies_dir=parts.copies_dir,
-        undo_dir=parts.undo_dir,
-        own_problems=agent.problems,
+        endpoints=(partial(local_endpoints, agent),),
     )
-    server.renew_certificates = parts.renew_certificates or server.renew_certificates
     _add_problems(agent, server, parts)
-    agent.tokens.on_change(server.authorizer.default_token_changed)
-    server.authorizer.held_secrets = agent.host.row_tokens.held
-    watch_refused_reports(server.authorizer, agent)
+    agent.tokens.on_change(server.context.authorizer.default_token_changed)
+    server.context.authorizer.held_secrets = agent.host.row_tokens.held
+    watch_refused_reports(server.context.authorizer, agent)
     for collector in (AgentCollector(agent), *parts.collectors):
-        server.metrics.register(collector)
+        server.parts.registry.register(collector)
     agent.problems.add_source(
         partial(host_problems, agent, why_no_leader=lambda: replica.status().why_no_leader)
     )
@@ -260,19 +263,19 @@ async def _start(
     metrics = MetricsListener(
         agent.settings,
         parts.catalog,
-        MetricsPage(server.metrics, parts.clock, server.hub).text,
+        MetricsPage(server.parts.registry, parts.clock, server.context.reads.hub).text,
         ProxyMetrics(proxies.proxies, settings.address).page,
     )
     await _start_part(stack, metrics.start, metrics.stop)
     await agent.start(tasks)
     stack.push_async_callback(_stop_unless_left, agent)
     checks = external_checks(settings, registry, parts.clock, parts.rng)
-    server.metrics.register(ExternalCollector(checks))
+    server.parts.registry.register(ExternalCollector(checks))
     checking = keep_running("external checks", partial(checks.run, tasks))
     stack.callback(tasks.create_task(checking).cancel)
     if settings.dns_port >= 0:
         tokens, wall = agent.tokens, parts.clock.wall
-        identity = DnsIdentity(server.authorizer, tokens, lambda: int(wall() * 1000))
+        identity = DnsIdentity(server.context.authorizer, tokens, lambda: int(wall() * 1000))
         agent.problems.add_source(identity.problems)
         view = dns_view(machine, tokens, identity)
         refreshing = keep_running("DNS token", partial(identity.keep_fresh, view))
@@ -291,7 +294,7 @@ async def _start(
             port=settings.dns_port,
             clock=parts.clock,
             rng=parts.rng,
-            registry=server.metrics,
+            registry=server.parts.registry,
             backends=Backends(
                 queries=server.queries.answer,
                 ingress=ingress_lookup(machine, view.catalog),
@@ -321,9 +324,9 @@ def _add_problems(agent: LocalAgent, server: RegistryServer, parts: ServerParts)
     agent.problems.add_source(lambda: open_api(parts.settings, parts.machine.state.acl.settings))
     agent.problems.add_source(watch_crashes(agent.now))
     agent.problems.add_source(HeldTokens(agent, lambda: parts.machine.state.acl).problems)
-    agent.problems.add_source(partial(narrowed_tokens, server.authorizer))
-    agent.problems.add_source(server.meter.lookups.problems)
-    agent.watch.looks.append(lambda: server.meter.lookups.look(parts.machine.state.catalog))
+    agent.problems.add_source(partial(narrowed_tokens, server.context.authorizer))
+    agent.problems.add_source(server.context.meter.lookups.problems)
+    agent.watch.looks.append(lambda: server.context.meter.lookups.look(parts.machine.state.catalog))
     agent.watch.limits.sources.append(server.usage)
     agent.watch.start_files.checks += parts.start_checks
     agent.watch.start_files.data += parts.data
@@ -333,7 +336,7 @@ async def _catch_up(replica: ReplicaAPI, server: RegistryServer, done: asyncio.E
     """Set an event when the state has all committed writes; after `_CATCH_UP_S` old data do."""
     with suppress(RaftregError):
         await replica.read_index(_CATCH_UP_S)
-    await until(server.reads.has_data)
+    await until(server.context.reads.has_data)
     done.set()
 
 

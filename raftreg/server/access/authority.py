@@ -33,7 +33,7 @@ from raftreg.model import SERF_HEALTH, Status
 from raftreg.schema.access.authority import AUTHORITY_PATH, HISTORY_PATH, Authority
 from raftreg.server.access.base import WRITE, AclEndpoints, acl_route, rendered
 from raftreg.server.cluster.server_list import listed_servers
-from raftreg.server.handlers import Context
+from raftreg.server.context import Context
 from raftreg.tls.authority import certificates_only, loaded
 from raftreg.tls.fingerprints import fingerprints
 from raftreg.tls.rotation import pairs, rotation_of

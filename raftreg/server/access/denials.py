@@ -21,7 +21,8 @@ from raftreg.http.request_origin import agent_of
 from raftreg.schema.config.body import typed
 from raftreg.schema.json import dumps
 from raftreg.server.access.reports import AccessReports, Report
-from raftreg.server.handlers import Context, Endpoints
+from raftreg.server.context import Context
+from raftreg.server.handlers import Endpoints
 
 
 class DenialJson(TypedDict):

@@ -27,7 +27,7 @@ from raftreg.schema.access.joining import (
 from raftreg.server.access.base import MISSING, READ, WRITE, AclEndpoints, acl_route
 from raftreg.server.access.problems import server_addresses, servers_left
 from raftreg.server.cluster.server_list import listed_servers
-from raftreg.server.handlers import Context
+from raftreg.server.context import Context
 from raftreg.server.history.actors import actor_of
 from raftreg.tls.authority import issuer_sha256
 

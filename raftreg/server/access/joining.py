@@ -38,7 +38,7 @@ from raftreg.schema.access.joining import CA_PATH, HOSTS_PATH, JOIN_PATH, JoinBo
 from raftreg.server.access.base import AclEndpoints, acl_route
 from raftreg.server.access.invitations import ca_of, check_can_admit, https_addresses
 from raftreg.server.access.recent_counts import RecentCounts
-from raftreg.server.handlers import Context
+from raftreg.server.context import Context
 from raftreg.server.writes import RefusedByRules
 from raftreg.tls.authority import certificates_only
 from raftreg.tls.rotation import rotation_of

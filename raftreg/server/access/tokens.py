@@ -66,7 +66,7 @@ from raftreg.server.access.json import (
     token_stub_json,
 )
 from raftreg.server.access.recent_secrets import KEPT_S, RecentSecrets
-from raftreg.server.handlers import Context
+from raftreg.server.context import Context
 from raftreg.server.history.actors import actor_of
 from raftreg.server.writes import RefusedByRules, write_head
 

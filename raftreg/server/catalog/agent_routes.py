@@ -36,9 +36,10 @@ from raftreg.schema.servers import IDENTITY_PATH
 from raftreg.schema.view_frames import ACL_ROWS
 from raftreg.server.access.absent_hosts import wait_for_return
 from raftreg.server.access.sync_permissions import FindDenial, permitted, without_hidden_checks
+from raftreg.server.context import Context
 from raftreg.server.expiry.routes import MSGPACK
 from raftreg.server.fastpath.pings import identity_body
-from raftreg.server.handlers import Context, Endpoints
+from raftreg.server.handlers import Endpoints
 from raftreg.server.history.actors import reported_actors
 from raftreg.server.view.writer import ViewWriter
 

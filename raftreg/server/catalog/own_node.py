@@ -8,7 +8,7 @@ from raftreg.core.changes import fold
 from raftreg.core.commands import CatalogVerb, CheckOp, NodeOp, ServiceOp, SessionCreate, Txn
 from raftreg.core.reads import topics_node
 from raftreg.http.request_origin import agent_of
-from raftreg.server.handlers import Context
+from raftreg.server.context import Context
 
 #: More than an agent's longest pause between two syncs, and less than one attempt of a write.
 REGISTRATION_WAIT_S: Final = 4.0

@@ -28,8 +28,9 @@ from raftreg.server.catalog.json import (
     catalog_registration,
 )
 from raftreg.server.catalog.spelling import as_stored, respelled
+from raftreg.server.context import Context
 from raftreg.server.expiry.external_ttl import ExternalTtls, Heartbeat
-from raftreg.server.handlers import Context, Endpoints
+from raftreg.server.handlers import Endpoints
 from raftreg.server.writes import write_head
 
 REGISTER_PATH = "/v1/catalog/register"

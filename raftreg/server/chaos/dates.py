@@ -7,7 +7,7 @@ import structlog
 
 from raftreg.core.dates import next_date
 from raftreg.errors import RaftregError
-from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.raft.api import ReplicaAPI
 from raftreg.runtime.clock import Clock
 from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
@@ -20,10 +20,10 @@ _log = structlog.get_logger(__name__)
 
 
 class DateKeeper:
-    """Writes a date when the last one is of another day. On other servers it does nothing.
+    """Writes a date when the last one is of another day.
 
     Args:
-        replica: Reports the role, takes proposals.
+        replica: Takes proposals.
         machine: Holds the dates.
         clock: Source of time.
     """
@@ -32,29 +32,25 @@ class DateKeeper:
         self._replica = replica
         self._machine = machine
         self._clock = clock
-        self._term: int | None = None
-        replica.on_role_change(self._role_changed)
+        #: Kept across terms, so that frequent elections don't put the check off for ever.
+        self._due_s = clock.monotonic() + CHECK_EVERY_S
 
-    def _role_changed(self, role: Role, term: int) -> None:
-        self._term = term if role is Role.LEADER else None
-
-    async def run(self) -> None:
+    async def run(self, term: int) -> None:
         """Check every `CHECK_EVERY_S`, until cancelled."""
         while True:
-            await asyncio.sleep(CHECK_EVERY_S)
+            await asyncio.sleep(self._due_s - self._clock.monotonic())
+            self._due_s = self._clock.monotonic() + CHECK_EVERY_S
             try:
-                await self.write()
+                await self.write(term)
             except RaftregError as error:
                 _log.info("index_dated_later", reason=error.message)
 
-    async def write(self) -> None:
+    async def write(self, term: int) -> None:
         """Write the date of today if it is missing.
 
         Raises:
             RaftregError: It was perhaps not written; repeating is safe.
         """
         command = next_date(self._machine.state, int(self._clock.wall() * 1000))
-        if self._term is not None and command is not None:
-            await propose_in_term(
-                self._replica, command, self._term, by_servers(self._clock, "upkeep")
-            )
+        if command is not None:
+            await propose_in_term(self._replica, command, term, by_servers(self._clock, "upkeep"))

@@ -8,8 +8,8 @@ What this leader knows about the present experiments is in memory. An experiment
 has begun is ended.
 """
 
-import asyncio
 from collections.abc import Iterable, Mapping
+from functools import partial
 from random import Random
 from typing import Final
 
@@ -21,7 +21,7 @@ from raftreg.core.config.entries import SERVICE_DEFAULTS
 from raftreg.core.config.entries.chaos import EXPERIMENT, Experiment, Fault, FaultKind, State
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.results import Outcome, Refused
-from raftreg.errors import Conflict, InvalidRequest, NoLeader, RaftregError
+from raftreg.errors import Conflict, InvalidRequest, NoLeader
 from raftreg.mesh.chaos.chaos_json import ExperimentStartJson
 from raftreg.mesh.chaos.gates import (
     OF_THE_SIDECAR,
@@ -42,11 +42,12 @@ from raftreg.mesh.chaos.measure import WINDOW_S, ServiceCalls, Window, attempts,
 from raftreg.mesh.chaos.orders import ORDER_S_MAX, Order
 from raftreg.mesh.chaos.schedule import choose, experiment_id, in_hours, is_due, last_minute
 from raftreg.model import ConfigEntry
-from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.raft.api import ReplicaAPI
 from raftreg.runtime.clock import Clock
 from raftreg.server.chaos.observations import HOST_S_MAX, Observations, Place
 from raftreg.server.chaos.plan import REFUSALS, START, Planner, Start, Started
 from raftreg.server.cluster.leader_channel import LeaderChannel
+from raftreg.server.cluster.leadership import Leadership, repeat
 from raftreg.server.expiry.leases import Leases
 from raftreg.server.expiry.renewals import Batch, RenewalResponse
 from raftreg.server.history.actors import by_servers
@@ -101,7 +102,8 @@ class ChaosLeader:
     """Runs the experiments while this server leads; on other servers it does nothing.
 
     Args:
-        replica: Reports the role, takes proposals.
+        replica: Takes proposals.
+        leadership: Reports the term of this server.
         leader: Brings requests of other servers.
         machine: Holds the experiments.
         leases: Renews leases, with whose responses the orders travel.
@@ -113,6 +115,7 @@ class ChaosLeader:
     def __init__(
         self,
         replica: ReplicaAPI,
+        leadership: Leadership,
         leader: LeaderChannel,
         machine: RegistryMachine,
         leases: Leases,
@@ -121,20 +124,19 @@ class ChaosLeader:
         rng: Random,
     ) -> None:
         self._replica = replica
+        self._leadership = leadership
         self._machine = machine
         self._leases = leases
         self._clock = clock
         self._seen = Observations(machine, records, clock)
         self._planner = Planner(machine, self._seen, clock, rng)
-        self._term: int | None = None
         self._runs: dict[str, _Run] = {}
         #: The last minute for which schedules were asked.
         self._minute = 0
-        replica.on_role_change(self._role_changed)
+        leadership.on_change(self._forget)
         leader.handle(START, self._start)
 
-    def _role_changed(self, role: Role, term: int) -> None:
-        self._term = term if role is Role.LEADER else None
+    def _forget(self) -> None:
         self._runs = {}
         self._seen.clear()
 
@@ -217,17 +219,10 @@ class ChaosLeader:
 
     # -- states ----------------------------------------------------------------------------------
 
-    async def run(self) -> None:
+    async def run(self, term: int) -> None:
         """Look at all experiments every `TICK_S`, until cancelled."""
         self._runs = {}  # after a run that has failed, no order is renewed until a tick succeeds
-        while True:
-            await asyncio.sleep(TICK_S)
-            if self._term is None:
-                continue
-            try:
-                await self.tick(self._term)
-            except RaftregError as error:
-                _log.info("experiments_checked_later", reason=error.message)
+        await repeat(TICK_S, partial(self.tick, term), "experiments_checked_later")
 
     async def tick(self, term: int) -> None:
         """Add the new reports, and move each experiment to the state that follows.
@@ -370,7 +365,7 @@ class ChaosLeader:
 
     async def _start(self, asked: Start) -> Started:
         """Plan an experiment, and write it unless this is a dry run or a repetition."""
-        term = self._term
+        term = self._leadership.term
         if term is None:
             raise NoLeader
         try:

@@ -34,8 +34,9 @@ from raftreg.server.cluster.disks import DiskReport, Disks
 from raftreg.server.cluster.json import ClusterHealthJson, ServerHealthJson
 from raftreg.server.cluster.members import Member, members_of
 from raftreg.server.cluster.status import READ_PARAMS, contact_age_s, last_contact, leaders_status
+from raftreg.server.context import Context
 from raftreg.server.expiry.silence import SILENCE, SilenceReport
-from raftreg.server.handlers import Context, Endpoints
+from raftreg.server.handlers import Endpoints
 from raftreg.version import CONSUL_API_VERSION
 
 #: Kind and name of the configuration entry that holds the settings.

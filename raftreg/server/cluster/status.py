@@ -13,7 +13,8 @@ from raftreg.raft.api import ReplicaStatus, Server
 from raftreg.schema.json import dumps
 from raftreg.server.cluster.json import RaftConfigurationJson, RaftServerJson, TransferJson
 from raftreg.server.cluster.leader_channel import STATUS
-from raftreg.server.handlers import Context, Endpoints
+from raftreg.server.context import Context
+from raftreg.server.handlers import Endpoints
 
 PROTOCOL_VERSION = "3"
 

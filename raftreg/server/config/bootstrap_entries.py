@@ -48,9 +48,10 @@ class BootstrapEntries:
         self._machine = machine
         self._clock = clock
         self._entries = _read(folder) if folder else ()
+        self._written_in: int | None = None
 
     async def write(self, term: int) -> None:
-        """Write the missing entries in one batch.
+        """Write the missing entries in one batch, once in each term.
 
         Args:
             term: Term of this leader; in another term nothing is written.
@@ -58,6 +59,11 @@ class BootstrapEntries:
         Raises:
             RaftregError: The batch may not have been written; repeat it.
         """
+        if self._written_in != term:
+            await self._write_missing(term)
+            self._written_in = term
+
+    async def _write_missing(self, term: int) -> None:
         state = self._machine.state
         missing = [
             ConfigSet(entry=entry, cas=0)

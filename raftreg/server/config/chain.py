@@ -22,7 +22,8 @@ from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.mesh.rollout.failovers import with_version_failovers
 from raftreg.schema.config.body import typed
-from raftreg.server.handlers import Context, Endpoints, ReadRequest
+from raftreg.server.context import Context
+from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.mesh.certificate_issuer import CertificateIssuer
 
 _COMPILE_DC = Param("compile-dc", "datacenter to compile for, by the entries of this one")

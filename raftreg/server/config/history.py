@@ -52,7 +52,8 @@ from raftreg.server.config.json import (
     version_json,
 )
 from raftreg.server.config.routes import log_ineffective, require_entry_read
-from raftreg.server.handlers import Context, Endpoints, ReadRequest
+from raftreg.server.context import Context
+from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.mesh.reach import MeshReach
 from raftreg.server.writes import RefusedByRules, write_head
 

@@ -23,9 +23,10 @@ from raftreg.schema.coordinate_json import (
 )
 from raftreg.schema.fields import Fields
 from raftreg.schema.json import dumps
+from raftreg.server.context import Context
 from raftreg.server.coordinates.updates import CoordinateQueue
 from raftreg.server.fastpath.pings import PING_PATH, UPDATE_PATH, ping_body
-from raftreg.server.handlers import Context, Endpoints, ReadRequest
+from raftreg.server.handlers import Endpoints, ReadRequest
 
 BODY_BYTES_MAX = 16 * 1024
 _SEGMENT = Param("segment", "only coordinates of this network segment")

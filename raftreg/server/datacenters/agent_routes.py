@@ -23,6 +23,7 @@ from raftreg.http.request_body import read_body
 from raftreg.http.request_origin import address_of, agent_of
 from raftreg.runtime import slices
 from raftreg.schema.remote_rows import ROWS_PATH, PackedRows, RowsQuery, RowsReply
+from raftreg.server.context import Context
 from raftreg.server.datacenters.catalog_copy import CatalogCopy
 from raftreg.server.datacenters.packed_names import (
     ROWS_BYTES_MAX,
@@ -31,7 +32,7 @@ from raftreg.server.datacenters.packed_names import (
     version_of,
 )
 from raftreg.server.datacenters.remotes import Remotes
-from raftreg.server.handlers import Context, Endpoints
+from raftreg.server.handlers import Endpoints
 
 #: A query with a name that could not be compared looks again after this time.
 _AGAIN_S: Final = 1.0

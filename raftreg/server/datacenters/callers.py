@@ -10,7 +10,7 @@ from raftreg.errors import NoLeader
 from raftreg.http.operation import operation_of
 from raftreg.http.params import Consistency
 from raftreg.http.request_options import options_of
-from raftreg.server.handlers import Context
+from raftreg.server.context import Context
 from raftreg.server.reads import USUAL_AGE_S
 
 _LEADER_S: Final = 1.0

@@ -5,7 +5,7 @@ from typing import NamedTuple
 from raftreg.core.access.rights import EVERYTHING, Rights
 from raftreg.core.datacenters.records import Datacenter
 from raftreg.core.datacenters.rights import granted_lookups
-from raftreg.server.handlers import Context
+from raftreg.server.context import Context
 from raftreg.server.view import ViewFeed
 from raftreg.server.view.writer import ViewWriter
 

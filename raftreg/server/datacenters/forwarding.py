@@ -28,10 +28,10 @@ from raftreg.http.request_options import options_of
 from raftreg.remote.forwarding.current_server import Moved
 from raftreg.remote.forwarding.responses import ServerResponse
 from raftreg.schema import json
+from raftreg.server.context import Context
 from raftreg.server.datacenters.callers import confirm_rights
 from raftreg.server.datacenters.protocol import ACCESSOR_HEADER, RULES_HEADER, reason_of
 from raftreg.server.datacenters.remote import Remote
-from raftreg.server.handlers import Context
 from raftreg.server.kv.routes import NOSNIFF
 from raftreg.server.kv.routes import PREFIX as KV_PREFIX
 from raftreg.server.writes import REQUEST_ID_HEADER, parse_request_id

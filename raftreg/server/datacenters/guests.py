@@ -23,13 +23,14 @@ from raftreg.http.middleware import UNTIMED, Handler, route_of
 from raftreg.http.operation import internal_route
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import Reply
+from raftreg.server.context import Context
 from raftreg.server.datacenters import protocol
 from raftreg.server.datacenters.feeds import Feeds
 from raftreg.server.datacenters.outages import UNKNOWN_JOIN
 from raftreg.server.datacenters.protocol import FEED_PATH, POLL_PATH, Polled
 from raftreg.server.datacenters.remotes import Remotes
 from raftreg.server.datacenters.serving import ServingFilters
-from raftreg.server.handlers import Context, Endpoints
+from raftreg.server.handlers import Endpoints
 
 #: Open requests of one datacenter at this server: streams of the feed, and others.
 STREAMS_MAX: Final = 64

@@ -49,6 +49,7 @@ from raftreg.schema.datacenters import (
 from raftreg.schema.servers import IDENTITY_PATH, Identity
 from raftreg.server.access.base import WRITE, AclEndpoints
 from raftreg.server.access.invitations import invitation_json, new_word
+from raftreg.server.context import Context
 from raftreg.server.datacenters.protocol import (
     ADMIT_PATH,
     CONNECT_S,
@@ -61,7 +62,6 @@ from raftreg.server.datacenters.protocol import (
 from raftreg.server.datacenters.remote import checked_trust
 from raftreg.server.datacenters.remotes import Remotes
 from raftreg.server.datacenters.routes import policy_ids
-from raftreg.server.handlers import Context
 from raftreg.server.history.actors import actor_of
 from raftreg.server.mesh.certificate_issuer import CertificateIssuer
 from raftreg.server.writes import RefusedByRules

@@ -15,8 +15,8 @@ from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.service_pages import service_pages_routes
 from raftreg.http.reads.source_age import CURRENT_S
 from raftreg.http.request_options import options_of
+from raftreg.server.context import Context
 from raftreg.server.datacenters.remote import Remote
-from raftreg.server.handlers import Context
 
 #: Longest wait for a confirmation: of a default read, and of a read that fails without it.
 CONFIRM_S = 1.0

@@ -10,7 +10,7 @@ from raftreg.core.snapshots.lineage import LINEAGE, lineage_of
 from raftreg.model import ConfigEntry, Lineage
 from raftreg.server.access.invitations import ca_of
 from raftreg.server.cluster.server_list import listed_servers
-from raftreg.server.handlers import Context
+from raftreg.server.context import Context
 from raftreg.tls.authority import certificates_only
 
 

@@ -27,13 +27,13 @@ from raftreg.http.reads.source_age import Wait
 from raftreg.remote.forwarding.current_server import Moved
 from raftreg.remote.view.saved_view import SavedView
 from raftreg.runtime.background import keep_running, logged_errors
+from raftreg.server.context import Context
 from raftreg.server.datacenters import protocol
 from raftreg.server.datacenters.anchors import constrained
 from raftreg.server.datacenters.catalog_copy import CONFIRMED, PAUSE_S_MAX, CatalogCopy
 from raftreg.server.datacenters.outages import NO_LEADER
 from raftreg.server.datacenters.own_profile import OwnProfile
 from raftreg.server.datacenters.protocol import Polled, reason_of, tls_for
-from raftreg.server.handlers import Context
 
 POLL_EVERY_S = 1.0
 POLL_DEADLINE_S: Final = 5.0

@@ -18,10 +18,10 @@ from raftreg.core.datacenters.directory import TOPIC
 from raftreg.errors import NoLeader, NotProposed
 from raftreg.http.error_responses import NoPathToDatacenter
 from raftreg.runtime.background import keep_running, logged_errors
+from raftreg.server.context import Context
 from raftreg.server.datacenters.catalog_copy import CatalogCopy
 from raftreg.server.datacenters.own_profile import OwnProfile
 from raftreg.server.datacenters.remote import Remote
-from raftreg.server.handlers import Context
 from raftreg.server.reads import ACCESS_SETTINGS
 
 #: Longest wait of a lookup for the first copy. An agent tries another server after 3 s.

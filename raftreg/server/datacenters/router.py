@@ -9,6 +9,7 @@ from raftreg.http.access.authorizer import READS_COPY
 from raftreg.http.access.permissions import PermissionDenied
 from raftreg.http.datacenters import DatacenterRouter
 from raftreg.http.middleware import Handler, admitted, route_of
+from raftreg.server.context import Context
 from raftreg.server.datacenters.callers import try_to_confirm_rights
 from raftreg.server.datacenters.forwarding import Forwarding
 from raftreg.server.datacenters.guests import Guests
@@ -16,7 +17,6 @@ from raftreg.server.datacenters.lookups import Lookups
 from raftreg.server.datacenters.protocol import FROM, is_forwarded
 from raftreg.server.datacenters.remote import Remote
 from raftreg.server.datacenters.remotes import Remotes
-from raftreg.server.handlers import Context
 
 
 class ServerRouter:

@@ -28,9 +28,9 @@ from raftreg.schema.datacenters import (
     DatacentersJson,
 )
 from raftreg.server.access.base import WRITE, AclEndpoints
+from raftreg.server.context import Context
 from raftreg.server.datacenters.remote import Remote
 from raftreg.server.datacenters.remotes import Remotes
-from raftreg.server.handlers import Context
 from raftreg.server.history.actors import actor_of
 
 _UNKNOWN = {404: "no such datacenter"}

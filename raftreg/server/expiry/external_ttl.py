@@ -21,18 +21,18 @@ from raftreg.core.results import TxnResult
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.errors import InvalidRequest, NoLeader, NotFound, RaftregError, UnknownOutcome
 from raftreg.model import Check, ServiceInstance, Status
-from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.raft.api import ReplicaAPI
 from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg.schema.catalog.external_checks import external_definition, is_external
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest, Refusable
+from raftreg.server.cluster.leadership import Leadership
 from raftreg.server.expiry.timer import EXPIRY_TIMEOUT_S, ExpiryTimer, PendingExpiries
 from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
-from raftreg.server.writes import propose_in_term
+from raftreg.server.writes import PROPOSAL_TIMEOUT_S, propose_in_term
 
 TTL_EXPIRED: Final = "TTL expired"
-PROPOSAL_TIMEOUT_S = 5.0
 ATTEMPTS_MAX = 4  #: writes for one heartbeat, when its check changes at the same time
 DEREGISTER_CHECK_S = 5.0  #: interval of the search for services that were critical for too long
 
@@ -60,7 +60,8 @@ class ExternalTtls:
     """Sends heartbeats to the leader, and expires TTL checks while this server leads.
 
     Args:
-        replica: Reports the role, confirms leadership, takes proposals.
+        replica: Confirms leadership, takes proposals.
+        leadership: Reports the term of this server.
         leader: Sends the heartbeats.
         machine: Holds the catalog.
         clock: Source of time.
@@ -74,6 +75,7 @@ class ExternalTtls:
     def __init__(
         self,
         replica: ReplicaAPI,
+        leadership: Leadership,
         leader: LeaderChannel,
         machine: RegistryMachine,
         clock: Clock,
@@ -83,18 +85,19 @@ class ExternalTtls:
     ) -> None:
         self._delay_s = delay_s
         self._replica = replica
+        self._leadership = leadership
         self._leader = leader
         self._machine = machine
         self._clock = clock
         self._enabled = enabled
-        self._term: int | None = None
+        self._restarted_s = clock.monotonic()
         self._leases = LeaseTable()
         #: TTL checks of nodes without an agent, by key.
         self._checks: dict[str, CheckDefinition] = {}
         self._critical_since_s: dict[str, float] = {}
         self._pending = PendingExpiries()
         self.timer = ExpiryTimer(clock)
-        replica.on_role_change(self._role_changed)
+        leadership.on_change(self._restart_terms)
         machine.on_change(self._changed, ignores_keys=True)
         leader.handle(_HEARTBEAT, lambda heartbeat: Refusable.of(self._take(heartbeat)))
 
@@ -119,7 +122,7 @@ class ExternalTtls:
 
         See `beat` for the errors. The result is empty.
         """
-        term = self._term
+        term = self._leadership.term
         if term is None:
             raise NoLeader
         # Before the confirmation, so that the check does not expire while it is on its way.
@@ -127,7 +130,7 @@ class ExternalTtls:
         await self._replica.read_index()
         for _ in range(ATTEMPTS_MAX):
             await self._pending.wait((heartbeat.key,))
-            if self._term != term:
+            if self._leadership.term != term:
                 raise NoLeader
             definition, row = self._definition(heartbeat), self._row(heartbeat.key)
             assert row is not None  # or `_definition` had raised
@@ -166,15 +169,11 @@ class ExternalTtls:
         definition = external_definition(row) if is_external(node) else None
         return definition if definition and definition.kind is CheckKind.TTL else None
 
-    def _role_changed(self, role: Role, term: int) -> None:
-        self._term = term if role is Role.LEADER else None
-        self._restart_terms()
-
     def _changed(
         self, topics: tuple[Topic, ...], deltas: tuple[CatalogDelta, ...], *_: object
     ) -> None:
         """Follow the nodes and checks that a log entry changed, while this server leads."""
-        if self._term is None or not self._enabled:
+        if self._leadership.term is None or not self._enabled:
             return
         if ALL in topics:
             self._restart_terms()
@@ -187,11 +186,12 @@ class ExternalTtls:
 
     def _restart_terms(self) -> None:
         """Start a full term for every check; forget all checks when this server does not lead."""
-        self._leases.promote({}, self._clock.monotonic())
+        self._restarted_s = self._clock.monotonic()
+        self._leases.promote({}, self._restarted_s)
         self._checks.clear()
         self._critical_since_s.clear()
         self._pending.clear()
-        if self._term is not None and self._enabled:
+        if self._leadership.term is not None and self._enabled:
             for name in self._machine.state.catalog.nodes:
                 self._follow_node(name)
         self.timer.wake()
@@ -234,29 +234,27 @@ class ExternalTtls:
 
     # -- expiry ----------------------------------------------------------------------------------
 
-    async def run(self, tasks: asyncio.TaskGroup) -> None:
-        """Expire checks and deregister services that are due, until cancelled.
-
-        Args:
-            tasks: Runs the proposals.
-        """
-        while True:
-            next_s = self._leases.next_due()
-            wait_s = float("inf") if next_s is None else next_s - self._clock.monotonic()
-            await self.timer.sleep(min(wait_s + self._delay_s(), DEREGISTER_CHECK_S))
-            if self._term is None or self.timer.blocked:
-                continue
-            for key in self._leases.due(self._clock.monotonic() - self._delay_s()):
-                tasks.create_task(self._expire(key, self._term), name="external TTL")
-            for key in self._to_deregister():
-                tasks.create_task(self._deregister(key, self._term), name="external TTL")
+    async def run(self, term: int) -> None:
+        """Expire checks and deregister services that are due, until cancelled."""
+        self.timer.block_if_late(self._restarted_s)
+        async with asyncio.TaskGroup() as proposals:
+            while True:
+                next_s = self._leases.next_due()
+                wait_s = float("inf") if next_s is None else next_s - self._clock.monotonic()
+                await self.timer.sleep(min(wait_s + self._delay_s(), DEREGISTER_CHECK_S))
+                if self.timer.blocked:
+                    continue
+                for key in self._leases.due(self._clock.monotonic() - self._delay_s()):
+                    proposals.create_task(self._expire(key, term), name="external TTL")
+                for key in self._to_deregister():
+                    proposals.create_task(self._deregister(key, term), name="external TTL")
 
     async def _expire(self, key: str, term: int) -> None:
         """Set a check to critical. If that definitely failed, its TTL starts again."""
         row, definition = self._row(key), self._checks.get(key)
         with self._pending.proposing(key):
             try:
-                while row is not None and row.status is not Status.CRITICAL and self._term == term:
+                while row is not None and row.status is not Status.CRITICAL:
                     expired = msgspec.structs.replace(
                         row, status=Status.CRITICAL, output=TTL_EXPIRED
                     )

@@ -34,6 +34,10 @@ class HostLog:
     def flush(self) -> None:
         """Log the number of hosts without a line, if the period is over. Call it regularly."""
         if self._count and self._now() >= self._until_s:
-            if self._count > LINES_MAX:
-                self._log(self._event, more_hosts=self._count - LINES_MAX)
-            self._count = 0
+            self.end_period()
+
+    def end_period(self) -> None:
+        """Log the number of hosts without a line now, if there are any."""
+        if self._count > LINES_MAX:
+            self._log(self._event, more_hosts=self._count - LINES_MAX)
+        self._count = 0

@@ -15,15 +15,15 @@ from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import KVExpire
 from raftreg.core.kv.table import EXPIRED_TOGETHER_MAX
 from raftreg.errors import RaftregError
-from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.raft.api import ReplicaAPI
 from raftreg.runtime.clock import Clock
+from raftreg.server.cluster.leadership import Leadership
 from raftreg.server.expiry.timer import ExpiryTimer
 from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import propose_in_term
 
 NEW_LEADER_GRACE_S = 2.0
-PROPOSAL_TIMEOUT_S = 5.0
 RETRY_S = 0.5
 #: Delay after a proposal that deleted nothing: the estimate of cluster time was a little early.
 TOO_EARLY_S = 0.05
@@ -36,7 +36,8 @@ class KeyExpiry:
     """Expires keys while this server leads; on other servers it does nothing.
 
     Args:
-        replica: Reports role and cluster time, takes proposals.
+        replica: Reports the cluster time, takes proposals.
+        leadership: Reports whether this server leads.
         machine: Holds the keys.
         clock: Source of time.
 
@@ -45,36 +46,30 @@ class KeyExpiry:
         expired_keys: Number of keys that this server deleted as the leader.
     """
 
-    def __init__(self, replica: ReplicaAPI, machine: RegistryMachine, clock: Clock) -> None:
+    def __init__(
+        self, replica: ReplicaAPI, leadership: Leadership, machine: RegistryMachine, clock: Clock
+    ) -> None:
         self._replica = replica
+        self._leadership = leadership
         self._machine = machine
         self._clock = clock
-        self._term: int | None = None
         self._next_ms: int | None = None
         self.timer = ExpiryTimer(clock)
         self.expired_keys = 0
-        replica.on_role_change(self._role_changed)
         machine.on_change(self._changed)
 
-    async def run(self) -> None:
-        """Expire keys until cancelled."""
+    async def run(self, term: int) -> None:
+        """Expire keys until cancelled, but none during the first `NEW_LEADER_GRACE_S`."""
+        self.timer.block(NEW_LEADER_GRACE_S)
         while True:
-            left_s = None if self._term is None else self._left_s()
+            left_s = self._left_s()
             await self.timer.sleep(IDLE_S if left_s is None else min(left_s, IDLE_S))
-            if self._term is not None and self._is_due():
-                await self._expire(self._term)
-
-    def _role_changed(self, role: Role, term: int) -> None:
-        """Note whether this server leads. A new leader deletes nothing for `NEW_LEADER_GRACE_S`."""
-        leads = role is Role.LEADER
-        if leads and self._term is None:
-            self.timer.block(NEW_LEADER_GRACE_S)
-        self._term = term if leads else None
-        self.timer.wake()
+            if self._is_due():
+                await self._expire(term)
 
     def _changed(self, topics: tuple[Topic, ...], *_: object) -> None:
         """Wake the timer when a key ends earlier than the one that it waits for."""
-        if self._term is None:
+        if self._leadership.term is None:
             return
         next_ms = self._machine.state.kv.next_deadline_ms()
         sooner = next_ms is not None and (self._next_ms is None or next_ms < self._next_ms)

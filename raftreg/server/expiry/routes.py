@@ -20,9 +20,10 @@ from raftreg.http.fastpath.router import Caller
 from raftreg.http.operation import internal_route
 from raftreg.http.reply import Reply
 from raftreg.http.request_body import read_body
+from raftreg.server.context import Context
 from raftreg.server.expiry.early_renewals import EarlyRenewals
 from raftreg.server.expiry.renewals import BATCH_MAX, NodeRenewal, Renewal, RenewalResponse
-from raftreg.server.handlers import Context, Endpoints
+from raftreg.server.handlers import Endpoints
 from raftreg.server.sessions.permissions import require_session
 
 PATH: Final = "/v1/internal/renew"

@@ -8,7 +8,7 @@ import asyncio
 
 from raftreg.core.history.ages import VALUES_MS
 from raftreg.core.state import State
-from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.raft.api import ReplicaAPI
 from raftreg.server.machine import RegistryMachine
 
 PERIOD_S = 1.0
@@ -16,15 +16,14 @@ PERIOD_S = 1.0
 LONG_PERIOD_MS = 300_000
 
 
-async def record_time(replica: ReplicaAPI, machine: RegistryMachine) -> None:
+async def record_time(replica: ReplicaAPI, machine: RegistryMachine, _term: int) -> None:
     """Record the time whenever the state waits for it, until cancelled."""
-    recorded_ms = replica.cluster_time_ms()
+    recorded_ms = machine.state.time_ms
     while True:
         before_ms = replica.cluster_time_ms()
         await asyncio.sleep(PERIOD_S)
         state, now_ms = machine.state, replica.cluster_time_ms()
         is_due = now_ms - recorded_ms >= LONG_PERIOD_MS and _has_long_deadline(state, now_ms)
-        is_due = is_due and replica.status().role is Role.LEADER
         if is_due or _has_deadline_after(state, before_ms):
             recorded_ms = now_ms
             replica.record_time()

@@ -60,6 +60,10 @@ class ExpiryTimer:
                 await self._woken.wait()
         except TimeoutError:
             pass
+        self.block_if_late(due_s)
+
+    def block_if_late(self, due_s: float) -> None:
+        """Block expiries if this process should have run much earlier, at a monotonic time."""
         late_s = self._clock.monotonic() - due_s
         if late_s > STALL_S:
             self.block(min(late_s, STALL_GRACE_MAX_S))

@@ -21,7 +21,7 @@ from raftreg.schema.coordinate_json import PingJson, coord_json
 from raftreg.schema.json import dumps
 from raftreg.schema.servers import IDENTITY_PATH, Identity
 from raftreg.server.cluster.server_list import knows_leader, listed_servers
-from raftreg.server.handlers import Context
+from raftreg.server.context import Context
 
 PING_PATH: Final = "/v1/internal/ping"
 UPDATE_PATH: Final = "/v1/coordinate/update"

@@ -16,7 +16,6 @@ from raftreg.http.fastpath.gate import ReadGate, Spawn
 from raftreg.http.fastpath.reads import ReadContext, ReadRoute
 from raftreg.http.fastpath.responses import PreparedResponse
 from raftreg.http.fastpath.router import FastEndpoint, FastRoute, FastRouter
-from raftreg.http.middleware import RequestMeter
 from raftreg.http.overload.admission import Admission
 from raftreg.http.params import ReadOptions
 from raftreg.http.reads.discovery import ReadHead, source_lines
@@ -24,16 +23,17 @@ from raftreg.http.reply import GZIP_BYTES_MIN, GZIP_HEAD, JSON, TEXT, gzip_bytes
 from raftreg.model import KVEntry
 from raftreg.schema.json import dumps
 from raftreg.server.catalog.routes import REGISTER_PATH
+from raftreg.server.context import Context
 from raftreg.server.expiry.early_renewals import EarlyRenewals
 from raftreg.server.expiry.renewals import BATCH_EVERY_S
 from raftreg.server.expiry.routes import PATH as RENEW_PATH
 from raftreg.server.expiry.routes import RenewRoute
 from raftreg.server.fastpath.pings import ping_endpoints
 from raftreg.server.fastpath.writes import RegisterInstance, WriteContext, WriteKey, WriteKeys
-from raftreg.server.handlers import Context
 from raftreg.server.kv.json import kv_json
 from raftreg.server.kv.operations import check_put, delete_operation, put_operation
 from raftreg.server.kv.routes import NOSNIFF, PREFIX, ROUTE, expires_in_header
+from raftreg.server.store import OWNER_TOPICS, is_local
 from raftreg.server.txn.routes import PATH as TXN_PATH
 
 #: Responses with larger values are not cached.
@@ -52,7 +52,6 @@ MoreEndpoints = Callable[[ReadContext, Spawn], Iterable[FastEndpoint]]
 
 def server_router(
     context: Context,
-    meter: RequestMeter,
     admission: Admission,
     spawn: Spawn,
     extra: Sequence[MoreEndpoints] = (),
@@ -61,7 +60,6 @@ def server_router(
 
     Args:
         context: The parts of the server.
-        meter: Counts requests.
         admission: Limits the time for requests.
         spawn: Starts a task of the server.
         extra: More endpoints: those of the agent inside the server.
@@ -75,7 +73,7 @@ def server_router(
     gate = ReadGate(reads.read_index, spawn, steps=admission.steps)
 
     authorizer = FastAuthorizer(context.authorizer)
-    shared = ReadContext(reads.hub, meter, reads.now, reads.jitter, authorizer, gate)
+    shared = ReadContext(reads.hub, context.meter, reads.now, reads.jitter, authorizer, gate)
     early = EarlyRenewals(context.leader, spawn)
     renew = RenewRoute(shared, context, ReadGate(confirm, spawn, BATCH_EVERY_S), early)
     router = FastRouter(
@@ -89,7 +87,7 @@ def server_router(
         lambda: context.authorizer.awaits_tables() or not reads.has_data(),
     )
     context.machine.on_change(
-        partial(_forget, router, authorizer, frozenset({ALL, *context.store.topics})),
+        partial(_forget, router, authorizer, frozenset({ALL, *OWNER_TOPICS})),
         ignores_keys=True,
     )
     return router
@@ -108,7 +106,7 @@ def _data_endpoints(writing: WriteContext) -> tuple[FastEndpoint, ...]:
 
 
 def _is_fast(context: Context, key: str) -> bool:
-    return bool(_KEY.fullmatch(key)) and context.store.is_local(context.machine.state)
+    return bool(_KEY.fullmatch(key)) and is_local(context.machine.state)
 
 
 def _read_route(shared: ReadContext, context: Context, key: str, text: str) -> FastRoute | None:
@@ -139,7 +137,7 @@ def _txn_route(writing: WriteContext, rest: str, text: str) -> FastRoute | None:
     context = writing.context
     if rest or fast_query(text, _WRITE_OPTIONS, context.settings.datacenter) is None:
         return None
-    return WriteKeys(writing) if context.store.is_local(context.machine.state) else None
+    return WriteKeys(writing) if is_local(context.machine.state) else None
 
 
 def _register_route(writing: WriteContext, rest: str, text: str) -> FastRoute | None:
@@ -210,7 +208,7 @@ class ReadKey(ReadRoute):
     def answer(self, access: Authorization, *, gzip: bool) -> tuple[PreparedResponse, int]:
         """Return the current response; see `ReadRoute.answer`."""
         state = self._context.machine.state
-        if not self._context.store.is_local(state):
+        if not is_local(state):
             raise NotProposed("these keys move to another owner: ask again")
         found = core_reads.kv_get(state, self._key)
         head = self._context.reads.head(self._options)

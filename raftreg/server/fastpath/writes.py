@@ -34,7 +34,7 @@ from raftreg.server.access.key_permissions import KEY_LEVELS, has_keys, require_
 from raftreg.server.catalog.json import catalog_registration
 from raftreg.server.catalog.routes import REGISTER_PATH
 from raftreg.server.catalog.spelling import as_stored, respelled
-from raftreg.server.handlers import Context
+from raftreg.server.context import Context
 from raftreg.server.history.actors import caller_actor
 from raftreg.server.kv.operations import pause_s, write_response
 from raftreg.server.kv.routes import ROUTE as KEY_ROUTE

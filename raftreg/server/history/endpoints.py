@@ -4,7 +4,8 @@ from raftreg.core.history.spans import Span
 from raftreg.errors import InvalidRequest
 from raftreg.http.params import Query
 from raftreg.http.reads.source_age import CURRENT_S
-from raftreg.server.handlers import Context, Endpoints
+from raftreg.server.context import Context
+from raftreg.server.handlers import Endpoints
 from raftreg.server.history.moments import Moment, Present, parse_moment
 from raftreg.server.history.recorder import Recorder
 

@@ -38,6 +38,7 @@ from raftreg.server.history.routes import PAGE_RECORDS_MAX, parse_cursor
 from raftreg.server.history.table import between
 from raftreg.server.kv.json import kv_json
 from raftreg.server.kv.routes import NOSNIFF, PREFIX, split_target
+from raftreg.server.store import is_local
 
 _SERVICE: Final = "/v1/health/service/"
 _AT: Final = Param(
@@ -129,7 +130,7 @@ class PastRoutes(HistoryEndpoints):
         state = self._context.machine.state
         if is_reserved(key):
             raise Gone("the keys of rollouts have no history")
-        if not self._context.store.is_local(state):
+        if not is_local(state):
             raise Gone("keys can't be read as they were while they are shared with Consul")
         wanted = users_ranges(key) if is_tree else [key_range(key)]
         return list(reading.access.key_ranges(state.kv, wanted))

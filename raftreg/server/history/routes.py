@@ -26,7 +26,8 @@ from raftreg.model import KV_KEY_BYTES_MAX, NAME_BYTES_MAX
 from raftreg.runtime.slices import Busy
 from raftreg.schema.catalog.proxies import SIDECAR_SUFFIX
 from raftreg.schema.fields import Fields
-from raftreg.server.handlers import Context, ReadRequest
+from raftreg.server.context import Context
+from raftreg.server.handlers import ReadRequest
 from raftreg.server.history.endpoints import GONE, MOMENT, HistoryEndpoints, text_of
 from raftreg.server.history.json import (
     HistorySettingsJson,

@@ -25,7 +25,8 @@ from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
 from raftreg.runtime.slices import awaited, then
 from raftreg.schema.fields import Duration
 from raftreg.schema.json import dumps, pieces
-from raftreg.server.handlers import Context, Endpoints, ReadRequest
+from raftreg.server.context import Context
+from raftreg.server.handlers import ReadRequest, StoreEndpoints
 from raftreg.server.kv.json import KVJson, kv_json, kv_list_json
 from raftreg.server.kv.operations import (
     check_key,
@@ -48,7 +49,7 @@ _ROW_BYTES = 100
 NOSNIFF = b"X-Content-Type-Options: nosniff\r\n"
 
 
-class KV(Endpoints):
+class KV(StoreEndpoints):
     """Endpoints of the key-value store."""
 
     @route(
@@ -90,7 +91,7 @@ class KV(Endpoints):
         """Return one key, or with `raw` its value only; 404 if it does not exist."""
         check_key(key)
         reading.require(Resource.KEY, key)
-        found = await reading.find(reads.topics_kv(key), lambda _: self._context.store.key(key))
+        found = await reading.find(reads.topics_kv(key), lambda _: self._stores.now.key(key))
         head = reading.head(found.index)
         entry = found.value
         if entry is None:
@@ -131,7 +132,7 @@ class KV(Endpoints):
         context, access = self._context, authorization_of(request)
 
         def find() -> tuple[int, Iterator[tuple[Hashable, KVEntry]]]:
-            found = context.store.tree(prefix, access)
+            found = self._stores.now.tree(prefix, access)
             return found.index, zip(found.value.names(), found.value, strict=True)
 
         query = DeltaQuery(
@@ -161,8 +162,8 @@ class KV(Endpoints):
         return reading.reply(found.index, found.value.names(prefix, separator))
 
     async def _find_tree(self, reading: ReadRequest, prefix: str) -> Found[Selection]:
-        store, topics = self._context.store, reads.topics_kv_prefix(prefix)
-        return await reading.find(topics, lambda _: store.tree(prefix, reading.access))
+        topics = reads.topics_kv_prefix(prefix)
+        return await reading.find(topics, lambda _: self._stores.now.tree(prefix, reading.access))
 
     @route(
         "PUT /v1/kv/{key:(?s:.*)}",
@@ -217,7 +218,7 @@ class KV(Endpoints):
         return await self._write(request, op)
 
     async def _write(self, request: web.Request, op: KVOp) -> Reply:
-        outcome = await self._context.store.write(request, op)
+        outcome = await self._stores.write(request, op)
         if wait_s := pause_s(self._context.machine.state, op, outcome):
             await asyncio.sleep(wait_s)
         body, head = write_response(op, outcome)

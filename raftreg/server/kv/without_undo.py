@@ -10,7 +10,7 @@ from raftreg.core.commands import KVOp, KVVerb
 from raftreg.core.results import quoted
 from raftreg.core.txn import Operation
 from raftreg.http.params import DEFAULT_READ
-from raftreg.server.handlers import Context
+from raftreg.server.context import Context
 
 
 async def refusals(

@@ -32,7 +32,7 @@ from raftreg.server.access.base import (
     id_of,
     rendered,
 )
-from raftreg.server.handlers import Context
+from raftreg.server.context import Context
 from raftreg.server.login.issuers import Issuers
 from raftreg.server.login.json import (
     AuthMethodJson,

@@ -36,7 +36,7 @@ from raftreg.server.access.base import READ, AclEndpoints, acl_route
 from raftreg.server.access.json import TokenJson, token_json
 from raftreg.server.access.recent_counts import RecentCounts
 from raftreg.server.access.recent_secrets import RecentSecrets
-from raftreg.server.handlers import Context
+from raftreg.server.context import Context
 from raftreg.server.history.actors import actor_of
 from raftreg.server.login.binding import Binding, Identity, bind, check_rule, rights_of
 from raftreg.server.login.configs import Config, JwtConfig, config_of

@@ -26,7 +26,8 @@ from raftreg.schema.certificate_json import LeafJson, RootJson, RootsJson
 from raftreg.schema.config.body import typed
 from raftreg.schema.json import dumps
 from raftreg.server.access.absent_hosts import wait_for_return
-from raftreg.server.handlers import Context, Endpoints, ReadRequest
+from raftreg.server.context import Context
+from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.history.actors import actor_of
 from raftreg.server.mesh.certificate_issuer import CertificateIssuer
 from raftreg.server.mesh.certificates import (

@@ -21,9 +21,9 @@ from raftreg.mesh.stats.callers import Called
 from raftreg.mesh.stats.history import Series
 from raftreg.mesh.stats.report import decode_report
 from raftreg.problems import Found
-from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.runtime.clock import Clock
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest, Refusable
+from raftreg.server.cluster.leadership import Leadership
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.mesh.call_problems import failing_calls
 from raftreg.server.problems.rule import Moment
@@ -63,15 +63,16 @@ class CallRecords:
     """Sends reports and queries to the leader, and holds the statistics while this server leads.
 
     Args:
-        replica: Reports the role.
+        leadership: Reports whether this server leads.
         leader: Sends the requests.
         machine: Holds the configuration entries.
         clock: Source of time.
     """
 
     def __init__(
-        self, replica: ReplicaAPI, leader: LeaderChannel, machine: RegistryMachine, clock: Clock
+        self, leadership: Leadership, leader: LeaderChannel, machine: RegistryMachine, clock: Clock
     ) -> None:
+        self._leadership = leadership
         self._leader = leader
         self._machine = machine
         self._clock = clock
@@ -81,13 +82,11 @@ class CallRecords:
         self._waiting_bytes = 0
         self._on_legs: LegsListener | None = None
         self._on_traffic: TrafficListener | None = None
-        replica.on_role_change(self._role_changed)
+        leadership.on_change(self._term_changed)
         leader.handle(_MESH, lambda request: Refusable.of(self._handle(request)))
 
-    def _role_changed(self, role: Role, term: int) -> None:
-        del term
-        leads = role is Role.LEADER
-        now_s = self._clock.monotonic()
+    def _term_changed(self) -> None:
+        leads, now_s = self._leadership.term is not None, self._clock.monotonic()
         self._statistics = CallStatistics(now_s, self._on_legs, self._on_traffic) if leads else None
 
     def on_legs(self, listener: LegsListener) -> None:
@@ -242,13 +241,13 @@ class CallRecords:
             lambda reason: _log.info("settings_not_read", service=service, reason=reason),
         )
 
-    async def run(self) -> None:
+    async def run(self, _term: int) -> None:
         """Plan retries from the reports, until cancelled."""
         while True:
             spent_s = await self._plan_retries()
             await asyncio.sleep(IDLE_S if spent_s is None else spent_s * REST_SHARE)
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Drop the statistics, and end their thread."""
         self._statistics = None
         self._thread.shutdown(wait=False, cancel_futures=True)

@@ -20,8 +20,9 @@ from raftreg.problems import Found
 from raftreg.runtime.slices import finish, listed
 from raftreg.server.catalog.departures import Departures
 from raftreg.server.cluster.leader_channel import LeaderRequest
+from raftreg.server.context import Context
 from raftreg.server.datacenters.remotes import Remotes
-from raftreg.server.handlers import Context, frozen_state
+from raftreg.server.handlers import frozen_state
 from raftreg.server.mesh.call_records import CallRecords
 from raftreg.server.problems.routes import may_read
 from raftreg.server.problems.rule import Moment

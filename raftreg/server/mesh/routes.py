@@ -32,7 +32,8 @@ from raftreg.mesh.stats.traffic_json import (
 from raftreg.runtime import slices
 from raftreg.schema import json
 from raftreg.schema.fields import name_of
-from raftreg.server.handlers import Context, Endpoints
+from raftreg.server.context import Context
+from raftreg.server.handlers import Endpoints
 from raftreg.server.mesh.call_records import CallRecords
 from raftreg.server.mesh.service_history import ServiceHistory
 

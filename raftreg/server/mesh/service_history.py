@@ -14,10 +14,10 @@ from raftreg.errors import NoLeader
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.service_summaries import Selection, Summaries, topics
 from raftreg.mesh.stats.history import STEP_S, HealthHistory, HistoryJson, points, step_of
-from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.runtime import slices
 from raftreg.runtime.clock import Clock
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest, Refusable
+from raftreg.server.cluster.leadership import Leadership
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.mesh.call_records import CallRecords
 
@@ -52,7 +52,7 @@ class ServiceHistory:
     """Sends queries to the leader, and watches the health of services while this server leads.
 
     Args:
-        replica: Reports the role.
+        leadership: Reports whether this server leads.
         leader: Sends the requests.
         machine: Holds the catalog.
         records: Holds the calls.
@@ -62,25 +62,25 @@ class ServiceHistory:
 
     def __init__(
         self,
-        replica: ReplicaAPI,
+        leadership: Leadership,
         leader: LeaderChannel,
         machine: RegistryMachine,
         records: CallRecords,
         clock: Clock,
         rendered: RenderedCache,
     ) -> None:
+        self._leadership = leadership
         self._leader = leader
         self._machine = machine
         self._records = records
         self._clock = clock
         self._rendered = rendered
         self._watch: _Watch | None = None
-        replica.on_role_change(self._role_changed)
+        leadership.on_change(self._term_changed)
         leader.handle(_HISTORY, lambda request: Refusable.of(self._handle(request.service)))
 
-    def _role_changed(self, role: Role, term: int) -> None:
-        del term
-        self._watch = _Watch(self._rendered) if role is Role.LEADER else None
+    def _term_changed(self) -> None:
+        self._watch = None if self._leadership.term is None else _Watch(self._rendered)
 
     async def of(self, service: str) -> HistoryJson:
         """Return the history of a service.
@@ -102,7 +102,7 @@ class ServiceHistory:
         found = points(calls, health, now_s, lambda at_s: timestamp(round(at_s + offset_s) * 1000))
         return msgspec.json.encode(HistoryJson(Service=service, StepSeconds=STEP_S, Points=found))
 
-    async def run(self) -> None:
+    async def run(self, _term: int) -> None:
         """Take a sample every `SAMPLE_S`, until cancelled."""
         while True:
             await asyncio.sleep(SAMPLE_S)

@@ -1,7 +1,7 @@
 """Finds the owner of keys, locks and sessions for each request: this cluster, or Consul.
 
-`SharedStore` takes the place of the plain `Store`, and wraps the routes that use it. A cluster
-without shared keys (`raftreg.core.migration.shared_keys`) pays a few look-ups in a table for this.
+`SharedStore` takes the place of the plain `Store` while the state has shared keys
+(`raftreg.core.migration.shared_keys`).
 
 **Reads.** The handler reads the state of this server, after a majority has confirmed it. If Consul
 owns the keys in that state, Consul is asked. Its response counts only if a majority confirms then
@@ -15,7 +15,7 @@ it at another server, that one does not send it to Consul again.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial, wraps
+from functools import partial
 from typing import Final
 
 from aiohttp import web
@@ -24,14 +24,12 @@ from raftreg.client import REQUEST_ID_HEADER
 from raftreg.client.cluster import kv_op
 from raftreg.client.http import Response
 from raftreg.client.records import TxnOutcome, kv_entry
-from raftreg.core import reads as core_reads
 from raftreg.core.commands import KVOp, KVVerb, RequestClaim, SessionCreate, SessionDestroy, Txn
 from raftreg.core.kv.sorted_entries import Selection
 from raftreg.core.migration.owners import owners_index, shared_keys
-from raftreg.core.migration.shared_keys import ENTRY, KIND, MOVED, SharedKeys
+from raftreg.core.migration.shared_keys import MOVED, SharedKeys
 from raftreg.core.reads import Found
 from raftreg.core.results import Outcome, TxnItem, TxnResult, quoted
-from raftreg.core.state import State
 from raftreg.core.txn import Operation
 from raftreg.errors import (
     Conflict,
@@ -49,32 +47,12 @@ from raftreg.http.request_options import query_of
 from raftreg.model import KVEntry, Session
 from raftreg.server.migration.consul import Consul, Json, check_not_forwarded, consul_reply
 from raftreg.server.reads import Reads
-from raftreg.server.store import SessionQuery, Store, StoreCommand
+from raftreg.server.store import OWNER_TOPICS, Elsewhere, SessionQuery, Store, StoreCommand
 from raftreg.server.writes import RefusedByRules, Writes
 
 #: Begin of Consul's texts for a condition that does not hold.
 _UNFULFILLED: Final = ("failed to set", "failed to lock", "failed to unlock", "failed to delete")
 _DENIED: Final = "Permission denied"
-
-
-class OwnedByConsul(RaftregError):
-    """Data that a read needs belong to Consul.
-
-    Args:
-        index: ModifyIndex of the entry that says so.
-    """
-
-    def __init__(self, index: int) -> None:
-        super().__init__("this belongs to Consul now: ask again")
-        self.index = index
-
-
-class _SessionOfConsul(Exception):
-    """A request changes a session of Consul. `created` is the new session, if it creates one."""
-
-    def __init__(self, created: Session | None = None) -> None:
-        super().__init__()
-        self.created = created
 
 
 class MixedOwners(Conflict):
@@ -85,7 +63,7 @@ class _OwnerChange:
     """A `Waiter` that ends a request to Consul when the owners of keys change."""
 
     def __init__(self, scope: asyncio.Timeout) -> None:
-        self.topics = (*core_reads.topics_config(KIND), (ALL, ""))
+        self.topics = (*OWNER_TOPICS, (ALL, ""))
         self._scope: asyncio.Timeout | None = scope
 
     def wake(self) -> None:
@@ -110,8 +88,6 @@ class SharedStore(Store):
         new_id: Makes a random UUID.
         timeout_s: Longest time in which a write waits for a change of the owners.
     """
-
-    topics = core_reads.topics_config(KIND)
 
     def __init__(
         self,
@@ -138,56 +114,29 @@ class SharedStore(Store):
         shared = self.shared
         return shared is None or shared.has_sessions
 
-    async def close(self) -> None:
-        """Close the connections to Consul."""
-        await self._consul.close()
-
-    def wrap(self, route: web.RouteDef) -> web.RouteDef:
-        """Return a route that Consul answers whenever its handler needs data of Consul."""
-
-        @wraps(route.handler)
-        async def handle(request: web.Request) -> web.StreamResponse:
-            response = None
-            while response is None:
-                before = self._index()
-                try:
-                    return await route.handler(request)
-                except OwnedByConsul as found:
-                    # The index of a query that has waited for a change here is not Consul's.
-                    response = await self._read(request, found.index, blocks=found.index == before)
-                except _SessionOfConsul as change:
-                    response = await self._consul.change_session(request, change.created)
-            return consul_reply(request, response)
-
-        return web.route(route.method, route.path, handle, **route.kwargs)
-
     # -- reads ---------------------------------------------------------------------------------
 
-    def is_local(self, state: State) -> bool:
-        """Return False while keys are shared."""
-        return ENTRY not in state.config
-
     def key(self, key: str) -> Found[KVEntry | None]:
-        """See `Store.key`. Raises `OwnedByConsul` if Consul has to answer."""
+        """See `Store.key`. Raises `Elsewhere` if Consul has to answer."""
         self._check_keys(key)
         return super().key(key)
 
     def tree(self, prefix: str, access: Authorization) -> Found[Selection]:
-        """See `Store.tree`. Raises `OwnedByConsul` if Consul has to answer."""
+        """See `Store.tree`. Raises `Elsewhere` if Consul has to answer."""
         self._check_keys(prefix)
         return super().tree(prefix, access)
 
     def session(self, session_id: str) -> Session | None:
-        """See `Store.session`. Raises `_SessionOfConsul` if Consul may have a missing one."""
+        """See `Store.session`. Raises `Elsewhere` if Consul may have a missing one."""
         session = super().session(session_id)
         if session is None and not self.has_sessions:
-            raise _SessionOfConsul
+            raise self._session_of_consul()
         return session
 
     def sessions(self, query: SessionQuery) -> Found[list[Session]]:
-        """See `Store.sessions`. Raises `OwnedByConsul` if Consul has to answer."""
+        """See `Store.sessions`. Raises `Elsewhere` if Consul has to answer."""
         if not self.has_sessions:
-            raise OwnedByConsul(self._index())
+            raise self._owned_by_consul()
         return super().sessions(query)
 
     async def read_txn(self, request: web.Request, command: Txn) -> Outcome:
@@ -200,16 +149,32 @@ class SharedStore(Store):
     def _check_keys(self, prefix: str) -> None:
         shared = self.shared
         if shared is not None and not shared.is_own(prefix):
-            raise OwnedByConsul(self._index())
+            raise self._owned_by_consul()
 
-    async def _read(self, request: web.Request, index: int, *, blocks: bool) -> Response | None:
+    def _owned_by_consul(self) -> Elsewhere:
+        """Return the error by which Consul answers a read."""
+        return Elsewhere(partial(self._read, self._index()))
+
+    def _session_of_consul(self, created: Session | None = None) -> Elsewhere:
+        """Return the error by which Consul changes a session, or creates `created`."""
+
+        async def answer(request: web.Request, _began_at: int) -> web.StreamResponse:
+            return consul_reply(request, await self._consul.change_session(request, created))
+
+        return Elsewhere(answer)
+
+    async def _read(
+        self, index: int, request: web.Request, began_at: int
+    ) -> web.StreamResponse | None:
         """Return Consul's response; None if the owners have changed since an index.
 
         Args:
-            request: The request.
             index: ModifyIndex of the owners.
-            blocks: The request may wait for a change; if False, it is answered at once.
+            request: The request.
+            began_at: Registry index at its begin.
         """
+        # The index of a query that has waited here for a change of the owners is not Consul's.
+        blocks = index <= began_at
         options = read_options(query_of(request))
         # A higher index is raftreg's, from before the keys went back to Consul, which would wait
         # for it in vain.
@@ -221,7 +186,7 @@ class SharedStore(Store):
         self._newest = max(self._newest, response.index)
         if options.consistency is not Consistency.STALE:
             await self._reads.ready(DEFAULT_READ)
-        return response if self._index() == index else None
+        return consul_reply(request, response) if self._index() == index else None
 
     async def _unless_changed(
         self, ask: Callable[[], Awaitable[Response]], index: int
@@ -249,7 +214,7 @@ class SharedStore(Store):
     async def _changed(self, index: int, wait_s: float) -> None:
         """Wait until the owners have changed since an index, or for a time."""
         if self._index() == index:
-            await self._reads.hub.wait(self.topics, wait_s)
+            await self._reads.hub.wait(OWNER_TOPICS, wait_s)
 
     # -- writes --------------------------------------------------------------------------------
 
@@ -268,13 +233,15 @@ class SharedStore(Store):
     async def _change_session(
         self, request: web.Request, command: SessionCreate | SessionDestroy
     ) -> Outcome:
-        """Propose a command. Raises `_SessionOfConsul` if the state machine leaves it to Consul."""
+        """Propose a command. Raises `Elsewhere` if the state machine leaves it to Consul."""
         try:
             return await super().write(request, command)
         except RefusedByRules as refused:
             if refused.code != MOVED:
                 raise
-        raise _SessionOfConsul(command.session if isinstance(command, SessionCreate) else None)
+        raise self._session_of_consul(
+            command.session if isinstance(command, SessionCreate) else None
+        )
 
     async def _run(self, request: web.Request, command: KVOp | Txn) -> Outcome:
         """Run an operation or a transaction by the owner of its keys.

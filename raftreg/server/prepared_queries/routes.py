@@ -27,11 +27,12 @@ from raftreg.schema.fields import Fields
 from raftreg.schema.json import dumps
 from raftreg.server.access.base import CREATES, creates
 from raftreg.server.access.permissions import require_by_state
+from raftreg.server.context import Context
 from raftreg.server.datacenters.lookups import confirm_copy, copy_head
 from raftreg.server.datacenters.protocol import FROM
 from raftreg.server.datacenters.remote import Remote
 from raftreg.server.datacenters.remotes import Remotes
-from raftreg.server.handlers import Context, Endpoints, ReadRequest
+from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.prepared_queries.execution import Executed, QueryClient, QueryRunner
 from raftreg.server.prepared_queries.json import (
     BODY_BYTES_MAX,

@@ -3,7 +3,7 @@
 import asyncio
 import math
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -15,10 +15,10 @@ from prometheus_client.registry import Collector
 from raftreg.errors import RaftregError
 from raftreg.problems import LOOK_EVERY_S, Problem, Problems
 from raftreg.problems.json import Receipt, Report, report_of
-from raftreg.raft.api import Role
 from raftreg.runtime.slices import Steps, finish
 from raftreg.server.cluster.leader_channel import LeaderRequest
-from raftreg.server.handlers import Context, frozen_state
+from raftreg.server.context import Context
+from raftreg.server.handlers import frozen_state
 from raftreg.server.problems.ledger import Entry, Ledger, Listing, first_of
 from raftreg.server.problems.rule import Moment, Rule
 
@@ -58,13 +58,14 @@ class ProblemKeeper(Collector):
     Args:
         context: The parts of the server.
         own: The problems of this process.
-        rules: Rules for the cluster, in the order of the list.
+        rules: Returns the rules for the cluster, in the order of the list.
     """
 
-    def __init__(self, context: Context, own: Problems, rules: Sequence[Rule]) -> None:
+    def __init__(
+        self, context: Context, own: Problems, rules: Callable[[], Sequence[Rule]]
+    ) -> None:
         self._context, self._own, self._rules = context, own, rules
         self._now = context.clock.monotonic
-        self._leads = False
         self._ledger = Ledger((), 0.0, 0.0)
         #: Result of the last pass; None unless this server leads, and has made one.
         self._entries: list[Entry] | None = None
@@ -75,7 +76,11 @@ class ProblemKeeper(Collector):
         self._pass_s = self._finished_s = 0.0
         context.leader.handle(_REPORT, self._take)
         context.leader.handle(_LIST, self._answer)
-        context.replica.on_role_change(self._role_changed)
+        context.leadership.on_change(self._term_changed)
+
+    @property
+    def _leads(self) -> bool:
+        return self._context.leadership.term is not None
 
     @property
     def _repeat_s(self) -> float:
@@ -127,8 +132,8 @@ class ProblemKeeper(Collector):
             _log_changes(self._copy.entries, listing.entries)
         self._copy, self._copy_end_s = listing, self._now() + MISSED_MAX * 2 * LOOK_EVERY_S
 
-    def _role_changed(self, role: Role, _term: int) -> None:
-        self._leads, self._entries = role is Role.LEADER, None
+    def _term_changed(self) -> None:
+        self._entries = None
         self._ledger = Ledger(self._known(), self._now(), MISSED_MAX * self._repeat_s)
 
     async def _take(self, report: _HostReport) -> Receipt:
@@ -156,7 +161,7 @@ class ProblemKeeper(Collector):
         state = frozen_state(context.machine.state)
         moment = Moment(state, context.clock.wall())
         found = []
-        for rule in self._rules:
+        for rule in self._rules():
             yield
             try:
                 for problem in rule.find(moment):

@@ -26,7 +26,8 @@ from raftreg.problems.json import (
     Report,
     problem_json,
 )
-from raftreg.server.handlers import Context, Endpoints, ReadRequest
+from raftreg.server.context import Context
+from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.problems.keeper import ProblemKeeper
 from raftreg.server.problems.ledger import Entry, Listing
 

@@ -1,6 +1,7 @@
 """Input and form of a rule that finds problems."""
 
 from collections.abc import Callable, Iterable
+from enum import IntEnum, auto
 from typing import NamedTuple
 
 from raftreg.core.state import State
@@ -19,6 +20,16 @@ class Moment(NamedTuple):
     wall_s: float
 
 
+class Section(IntEnum):
+    """Place of a rule's results among problems of the same severity. Likely causes come first."""
+
+    SERVERS = auto()
+    CALLS = auto()
+    HOSTS = auto()
+    ROUTES = auto()
+    OTHER = auto()
+
+
 class Rule(NamedTuple):
     """A rule that the leader runs.
 
@@ -30,4 +41,5 @@ class Rule(NamedTuple):
 
     name: str
     find: Callable[[Moment], Iterable[Problem | None]]
+    section: Section = Section.OTHER
     from_memory: bool = False

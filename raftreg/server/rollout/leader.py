@@ -8,6 +8,7 @@ under a key, from which a new leader continues, and any server shows the compari
 import asyncio
 from collections import deque
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -34,14 +35,14 @@ from raftreg.mesh.rollout.record import StepRecord, decode_record
 from raftreg.mesh.rollout.watch import Settling
 from raftreg.mesh.stats.traffic_json import TrafficJson
 from raftreg.problems import Found
-from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.raft.api import ReplicaAPI
 from raftreg.runtime.clock import Clock
+from raftreg.server.cluster.leadership import Leadership, repeat
 from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.mesh.call_records import CallRecords
 from raftreg.server.rollout.instances import Instances, InstanceTable
 from raftreg.server.rollout.json import is_sticky
-from raftreg.server.rollout.orphans import OrphanedRollouts
 from raftreg.server.writes import propose_in_term
 
 TICK_S: Final = 2.0
@@ -72,27 +73,28 @@ class _Judged(msgspec.Struct, frozen=True):
 
 
 class RolloutLeader:
-    """Judges the running rollouts while this server leads; on other servers it does nothing.
+    """Judges the running rollouts, as the leader.
 
     Args:
-        replica: Reports the role, takes proposals.
+        replica: Takes proposals.
+        leadership: Reports the begin and the end of a term.
         machine: Holds the rollouts.
         records: Receives the reports of proxies. Its thread compares the versions.
         clock: Source of time.
-
-    Attributes:
-        orphans: Deletes rollouts. It needs a task of its own, so that it delays no verdict.
     """
 
     def __init__(
-        self, replica: ReplicaAPI, machine: RegistryMachine, records: CallRecords, clock: Clock
+        self,
+        replica: ReplicaAPI,
+        leadership: Leadership,
+        machine: RegistryMachine,
+        records: CallRecords,
+        clock: Clock,
     ) -> None:
-        self.orphans = OrphanedRollouts(replica, machine, clock)
         self._replica = replica
         self._machine = machine
         self._records = records
         self._clock = clock
-        self._term: int | None = None
         self._saved_s = 0.0
         self._instances = InstanceTable()
         self._settling = Settling()
@@ -101,25 +103,17 @@ class RolloutLeader:
         #: Only the thread of `records` changes these two.
         self._progress: dict[str, Progress] = {}
         self._reports: deque[tuple[str, Sequence[LegRow]]] = deque(maxlen=REPORTS_MAX)
-        replica.on_role_change(self._role_changed)
+        leadership.on_change(self._forget)
         records.on_legs(lambda reporter, rows: self._reports.append((reporter, rows)))
 
-    def _role_changed(self, role: Role, term: int) -> None:
-        self._term = term if role is Role.LEADER else None
-        self._progress, self._settling = {}, Settling()
-        self._reports.clear()  # they are older than what a later term of this leader compares
-
-    async def run(self) -> None:
+    async def run(self, term: int) -> None:
         """Judge every `TICK_S`, until cancelled."""
         self._progress = {}  # a run that has failed may have left it inconsistent
-        while True:
-            await asyncio.sleep(TICK_S)
-            if self._term is None:
-                continue
-            try:
-                await self.tick(self._term)
-            except RaftregError as error:
-                _log.info("rollouts_judged_later", reason=error.message)
+        await repeat(TICK_S, partial(self.tick, term), "rollouts_judged_later")
+
+    def _forget(self) -> None:
+        self._progress, self._settling = {}, Settling()
+        self._reports.clear()  # they are older than what a later term of this leader compares
 
     async def tick(self, term: int) -> None:
         """Judge all running rollouts, change those that are due, and store the others' records.

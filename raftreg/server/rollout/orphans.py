@@ -3,22 +3,20 @@
 The time at which a rollout lost its service is stored under a key, so that it outlasts leaders.
 """
 
-import asyncio
+from functools import partial
 from typing import Final
-
-import structlog
 
 from raftreg.core import reads
 from raftreg.core.commands import Command, KVOp, KVVerb
 from raftreg.core.config.entries.rollout import ROLLOUT
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.kv.reserved_keys import ROLLOUTS
-from raftreg.errors import RaftregError
 from raftreg.mesh.rollout.ending import deletion, is_orphan, kept_s
 from raftreg.mesh.rollout.entries import StoredRollout, stored_rollout
-from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.raft.api import ReplicaAPI
 from raftreg.runtime import slices
 from raftreg.runtime.clock import Clock
+from raftreg.server.cluster.leadership import repeat
 from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import propose_in_term
@@ -28,8 +26,6 @@ LOOK_EVERY_S: Final = 60.0
 GRACE_S: Final = 600.0
 #: The flags of such a key are the Unix time since which a revision of a rollout is an orphan.
 _SINCE_KEY: Final = ROLLOUTS + "{0.service}/unused-{0.index}"
-
-_log = structlog.get_logger(__name__)
 
 
 class OrphanedRollouts:
@@ -41,32 +37,24 @@ class OrphanedRollouts:
         self._clock = clock
         #: Monotonic time at which this leader has first seen each orphan, by its key.
         self._seen_s: dict[str, float] = {}
-        replica.on_role_change(lambda *_: self._seen_s.clear())
 
-    async def run(self) -> None:
+    async def run(self, term: int) -> None:
         """Look for orphans until cancelled."""
-        while True:
-            await asyncio.sleep(LOOK_EVERY_S)
-            try:
-                await self.look()
-            except RaftregError as error:
-                _log.info("rollouts_deleted_later", reason=error.message)
+        self._seen_s = {}
+        await repeat(LOOK_EVERY_S, partial(self.look, term), "rollouts_deleted_later")
 
-    async def look(self) -> None:
+    async def look(self, term: int) -> None:
         """Write all changes that are due. Raises `RaftregError` if one was perhaps not written."""
-        status = self._replica.status()
-        if status.role is not Role.LEADER:
-            return
         orphans, now_s = await slices.finish(self._orphans()), self._clock.monotonic()
         self._seen_s = {key: self._seen_s.get(key, now_s) for key in orphans}
         for key, stored in orphans.items():
             if now_s - self._seen_s.get(key, now_s) >= GRACE_S:
-                await self._propose(self._due(key, stored), status.term)
+                await self._propose(self._due(key, stored), term)
         state = self._machine.state
         for row in reads.kv_list(state, ROLLOUTS).value:
             is_record = (ROLLOUT, row.key.removeprefix(ROLLOUTS)) in state.config
             if not is_record and row.key not in orphans:
-                await self._propose(KVOp(verb=KVVerb.DELETE, key=row.key), status.term)
+                await self._propose(KVOp(verb=KVVerb.DELETE, key=row.key), term)
 
     def _orphans(self) -> slices.Steps[dict[str, StoredRollout]]:
         state, found = self._machine.state, {}

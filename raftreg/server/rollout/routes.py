@@ -47,7 +47,8 @@ from raftreg.model import ConfigEntry
 from raftreg.schema.fields import name_of
 from raftreg.schema.json import dumps
 from raftreg.server.access.permissions import require_destinations
-from raftreg.server.handlers import Context, Endpoints, ReadRequest
+from raftreg.server.context import Context
+from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.mesh.call_records import CallRecords
 from raftreg.server.rollout.instances import has_instances
 from raftreg.server.rollout.json import (

@@ -23,14 +23,14 @@ from raftreg.server.catalog.own_node import until_registered
 from raftreg.server.catalog.spelling import as_stored
 from raftreg.server.datacenters.protocol import FROM
 from raftreg.server.expiry.renewals import Renewal
-from raftreg.server.handlers import Endpoints, ReadRequest
+from raftreg.server.handlers import ReadRequest, StoreEndpoints
 from raftreg.server.sessions.json import SessionBody, SessionJson, session_json, session_of
 from raftreg.server.sessions.permissions import owner_of, require_session
-from raftreg.server.store import SessionQuery
+from raftreg.server.store import OWNER_TOPICS, SessionQuery
 from raftreg.server.writes import write_head
 
 
-class Sessions(Endpoints):
+class Sessions(StoreEndpoints):
     """Endpoints of sessions."""
 
     @route(
@@ -61,7 +61,7 @@ class Sessions(Endpoints):
         command = SessionCreate(session=replace(session, owner=owner_of(authorization_of(request))))
         await until_registered(self._context, request, command)
         command = await as_stored(self._context.reads, command)
-        outcome = await self._context.store.write(request, command)
+        outcome = await self._stores.write(request, command)
         return Reply(dumps({"ID": outcome.result}), head=write_head(outcome))
 
     @route("PUT /v1/session/destroy/{id:(?s:.*)}", needs=BY_HANDLER, answer=bool)
@@ -71,7 +71,7 @@ class Sessions(Endpoints):
         await self._require(request, session_id)
         if self._is_missing(request, session_id):
             return Reply(TRUE, head=unwritten_head(self._context.reads))
-        outcome = await self._context.store.write(request, SessionDestroy(id=session_id))
+        outcome = await self._stores.write(request, SessionDestroy(id=session_id))
         return Reply(TRUE, head=write_head(outcome))
 
     @route(
@@ -138,22 +138,24 @@ class Sessions(Endpoints):
     def _is_missing(self, request: web.Request, session_id: str) -> bool:
         """Return whether `_require` has found no session. Only access control makes it look."""
         is_checked = authorization_of(request) is not UNCHECKED
-        return is_checked and self._context.store.session(session_id) is None
+        return is_checked and self._stores.now.session(session_id) is None
 
     async def _renewed(self, session_id: str) -> Session | None:
         """Renew a session at the leader, and return it; None if it does not exist."""
         answer = await self._context.renewals.renew(Renewal(sessions=(session_id,)))
         # This server may be behind the leader, which answered the renewal.
         await self._context.reads.ready(DEFAULT_READ)
-        session = self._context.store.session(session_id)
+        session = self._stores.now.session(session_id)
         return session if answer.sessions.get(session_id) else None
 
     async def _listed(
         self, request: web.Request, topics: tuple[Topic, ...], query: SessionQuery
     ) -> Reply:
         """Return the sessions of nodes whose sessions the caller may read."""
-        store, reading = self._context.store, ReadRequest(self._context, request, cacheable=False)
-        found = await reading.find((*topics, *store.topics), lambda _: store.sessions(query))
+        reading = ReadRequest(self._context, request, cacheable=False)
+        found = await reading.find(
+            (*topics, *OWNER_TOPICS), lambda _: self._stores.now.sessions(query)
+        )
         shown = reading.access.only(Resource.SESSION, found.value, lambda row: row.node)
         return reading.reply(found.index, map(session_json, shown))
 

@@ -27,7 +27,8 @@ from raftreg.http.reads.discovery import read_head_bytes
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_options import options_of, query_of
 from raftreg.schema.snapshots import CLUSTER_PATH
-from raftreg.server.handlers import Context, Endpoints
+from raftreg.server.context import Context
+from raftreg.server.handlers import Endpoints
 from raftreg.server.history.actors import actor_of
 from raftreg.server.snapshots import identity, trust
 from raftreg.server.snapshots.archive import (

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Final
 
 from raftreg.errors import NotFound
-from raftreg.server.handlers import Context
+from raftreg.server.context import Context
 from raftreg.server.snapshots.archive import Meta, in_thread
 from raftreg.server.snapshots.backup_files import BackupFiles
 

@@ -17,7 +17,7 @@ from raftreg.http.request_options import options_of
 from raftreg.server.access.permissions import require_by_state
 from raftreg.server.catalog.own_node import until_registered
 from raftreg.server.catalog.spelling import as_stored, respelled
-from raftreg.server.handlers import Endpoints
+from raftreg.server.handlers import StoreEndpoints
 from raftreg.server.kv.without_undo import refusals
 from raftreg.server.txn.json import TxnBody, TxnJson
 from raftreg.server.txn.operations import is_read_only, key_operations, operations_of
@@ -30,7 +30,7 @@ PATH = "/v1/txn"
 _READ_META = {"Index": 0, "LastContact": 0, "KnownLeader": True, "ConsistencyLevel": ""}
 
 
-class Transactions(Endpoints):
+class Transactions(StoreEndpoints):
     """Endpoint of transactions."""
 
     @route(
@@ -98,12 +98,12 @@ class Transactions(Endpoints):
             raise InvalidRequest("?stale is only allowed for a read-only transaction")
         if reads:
             await self._context.reads.ready(options)
-            outcome = await self._context.store.read_txn(request, command)
+            outcome = await self._stores.now.read_txn(request, command)
             head = read_head_bytes(outcome.index, self._context.reads.head(options))
         elif errors := await refusals(self._context, command.operations):
             return TxnResult(ok=False, errors=errors), b"", False
         else:
-            outcome = await self._context.store.write(request, command)
+            outcome = await self._stores.write(request, command)
             head = write_head(outcome)
         return result_of(outcome), head, reads
 

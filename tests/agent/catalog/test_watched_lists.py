@@ -45,7 +45,7 @@ async def test_each_change_of_an_instance_ends_the_watches_of_the_lists(
         registry() as found,
         running(agent_of(found)) as app,
     ):
-        address, query, hub = found.address, {}, found.server.hub
+        address, query, hub = found.address, {}, found.server.context.reads.hub
         if at == "agent":
             address, query, hub = app.http_address, {"stale": ""}, app.view.hub
 

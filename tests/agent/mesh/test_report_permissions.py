@@ -99,7 +99,7 @@ async def cluster(monkeypatch):
     ("route", "own", "other"), [("proxy", "shop", "blog"), ("agent", "n1", "n2")]
 )
 async def test_only_a_caller_itself_can_undo_a_rollout(cluster, route, own, other, monkeypatch):
-    monkeypatch.setattr(cluster.found.server.records, "legs_age_s", lambda _: 0.0)
+    monkeypatch.setattr(cluster.found.server.mesh.records, "legs_age_s", lambda _: 0.0)
     defaults = {"Kind": "service-defaults", "Name": "pay", "Protocol": "http"}
     await cluster.ask("PUT", "/v1/config", json=defaults)
     await cluster.ask("PUT", "/v1/mesh/rollouts/pay", json=V2)
@@ -107,7 +107,7 @@ async def test_only_a_caller_itself_can_undo_a_rollout(cluster, route, own, othe
     for sender in (other, own):
         for _ in range(4):
             await getattr(cluster, f"from_{route}")(sender, cluster.report("shop"))
-            await leader.tick(leader._term)
+            await leader.tick(cluster.found.server.context.leadership.term)
         states.append((await cluster.ask("GET", "/v1/mesh/rollouts/pay"))["State"])
     assert states == ["judging", "undone"]
 
@@ -187,7 +187,7 @@ async def test_a_report_is_checked_only_with_the_permission(cluster, monkeypatch
 
 
 async def test_reports_that_wait_at_the_leader_are_limited_in_bytes(cluster):
-    records, go_on = cluster.found.server.records, threading.Event()
+    records, go_on = cluster.found.server.mesh.records, threading.Event()
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(records.in_thread(go_on.wait, WAITING_BYTES_MAX))
         await asyncio.sleep(0)

@@ -37,7 +37,7 @@ class _Host:
 
     def leave_room(self, size_bytes):
         limit_bytes = self.found.machine.state.size_bytes + size_bytes
-        self.found.server.quota._setting_bytes = int(limit_bytes / (1 + RESERVE_SHARE))
+        self.found.server.context.quota._setting_bytes = int(limit_bytes / (1 + RESERVE_SHARE))
 
     async def accepted(self, path, body=None):
         assert await put(self.app.http_address, path, body) == (200, "")

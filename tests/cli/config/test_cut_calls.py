@@ -178,7 +178,7 @@ async def test_a_correct_script_is_not_refused(shop, words):
     traffic = Traffic()
     traffic.count("edge", "web", "", Outcome(status=200, duration_s=0.1))
     report = MeshReport(reporter="r", traffic=traffic.report(1, 2.0))
-    await shop.api.server.records.report(report.encode(), "n1")
+    await shop.api.server.mesh.records.report(report.encode(), "n1")
     before = shop.entries()
     ran = await shop.ok(*words)
     assert ("would fail" in ran.err) == ("--deny" in words or "not-yet-deployed" in words)

@@ -17,7 +17,7 @@ async def server():
 
 async def test_a_site_is_explained_from_both_ends(server, shell):
     found = [Problem("broken", f"{n} is ill.", "", subject=f"service {n}") for n in ("edge", "web")]
-    server.server.own_problems.add_source(lambda: found)
+    server.server.context.own_problems.add_source(lambda: found)
     listeners = [{"Port": 7, "Protocol": "tcp", "Services": [{"Name": "blog"}]}]
     entry = {"Kind": "ingress-gateway", "Name": "former", "Listeners": listeners}
     await server.json("PUT", "/v1/config", json=entry)

@@ -18,7 +18,7 @@ async def server():
     async with running(SystemClock()) as api:
         found = [Problem("broken", f"It is {each}.", "Mend it.", subject=each) for each in SUBJECTS]
         found += [Problem("calls", "Calls fail.", "Run `raftreg why web`.", subject="service web")]
-        api.server.own_problems.add_source(lambda: found)
+        api.server.context.own_problems.add_source(lambda: found)
         for node, check in (("h1", "disk"), ("h2", "serfHealth")):
             await api.register(node, "web", Checks=[{"CheckID": check, "Output": "no room"}])
         yield api

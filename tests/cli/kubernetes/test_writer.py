@@ -11,7 +11,7 @@ async def test_a_full_store_has_one_reason_so_that_it_is_logged_once():
     async with running(SystemClock()) as api, RegistryClient(api.url) as client:
         writer = Writer(client, "k8s-prod")
         async with writer.holding("cluster", "replica"):
-            api.server.quota.disk_bytes = 1
+            api.server.context.quota.disk_bytes = 1
             small, large = [await writer.run([kv_op("set", "a", "x" * n)]) for n in (1, 100)]
     assert small == large
     assert "the store is full" in small[0][1]

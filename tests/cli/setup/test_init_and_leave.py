@@ -131,7 +131,7 @@ async def test_a_first_server_that_is_down_is_not_called_the_last_one(tmp_path):
 
 
 async def test_a_server_without_a_valid_token_does_not_leave_while_raft_counts_it(cluster):
-    own = cluster.api.server.settings
+    own = cluster.api.server.context.settings
     host = cluster.host("s2", Role.SERVER)
     await join.join(host, await cluster.invite(Server=True), LIMIT_S)
     await cluster.api.json("DELETE", f"/v1/acl/token/{accessors_of('s2')[0]}", **by(MANAGEMENT))

@@ -346,10 +346,13 @@ async def test_a_local_default_token_does_not_count_over_https(tmp_path, fast_pa
     acl = msgspec.structs.replace(ENFORCE, default_token_local=True)
     async with started(tmp_path, acl=acl, fast_path=fast_path, **issued(tmp_path)) as cluster:
         server = cluster.api.server
-        server.authorizer.default_token = lambda: MANAGEMENT
-        tls = ssl.create_default_context(cafile=server.settings.tls.ca_file)  # noqa: TID251
+        server.context.authorizer.default_token = lambda: MANAGEMENT
+        tls = ssl.create_default_context(cafile=server.context.settings.tls.ca_file)  # noqa: TID251
         async with aiohttp.ClientSession(headers={"Host": "localhost"}) as http:
-            for url, status in [(cluster.api.url, 404), (server.settings.public_https, 403)] * 2:
+            for url, status in [
+                (cluster.api.url, 404),
+                (server.context.settings.public_https, 403),
+            ] * 2:
                 async with http.get(f"{url}/v1/kv/a", ssl=tls) as response:
                     assert response.status == status
 

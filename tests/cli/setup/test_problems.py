@@ -72,7 +72,7 @@ async def test_an_imported_root_warns_and_its_remedy_works_after_its_end(cluster
 
 
 async def test_an_invitation_that_outlives_its_servers_is_named(cluster):
-    url = cluster.api.server.settings.public_https
+    url = cluster.api.server.context.settings.public_https
     await _server_at(cluster, url)
     await cluster.invite(TTLSeconds=0)
     await cluster.invite(TTLSeconds=0, Addresses=["registry.example:8501"])
@@ -98,7 +98,7 @@ async def _join(cluster, secret, source):
     connector = aiohttp.TCPConnector(local_addr=(source, 0))
     async with aiohttp.ClientSession(connector=connector) as http:
         await http.put(f"http://127.0.0.1:{cluster.api.server.port}/v1/acl/join", json=body)
-    return [each.code for each in cluster.api.server.own_problems.all()]
+    return [each.code for each in cluster.api.server.context.own_problems.all()]
 
 
 async def test_refused_joins_of_two_hosts_are_a_problem_until_one_joins(cluster, monkeypatch):

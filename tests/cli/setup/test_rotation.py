@@ -47,11 +47,11 @@ from tests.support.waiting import LIMIT_S
 
 
 def url_of(server):
-    return server.api.server.settings.public_https
+    return server.api.server.context.settings.public_https
 
 
 def stored(server):
-    settings = server.api.server.settings
+    settings = server.api.server.context.settings
     return read_authority(settings.authority_dir, settings.data_dir)
 
 
@@ -260,7 +260,7 @@ async def test_a_host_gets_no_key_and_unusable_files_are_refused(servers, call):
 
 
 async def test_a_strict_client_with_the_oldest_ca_verifies_the_servers_name(servers, call):
-    settings = servers[0].api.server.settings
+    settings = servers[0].api.server.context.settings
     context = ssl.create_default_context(cafile=Path(settings.authority_dir, "ca.pem"))  # noqa: TID251
     context.verify_flags |= ssl.VERIFY_X509_STRICT
     for _ in range(FORMER_MAX):

@@ -9,7 +9,9 @@ from tests.support.waiting import eventually
 async def test_a_failing_history_is_a_warning_with_the_name_of_its_server(tmp_path):
     (tmp_path / "history").touch()
     async with running(ManualClock(), tmp_path / "history") as api:
-        await eventually(lambda: api.server.recorder.coverage().problem and api.server._disks._own)
+        await eventually(
+            lambda: api.server.history.coverage().problem and api.server.cluster.disks._own
+        )
         health = await api.json("GET", "/v1/operator/autopilot/health")
     (member,) = members_of(health)
     page = "\n".join(lines(Observation(asked="other", is_server=False, servers=(member,))))

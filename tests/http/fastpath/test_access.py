@@ -188,7 +188,7 @@ class Side:
 
     def denials(self) -> list[object]:
         """Return the counted denials."""
-        return sorted(self._server.server.authorizer.denials.all(), key=repr)
+        return sorted(self._server.server.context.authorizer.denials.all(), key=repr)
 
     async def _read(self, field: str, target: str, *, waits: bool) -> bytes:
         if not waits:

@@ -67,7 +67,7 @@ async def test_requests_behind_a_blocked_one_wait_in_a_bounded_buffer(fast: Fast
     """They are answered after it, in order; meanwhile reading stops."""
     client = fast.client()
     await client.send([PUT])
-    index = fast.server.reads.state.index
+    index = fast.server.context.reads.state.index
     await client.send([BLOCKED % index])
     await client.send([PUT_B * (BUFFER_BYTES_MAX // len(PUT_B) + 1)])
     assert client.transport.written.count(b"HTTP/1.1 ") == 1
@@ -124,8 +124,8 @@ async def test_a_slow_head_is_no_progress(fast: FastpathServer) -> None:
 async def test_a_blocked_query_is_not_idle(fast: FastpathServer) -> None:
     """Its client waits for us, not we for it."""
     client = fast.client()
-    await client.send([PUT, BLOCKED % fast.server.reads.state.index])
-    await client.send([BLOCKED % fast.server.reads.state.index])
+    await client.send([PUT, BLOCKED % fast.server.context.reads.state.index])
+    await client.send([BLOCKED % fast.server.context.reads.state.index])
     for _ in range(4):
         fast.clock.advance(8.0)
         fast.listener.sweep()
@@ -136,13 +136,13 @@ async def test_a_disconnect_ends_a_blocking_query(fast: FastpathServer) -> None:
     """The query leaves the hub at once, and is counted with status 499."""
     client = fast.client()
     await client.send([PUT])
-    await client.send([BLOCKED % fast.server.reads.state.index])
-    assert fast.server.hub.count == 1
+    await client.send([BLOCKED % fast.server.context.reads.state.index])
+    assert fast.server.context.reads.hub.count == 1
     await client.leave()
-    assert fast.server.hub.count == 0
+    assert fast.server.context.reads.hub.count == 0
     (sample,) = (
         sample
-        for family in fast.server.meter.collect()
+        for family in fast.server.context.meter.collect()
         for sample in family.samples
         if sample.labels.get("code") == "499"
     )
@@ -154,7 +154,7 @@ async def test_watchers_over_the_limit_are_refused() -> None:
     async with serving(fast_path=True, watchers_max=1) as one:
         first, second = one.client(), one.client()
         await first.send([PUT])
-        index = one.server.reads.state.index
+        index = one.server.context.reads.state.index
         await first.send([BLOCKED % index])
         written = await second.send([BLOCKED % index, HOT])
         assert written.startswith(b"HTTP/1.1 429 ")
@@ -172,7 +172,7 @@ async def test_both_paths_count_the_same() -> None:
             await one.client().send([HOT, PUT, HOT, gone, PLAIN, health, health])
             return {
                 tuple(sample.labels.values()): sample.value
-                for family in one.server.meter.collect()
+                for family in one.server.context.meter.collect()
                 for sample in family.samples
                 if sample.name != "raftreg_http_request_duration_seconds_sum"
             }
@@ -210,11 +210,11 @@ async def test_the_end_of_input_ends_a_blocking_query(fast: FastpathServer) -> N
     reader, writer = await _connect(fast)
     writer.write(PUT)
     await reader.readuntil(b"true")
-    writer.write(BLOCKED % fast.server.reads.state.index)
-    await eventually(lambda: fast.server.hub.count == 1)
+    writer.write(BLOCKED % fast.server.context.reads.state.index)
+    await eventually(lambda: fast.server.context.reads.hub.count == 1)
     writer.write_eof()
     assert await reader.read() == b""
-    await eventually(lambda: fast.server.hub.count == 0)
+    await eventually(lambda: fast.server.context.reads.hub.count == 0)
     await _close(writer)
 
 
@@ -227,10 +227,10 @@ async def test_a_stop_answers_waiting_clients(fast: FastpathServer) -> None:
     idle, to_idle = await _connect(fast)
     to_waiting.write(PUT)
     await waiting.readuntil(b"true")
-    to_waiting.write(BLOCKED % fast.server.reads.state.index)
+    to_waiting.write(BLOCKED % fast.server.context.reads.state.index)
     to_idle.write(HOT)
     await idle.readuntil(b"]")
-    await eventually(lambda: fast.server.hub.count == 1)
+    await eventually(lambda: fast.server.context.reads.hub.count == 1)
     await fast.server.stop()
     last = await waiting.read()
     assert last.startswith(b"HTTP/1.1 5")
@@ -273,13 +273,13 @@ async def test_a_disconnect_during_the_confirmation(fast: FastpathServer, end: s
     """A read whose client has left does not begin to block afterwards."""
     client = fast.client()
     await client.send([PUT])
-    client.protocol.data_received(BLOCKED % fast.server.reads.state.index)
+    client.protocol.data_received(BLOCKED % fast.server.context.reads.state.index)
     if end == "connection":
         client.transport.close()
     else:
         assert client.protocol.eof_received()
     await client.settle(QUIET_TURNS)
-    assert fast.server.hub.count == 0
+    assert fast.server.context.reads.hub.count == 0
     assert client.transport.closed
     assert client.transport.written.count(b"HTTP/1.1 ") == 1
 

@@ -28,13 +28,13 @@ class Load:
     def __init__(self, server, cost_s):
         self.server = server
         self.longest_turn_s = 0.0
-        observe = server.server.meter.observe
+        observe = server.server.context.meter.observe
 
         def slowly(route, *rest):
             server.clock.advance(cost_s if route == "/v1/kv/{key}" else 0)
             observe(route, *rest)
 
-        server.server.meter.observe = slowly
+        server.server.context.meter.observe = slowly
 
     def send(self, sent, count=1):
         """Send a request on each of some new connections, all in one turn of the loop."""
@@ -73,7 +73,7 @@ async def test_overload_is_refused_while_renewals_and_status_get_through(sent):
         assert set(statuses) == {404, 429}
         assert load.longest_turn_s < 0.1
         assert [line["event"] for line in lines].count("requests_refused") == 1
-        counted = server.server.meter._counts[admission.ROUTE, "GET"].by_status
+        counted = server.server.context.meter._counts[admission.ROUTE, "GET"].by_status
         assert counted == {429: statuses.count(429)}
         refused = clients[statuses.index(429)]
         assert b"Retry-After: 1\r\nX-Raftreg-Error: not_proposed\r\n" in refused.transport.written
@@ -110,7 +110,7 @@ async def test_queries_that_wake_together_do_not_hold_the_loop():
         await load.answers(load.send(put))
         line = f"GET /v1/kv/a?index={server.machine.state.index}"
         clients = load.send(request(line), 100) + load.send(request(f"{line}&recurse"), 100)
-        await eventually(lambda: server.server.hub.count == 200)
+        await eventually(lambda: server.server.context.reads.hub.count == 200)
         load = Load(server, 0.003)
         load.send(request("PUT /v1/kv/a", b"2"))
         assert set(await load.answers(clients)) == {200}
@@ -131,7 +131,7 @@ async def refusing(monkeypatch):
             client.protocol.data_received(sent)
             server.listener.admission._has_turned = True
             assert (await client.send([])).startswith(b"HTTP/1.1 429")
-            assert server.server.overload.reason == admission.REASON
+            assert server.server.context.overload.reason == admission.REASON
             return client
 
         yield refuse
@@ -166,7 +166,7 @@ async def test_writes_that_the_log_does_not_take_are_refused_after_a_burst(monke
     monkeypatch.setattr(writes, "BURST_S", burst_s)
     monkeypatch.setattr(writes, "ENTRIES_MAX", 0.1)
     async with serving(fast_path=True) as server:
-        replica, may_commit = server.server._context.replica, asyncio.Event()
+        replica, may_commit = server.server.context.replica, asyncio.Event()
         propose = replica.propose
 
         async def slowly(*arguments, **options):

@@ -45,7 +45,7 @@ async def fill(api):
 def missing_in(api):
     return {
         Missing(row.resource, row.name, row.level, row.below)
-        for row in api.server.authorizer.denials.all()
+        for row in api.server.context.authorizer.denials.all()
     }
 
 
@@ -127,7 +127,7 @@ async def test_tokens_in_urls_are_counted_and_logged_once_without_the_token(api,
             url = URL(f"{api.url}/v1/kv/a?{name}={reader}", encoded=True)
             async with api.http.get(url) as answer:
                 assert answer.status == 404
-    assert api.server.authorizer.url_tokens.counts == {"127.0.0.1": 2}
+    assert api.server.context.authorizer.url_tokens.counts == {"127.0.0.1": 2}
     logged = whole_log.text
     assert logged.count("token_in_url") == 1
     assert "in the X-Consul-Token header" in logged
@@ -184,7 +184,7 @@ async def test_a_policy_deleted_between_two_reads_gives_a_new_index(api):
 async def test_a_deleted_token_ends_its_blocking_queries(api, path):
     await turn_on(api)
     reader = await token(api, READS_WEB + 'key "a" { policy = "read" }')
-    accessor = api.server.authorizer.principals.find(reader, 0).accessor
+    accessor = api.server.context.authorizer.principals.find(reader, 0).accessor
     change = api.server.write(AclTokenDelete(accessors=(accessor,)))
     _, (status, text, _) = await read_during(api, path, reader, change)
     assert (status, text) == (403, "ACL not found")
@@ -195,7 +195,7 @@ async def test_a_token_that_was_deleted_at_another_server_is_refused(api, monkey
     await fill(api)
     await turn_on(api)
     reader = await token(api, READS_WEB + 'key "a" { policy = "write" }')
-    accessor = api.server.authorizer.principals.find(reader, 0).accessor
+    accessor = api.server.context.authorizer.principals.find(reader, 0).accessor
     (policy,) = [row.id for row in api.machine.state.acl.written_policies()]
     confirm = api.replica.read_index
 
@@ -204,7 +204,7 @@ async def test_a_token_that_was_deleted_at_another_server_is_refused(api, monkey
             await api.server.write(AclTokenDelete(accessors=(accessor,)))
         return await confirm(timeout_s)
 
-    monkeypatch.setattr(api.server.authorizer, "lags", lambda: True)
+    monkeypatch.setattr(api.server.context.authorizer, "lags", lambda: True)
     requests = [
         ("PUT", "/v1/kv/a", {"data": b"1"}),
         ("PUT", "/v1/kv/a?flags=1", {"data": b"1"}),
@@ -231,7 +231,7 @@ async def test_a_new_right_counts_at_once_at_a_server_that_lagged_behind(api, mo
         await put_policy(api, 'key "a" { policy = "read" }')
         return await confirm(timeout_s)
 
-    monkeypatch.setattr(api.server.authorizer, "lags", lambda: True)
+    monkeypatch.setattr(api.server.context.authorizer, "lags", lambda: True)
     monkeypatch.setattr(api.replica, "read_index", catch_up)
     for path, status in (("/v1/kv/a?pretty&stale", 403), ("/v1/kv/a?pretty", 200)):
         assert (await api.ask("GET", path, **by(reader)))[0] == status
@@ -318,7 +318,7 @@ async def test_audit_mode_answers_and_counts(api):
         Missing(Resource.SERVICE, "web", Level.READ),
         Missing(Resource.NODE, "n", Level.READ, below=True),
     }
-    rows = api.server.authorizer.denials.all()
+    rows = api.server.context.authorizer.denials.all()
     counts = {(row.resource, row.source): row.times for row in rows}
     assert counts == {
         (Resource.KEY, "none"): 1,
@@ -358,7 +358,7 @@ async def test_a_prepared_query_runs_with_its_own_token(api):
     stored = api.machine.state.queries.rows[made["ID"]].token
     assert reader not in stored
     await api.json("PUT", "/v1/kv/x", data=b"", **by(MANAGEMENT))
-    accessor = api.server.authorizer.principals.find(reader, 0).accessor
+    accessor = api.server.context.authorizer.principals.find(reader, 0).accessor
     await api.server.write(AclTokenDelete(accessors=(accessor,)))
     assert (await api.ask("GET", "/v1/query/q/execute"))[0] == 403
 
@@ -459,7 +459,7 @@ async def _compare(requests):
             await turn_on(api)
             secrets = {name: await token(api, rules, name) for name, rules in RULES.items()}
         for name, path in requests:
-            fresh.server.reads.rendered.clear()
+            fresh.server.context.reads.rendered.clear()
             answers = [
                 (await api.ask("GET", path, **by(secrets[name])))[:2] for api in (shared, fresh)
             ]
@@ -501,4 +501,4 @@ async def test_a_server_that_has_caught_up_needs_no_token_while_access_control_i
         for _ in range(2):
             await api.json("PUT", "/v1/kv/a", data=b"1")
             await api.json("GET", "/v1/kv/a")
-        assert not api.server.authorizer.is_on
+        assert not api.server.context.authorizer.is_on

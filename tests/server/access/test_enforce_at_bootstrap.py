@@ -45,7 +45,7 @@ class SlowLeader:
             return next_command(upkeep)
 
         monkeypatch.setattr(AccessUpkeep, "next_command", slowly)
-        monkeypatch.setattr(server_upkeep, "MARK_EVERY_S", 0.01)
+        monkeypatch.setattr(server_upkeep, "PERIOD_S", 0.01)
 
 
 async def statuses(http, requests=REQUESTS, **options):

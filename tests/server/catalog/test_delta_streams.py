@@ -184,7 +184,7 @@ async def test_the_only_client_comes_back_after_changes(api: Running) -> None:
     await _instance(api, "n1")
     async with stream(api, "/v1/health/service/web") as events:
         last = await events.next()
-    await eventually(lambda: not api.server.hub.count)
+    await eventually(lambda: not api.server.context.reads.hub.count)
     await _instance(api, "n2")
     await api.json("PUT", "/v1/catalog/deregister", json={"Node": "n1"})
     async with stream(api, "/v1/health/service/web", last.id) as back:
@@ -256,7 +256,7 @@ async def test_a_stopping_server_ends_its_streams(api: Running) -> None:
     """The response ends normally, so that the client connects to another server."""
     async with stream(api, "/v1/catalog/services") as events:
         await events.next()
-        api.server.hub.close(NotProposed("stopping"))
+        api.server.context.reads.hub.close(NotProposed("stopping"))
         with pytest.raises(EOFError):
             await events.next()
 
@@ -268,7 +268,7 @@ async def test_streams_are_limited() -> None:
             await events.next()
             status, text, _ = await api.ask("GET", "/v1/catalog/services", headers=EVENTS)
             assert (status, text) == (429, "1 streams are open already; retry later")
-        await eventually(lambda: not api.server.hub.count)
+        await eventually(lambda: not api.server.context.reads.hub.count)
         async with stream(api, "/v1/catalog/services") as events:
             await events.next()
 
@@ -287,7 +287,7 @@ async def test_many_streams_share_one_watch(api: Running) -> None:
         tasks = [group.create_task(follow()) for _ in range(50)]
         for _ in tasks:
             await told.acquire()
-        assert api.server.hub.count == 1
+        assert api.server.context.reads.hub.count == 1
         await _instance(api, "n1")
     assert [task.result() for task in tasks] == [["n1"]] * 50
 

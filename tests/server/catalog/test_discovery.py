@@ -301,7 +301,7 @@ async def test_a_watch_wakes_only_for_its_data(api: Running) -> None:
         await api.json("PUT", "/v1/kv/x", data=b"1")
         await fourth
         assert not any(watch.done() for watch in watches.values())
-        assert api.server.hub.count == 3
+        assert api.server.context.reads.hub.count == 3
         await _web(api, "n1", Port=81)
         await watches["/v1/health/service/web"]
         await api.json("PUT", "/v1/kv/mine/b", data=b"1")
@@ -392,7 +392,7 @@ async def test_waiters_of_one_result_share_its_bytes(api: Running, monkeypatch, 
 
 async def test_too_many_watches_are_refused(api: Running) -> None:
     """Above the limit of blocking queries the error says what to do."""
-    api.server.hub._watchers_max = 0
+    api.server.context.reads.hub._watchers_max = 0
     status, body, _ = await api.ask("GET", f"/v1/kv/k?index={await api.index('/v1/kv/k')}")
     assert (status, "retry later" in body) == (429, True)
 
@@ -429,4 +429,4 @@ async def test_stopping_ends_blocked_queries(api: Running) -> None:
         tasks.create_task(api.server.stop())
     status, _, answer = blocked.result()
     assert (status, answer.headers["X-Raftreg-Error"]) == (500, "not_proposed")
-    await eventually(lambda: not api.server.hub.count)
+    await eventually(lambda: not api.server.context.reads.hub.count)

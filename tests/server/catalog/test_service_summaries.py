@@ -120,7 +120,7 @@ async def test_the_first_stream_lets_other_tasks_run(
             assert len((await one.next())["Rows"]) == len((await other.next())["Rows"]) == 20
         assert len(made) == len({turn for _, turn in made}) == 20
         made.clear()
-        await eventually(lambda: not api.server.hub.count)
+        await eventually(lambda: not api.server.context.reads.hub.count)
         await api.register("n1", Check={"CheckID": "host", "Status": "critical"})
         async with stream(api, PATH) as again:
             assert (await again.next())["Rows"][0]["Critical"] == 1

@@ -89,9 +89,8 @@ class Stage:
 
     async def tick(self):
         """Let the leader decide."""
-        chaos = self.server.server.chaos
-        if chaos._term is not None:
-            await chaos.tick(chaos._term)
+        if (term := self.server.term) is not None:
+            await self.server.server.chaos.leader.tick(term)
 
     async def start(self, expected=200, **body):
         """Ask for an experiment; return its body, or the error."""
@@ -190,7 +189,7 @@ async def test_a_kill_that_no_host_reports_did_not_hold(stage):
 
 async def test_a_stop_is_not_overwritten_while_another_experiment_changes(stage):
     """The leader has seen both before it writes the first one."""
-    chaos, fault = stage.server.server.chaos, Fault(kind=FaultKind.MAINTENANCE)
+    chaos, fault = stage.server.server.chaos.leader, Fault(kind=FaultKind.MAINTENANCE)
     for number in "12":
         gone = Experiment(service=number, node="n1", instance="i", fault=fault, for_s=60.0)
         await stage.server.server.write(write_experiment(number, gone, 0))
@@ -328,9 +327,7 @@ async def test_a_host_that_is_away_is_told_from_one_that_does_not_agree(stage):
 async def test_a_new_leader_goes_on_with_a_measurement(stage):
     """Its first look may come before the hosts have told it that they agree."""
     await stage.start()
-    chaos = stage.server.server.chaos
-    chaos._role_changed(Role.FOLLOWER, 1)
-    chaos._role_changed(Role.LEADER, chaos._replica.status().term)
+    stage.server.become(Role.FOLLOWER, Role.LEADER)
     await stage.second(renews=False)
     assert await stage.read() == ("checking", "")
     await stage.second(41)
@@ -359,10 +356,7 @@ async def test_orders_to_kill_differ_when_a_number_returns(stage):
 async def test_a_new_leader_ends_the_experiments_of_the_old_one(stage):
     """It orders nothing, although the experiment is still running by its entry."""
     assert await stage.running()
-    chaos = stage.server.server.chaos
-    term = chaos._term
-    chaos._role_changed(Role.FOLLOWER, term)
-    chaos._role_changed(Role.LEADER, term)
+    stage.server.become(Role.FOLLOWER, Role.LEADER)
     assert await stage.renew() == {}
     await stage.second()
     assert await stage.read() == ("after", "leader changed")
@@ -603,7 +597,7 @@ async def test_a_schedule_kills_once_a_minute_at_most(stage):
     await stage.second(61)
     (found,) = await stage.server.json("GET", PATH)
     assert (found["Author"], found["Fault"]) == ("schedule", "kill")
-    stage.server.server.chaos._minute = 0
+    stage.server.server.chaos.leader._minute = 0
     await stage.second()
     assert len(await stage.server.json("GET", PATH)) == 1
     assert (await stage.server.json("GET", f"{PATH}/cluster"))["Seed"]

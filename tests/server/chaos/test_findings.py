@@ -75,7 +75,7 @@ async def test_the_command_for_an_odd_key_survives_a_terminal_and_a_shell(timed,
     """Characters that a terminal does not show are escaped."""
     _on_day(timed, 1_000)
     await timed.json("PUT", f"/v1/kv/{quote(key)}", data="1")
-    await timed.server.dates.write()
+    await timed.server.chaos.dates.write(timed.term)
     _on_day(timed, 1_090)
     (found,) = (await timed.json("GET", "/v1/mesh/findings"))["Findings"]
     assert printable(found["Fix"]) == found["Fix"]
@@ -106,7 +106,7 @@ async def test_old_keys_and_failures_are_found_by_the_dates_of_indexes(timed):
     await timed.json("PUT", "/v1/kv/-old key", data="1")
     await timed.json("PUT", "/v1/kv/renewed", data="1")
     await _register(timed, "n1", "api", check=True, status="critical")
-    await timed.server.dates.write()
+    await timed.server.chaos.dates.write(timed.term)
     found = await timed.json("GET", "/v1/mesh/findings")
     assert set(found["Unknown"]) == {"long-critical", "old-key"}
     await timed.json("PUT", "/v1/kv/renewed", data="2")
@@ -124,7 +124,7 @@ async def test_a_registration_without_an_agent_is_removed_from_the_catalog(timed
     _on_day(timed, 1_000)
     node_check = {"CheckID": "ping", "Status": "critical"}
     await timed.register("old host", "api", Checks=[node_check])
-    await timed.server.dates.write()
+    await timed.server.chaos.dates.write(timed.term)
     _on_day(timed, 1_007)
     (found,) = [
         each
@@ -168,10 +168,10 @@ async def test_an_imported_root_that_ends_is_found(api):
 async def test_an_index_is_dated_once_a_day(timed, days):
     """A second write on the same day changes nothing."""
     _on_day(timed, 1_000)
-    await timed.server.dates.write()
+    await timed.server.chaos.dates.write(timed.term)
     before = timed.machine.state.index
     _on_day(timed, 1_000 + days)
-    await timed.server.dates.write()
+    await timed.server.chaos.dates.write(timed.term)
     assert timed.machine.state.index == before + days
 
 

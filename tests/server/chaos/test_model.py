@@ -24,6 +24,7 @@ from raftreg.raft.api import Role
 from raftreg.runtime.clock import ManualClock
 from raftreg.server.chaos.leader import ChaosLeader, stopped, write_experiment
 from raftreg.server.chaos.plan import Start
+from raftreg.server.cluster.leadership import Leadership
 from raftreg.server.expiry.renewals import NodeRenewal, Renewal, RenewalResponse
 from raftreg.server.machine import RegistryMachine
 
@@ -85,8 +86,16 @@ class Server:
     def __init__(self, cluster):
         self.cluster = cluster
         self.clock = ManualClock(cluster.rng.uniform(0, 1e6))
+        self.leadership = Leadership(self, cluster.machine, self.clock.monotonic)
         self.chaos = ChaosLeader(
-            self, self, cluster.machine, self, self, self.clock, Random(cluster.rng.random())
+            self,
+            self.leadership,
+            self,
+            cluster.machine,
+            self,
+            self,
+            self.clock,
+            Random(cluster.rng.random()),
         )
 
     def on_role_change(self, changed):
@@ -131,9 +140,9 @@ class Server:
         for _ in range(10):
             sums.add(Outcome(status=200, duration_s=0.01), 0)
         self.chaos._seen.calls_to("api").add("web", sums, self.clock.monotonic())
-        if self.chaos._term is not None:
+        if self.leadership.term is not None:
             with suppress(RaftregError):
-                await self.chaos.tick(self.chaos._term)
+                await self.chaos.tick(self.leadership.term)
 
 
 class Host:

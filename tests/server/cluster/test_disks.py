@@ -20,7 +20,7 @@ async def test_health_has_the_disk_of_each_server(
     """The server can use all of the total. A leader that does not know reports is no error."""
     (server,) = (await timed.json("GET", HEALTH))["Servers"]
     assert "DiskFreeBytes" not in server  # this server keeps its log in memory
-    on_disk = timed.server._disks
+    on_disk = timed.server.cluster.disks
     on_disk._directory, syncs = str(tmp_path), Distribution(TIME_BOUNDS_S)
     syncs.observe(0.003)
     monkeypatch.setattr(on_disk, "_syncs", lambda: syncs)
@@ -38,7 +38,7 @@ async def test_health_has_the_disk_of_each_server(
 
 async def test_silent_servers_are_forgotten(timed: Running) -> None:
     """Their last report would be misleading."""
-    ask, own = timed.server._disks._leader.send, DiskReport(server="a")
+    ask, own = timed.server.cluster.disks._leader.send, DiskReport(server="a")
     await ask(_REPORT, own)
     known = await ask(_REPORT, DiskReport(server="b"))
     assert {each.server for each in known.reports} >= {"a", "b"}
@@ -54,8 +54,8 @@ async def test_a_disk_that_can_not_be_read(timed: Running, monkeypatch: pytest.M
         raise OSError(5, "Input/output error")
 
     monkeypatch.setattr(disks.shutil, "disk_usage", fail)
-    monkeypatch.setattr(timed.server._disks, "_syncs", lambda: Distribution(TIME_BOUNDS_S))
-    assert await timed.server._disks._measure() == DiskReport(server="6a3f")
+    monkeypatch.setattr(timed.server.cluster.disks, "_syncs", lambda: Distribution(TIME_BOUNDS_S))
+    assert await timed.server.cluster.disks._measure() == DiskReport(server="6a3f")
 
 
 def test_syncs_of_the_last_minute_count() -> None:

@@ -34,7 +34,7 @@ class Site(Running):
 
     def terms(self, **more):
         """Return the body for its side of a join."""
-        is_open = self.server.settings.https_port < 0
+        is_open = self.server.context.settings.https_port < 0
         return {"Name": self.name, "Addresses": [self.relay.address], "Insecure": is_open, **more}
 
     async def admin(self, method, path, body=None):

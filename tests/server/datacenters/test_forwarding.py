@@ -132,7 +132,7 @@ async def test_a_blocking_query_ends(trusting, monkeypatch, event, status):
     path = f"/v1/kv/a?dc=east&index={east.machine.state.index}"
     async with asyncio.TaskGroup() as tasks:
         waiting = tasks.create_task(west.ask("GET", path, **caller))
-        await eventually(lambda: east.server.hub.waiters(("kv", "a"), 1))
+        await eventually(lambda: east.server.context.reads.hub.waiters(("kv", "a"), 1))
         if event == "token":
             await west.admin("DELETE", f"/v1/acl/token/{accessor}")
         elif event == "grant":

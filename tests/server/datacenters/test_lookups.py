@@ -49,7 +49,10 @@ async def test_lookups_go_on_during_a_cut_and_state_their_age(pair):
     assert int(response.headers["X-Consul-LastContact"]) >= 20_000
     for strict in ("consistent", "cached&max_age=5s"):
         assert (await west.ask("GET", f"{API}&{strict}", **ADMIN))[0] == 500
-    assert west.server.metrics.get_sample_value("raftreg_datacenter_up", {"remote": "east"}) == 0
+    assert (
+        west.server.parts.registry.get_sample_value("raftreg_datacenter_up", {"remote": "east"})
+        == 0
+    )
     east.relay.mend()
     await eventually(lambda: west.of(east).copy.is_current)
     assert len(await west.admin("GET", API)) == 2
@@ -150,5 +153,5 @@ async def test_a_follower_confirms_the_rights_of_a_default_read(pair, path):
         del west.replica.read_index
         await west.admin("DELETE", f"/v1/acl/token/{accessor}")
 
-    west.server.authorizer.lags, west.replica.read_index = lambda: True, catch_up
+    west.server.context.authorizer.lags, west.replica.read_index = lambda: True, catch_up
     assert (await west.ask("GET", path, **caller))[0] == 403

@@ -18,7 +18,7 @@ EXTERNAL = {"external-node": "true"}
 async def beaten() -> AsyncIterator[Running]:
     """A server that looks after hosts without an agent, its clock moved by hand."""
     async with running(ManualClock()) as server:
-        server.server.external_ttls._enabled = True
+        server.server.expiry.external_ttls._enabled = True
         yield server
 
 
@@ -98,7 +98,7 @@ async def test_a_stalled_leader_waits_before_it_expires_checks(beaten: Running) 
     assert isinstance(beaten.clock, ManualClock)
     await _host(beaten)
     beaten.clock.advance(60)
-    beaten.server.external_ttls.timer.wake()
+    beaten.server.expiry.external_ttls.timer.wake()
     await _beat(beaten)
     beaten.advance(2.5)
     await asyncio.sleep(0)

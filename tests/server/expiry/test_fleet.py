@@ -29,7 +29,7 @@ class Fleet:
 
     def __init__(self, api: Running) -> None:
         self.api = api
-        self.leases = api.server.leases
+        self.leases = api.server.expiry.leases
 
     async def join(self, hosts: int) -> None:
         """Register hosts, once the leader is no longer new."""
@@ -142,7 +142,7 @@ async def test_the_overload_of_the_leader_prolongs_a_hold(
 
 async def test_a_new_leader_waits_for_ten_hosts_but_not_for_ever(fleet: Fleet) -> None:
     await fleet.join(100)
-    fleet.leases._role_changed(Role.LEADER, fleet.api.replica.TERM)
+    fleet.api.become(Role.LEADER)
     await fleet.run(5, range(90))
     assert await fleet.dead() == 0
     await fleet.run(1, range(90))
@@ -197,7 +197,7 @@ async def test_a_renewal_that_waits_holds_up_no_other(
     assert await fleet.dead() == 1
     go_on = fleet.stall_proposals(monkeypatch)
     await fleet.run(3, (2,))
-    queue = fleet.api.server._context.renewals
+    queue = fleet.api.server.context.renewals
     async with asyncio.TaskGroup() as tasks:
         *waiting, other = [
             tasks.create_task(queue.renew(Renewal((NodeRenewal(f"h{host}"),)))) for host in range(3)

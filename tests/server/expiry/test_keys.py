@@ -158,7 +158,7 @@ async def test_thousands_of_keys_that_end_together_are_all_deleted(timed: Runnin
         timed.advance(0.1)
         await asyncio.sleep(0)
     assert timed.machine.state.index - index <= 1_500 // 256 + 1
-    assert timed.server.expiry.expired_keys == 1_500
+    assert timed.server.expiry.keys.expired_keys == 1_500
 
 
 @pytest.mark.parametrize(
@@ -191,7 +191,7 @@ async def test_a_stalled_leader_listens_before_it_expires(timed: Running) -> Non
     assert isinstance(timed.clock, ManualClock)
     await timed.json("PUT", "/v1/kv/k?ttl=1s", data=b"v")
     timed.clock.advance(60)  # nobody looks: the timer will fire late
-    timed.server.expiry.timer.wake()
+    timed.server.expiry.keys.timer.wake()
     assert await timed.json("PUT", "/v1/kv/k?renew") is True
     timed.advance(0.9)
     assert not await _gone(timed, "k")

@@ -39,10 +39,7 @@ async def let_pass(server: Running, seconds: float) -> None:
 
 
 def elect_anew(server: Running) -> None:
-    leases = server.server.leases
-    term = leases._term
-    leases._role_changed(Role.FOLLOWER, term)
-    leases._role_changed(Role.LEADER, term)
+    server.become(Role.FOLLOWER, Role.LEADER)
 
 
 @pytest.mark.parametrize("new_leader", [False, True])
@@ -121,7 +118,7 @@ async def server_at(server: Running, name: str, address: str) -> None:
 
 @pytest.mark.parametrize("moved", [False, True])
 async def test_agents_get_time_to_find_a_moved_leader(timed: Running, moved: bool) -> None:
-    await server_at(timed, "s1", "10.0.0.9" if moved else timed.server.settings.address)
+    await server_at(timed, "s1", "10.0.0.9" if moved else timed.server.context.settings.address)
     await server_at(timed, "s2", "10.0.0.2")
     for name in ("searching", "found", "restarting"):
         await host(timed, name)

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.usefixtures("virtual_time")
 async def test_an_expiry_is_proposed_once_however_long_it_takes(timed, monkeypatch):
     """A repetition would expire the host again after its return."""
     await host(timed, "web")
-    leases, expiries = timed.server.leases, []
+    leases, expiries = timed.server.expiry.leases, []
     propose = leases._replica.propose
 
     async def first_takes_a_minute(command, **options):
@@ -33,7 +33,7 @@ async def test_a_deposed_leader_keeps_no_lease(timed):
     """It could not expire the lease, and its timer would spin."""
     await host(timed, "web")
     session = await timed.json("PUT", "/v1/session/create", json={"Node": "web", "TTL": "10s"})
-    leases = timed.server.leases
-    leases._role_changed(Role.FOLLOWER, leases._term)
+    leases = timed.server.expiry.leases
+    timed.become(Role.FOLLOWER)
     leases.extend(Renewal(sessions=(session["ID"],)))
     assert leases.session_count == 0

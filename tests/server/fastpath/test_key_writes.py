@@ -126,11 +126,16 @@ async def _effects(mode, *, fast_path):
                 answers.append(comparable(answer))
         counts = {
             tuple(sample.labels.items()): sample.value
-            for family in server.server.meter.collect()
+            for family in server.server.context.meter.collect()
             for sample in family.samples
             if "code" in sample.labels
         }
-        return answers, commands, counts, sorted(server.server.authorizer.denials.all(), key=repr)
+        return (
+            answers,
+            commands,
+            counts,
+            sorted(server.server.context.authorizer.denials.all(), key=repr),
+        )
 
 
 @pytest.mark.parametrize("mode", MODES)
@@ -157,8 +162,10 @@ async def test_a_server_that_may_lag_judges_a_write_by_confirmed_tables(line, bo
         async with serving(fast_path=fast_path) as server:
             await turn_on(server)
             await server.server.write(KVOp(verb=KVVerb.SET, key="a", value=b"kept"))
-            accessor = server.server.authorizer.principals.find(await token(server, ""), 0).accessor
-            server.server.authorizer.lags = lambda: True
+            accessor = server.server.context.authorizer.principals.find(
+                await token(server, ""), 0
+            ).accessor
+            server.server.context.authorizer.lags = lambda: True
 
             async def no_leader(_):
                 raise NoLeader
@@ -172,7 +179,7 @@ async def test_a_server_that_may_lag_judges_a_write_by_confirmed_tables(line, bo
             found = []
             for confirm in (no_leader, loses_right, is_deleted):
                 secret = await token(server, RULES)
-                server.server._context.replica.read_index = confirm
+                server.server.context.replica.read_index = confirm
                 answer, is_fast = await ask(server, request(line, body, secret))
                 assert is_fast == fast_path
                 found.append(comparable(answer))

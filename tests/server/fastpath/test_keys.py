@@ -51,7 +51,7 @@ async def test_errors_are_texts_and_requests_are_counted(api: Running) -> None:
     assert (await api.ask("DELETE", "/v1/kv/a/b"))[0] == 200
     samples = {
         (sample.labels["method"], sample.labels["code"]): sample.value
-        for family in api.server.meter.collect()
+        for family in api.server.context.meter.collect()
         for sample in family.samples
         if sample.labels.get("route") == "/v1/kv/{key}" and "code" in sample.labels
     }

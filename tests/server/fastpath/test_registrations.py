@@ -52,7 +52,7 @@ async def _effects(mode, *, fast_path):
         answers = [await ask(server, sent) for sent in (*fast, *left)]
         assert [is_fast for _, is_fast in answers] == [fast_path] * len(fast) + [False] * len(left)
         rows, _ = await ask(server, request("GET /v1/catalog/node/n", b"", MANAGEMENT))
-        denials = sorted(server.server.authorizer.denials.all(), key=repr)
+        denials = sorted(server.server.context.authorizer.denials.all(), key=repr)
         return [comparable(answer) for answer, _ in answers], comparable(rows), denials
 
 
@@ -70,7 +70,7 @@ async def test_a_registration_is_judged_by_confirmed_tables():
     async with serving(fast_path=True) as server:
         await turn_on(server)
         secret = await token(server, RULES)
-        accessor = server.server.authorizer.principals.find(secret, 0).accessor
+        accessor = server.server.context.authorizer.principals.find(secret, 0).accessor
 
         async def no_leader(_):
             raise NoLeader
@@ -79,7 +79,7 @@ async def test_a_registration_is_judged_by_confirmed_tables():
             await server.server.write(AclTokenDelete(accessors=(accessor,)))
 
         for confirm, text in ((no_leader, b"no_leader"), (learns_of_deletion, b"ACL not found")):
-            server.server._context.replica.read_index = confirm
+            server.server.context.replica.read_index = confirm
             answer, is_fast = await ask(server, request(REGISTER, instance("web"), secret))
             assert (text in answer, is_fast) == (True, True)
         assert "n" not in server.machine.state.catalog.nodes

@@ -65,7 +65,7 @@ async def with_hosts(mode, *, fast_path=True):
 
 async def _answers(mode, *, fast_path, lags):
     async with with_hosts(mode, fast_path=fast_path) as (server, secret):
-        server.server.authorizer.lags = lambda: lags
+        server.server.context.authorizer.lags = lambda: lags
         session, _ = await ask(
             server, request("PUT /v1/session/create", {"Node": "b", "Checks": []}, MANAGEMENT)
         )
@@ -115,8 +115,8 @@ async def test_both_ways_give_the_same_answers_and_refusals(mode, lags):
 async def test_a_server_that_lags_renews_only_by_confirmed_tables():
     async with with_hosts(Mode.ENFORCE) as (server, secret):
         accessor = await put_token(server, "gone", [])
-        replica = server.server._context.replica
-        server.server.authorizer.lags = lambda: True
+        replica = server.server.context.replica
+        server.server.context.authorizer.lags = lambda: True
 
         async def no_leader(_):
             raise NoLeader
@@ -134,9 +134,9 @@ async def test_a_server_that_lags_renews_only_by_confirmed_tables():
 
 async def test_a_slow_confirmation_delays_the_response_but_not_the_lease():
     async with with_hosts(Mode.ENFORCE) as (server, secret), asyncio.TaskGroup() as tasks:
-        confirmed, heard_s = asyncio.Event(), server.server.leases._heard_s
-        server.server.authorizer.lags = lambda: True
-        server.server._context.replica.read_index = lambda *_: confirmed.wait()
+        confirmed, heard_s = asyncio.Event(), server.server.expiry.leases._heard_s
+        server.server.context.authorizer.lags = lambda: True
+        server.server.context.replica.read_index = lambda *_: confirmed.wait()
         server.clock.advance(1)
         answer = tasks.create_task(ask(server, request(RENEW, renewal("a"), secret)))
         await eventually(lambda: heard_s.get("a") == server.clock.monotonic())
@@ -147,13 +147,13 @@ async def test_a_slow_confirmation_delays_the_response_but_not_the_lease():
 
 async def test_the_leader_checks_unconfirmed_renewals_by_its_own_tables():
     async with with_hosts(Mode.ENFORCE) as (server, secret):
-        accessor = server.server.authorizer.principals.find(secret, 0).accessor
+        accessor = server.server.context.authorizer.principals.find(secret, 0).accessor
         request = Unconfirmed(tuple((renewals.NodeRenewal(name), accessor) for name in "ab"))
 
         async def extended():
             server.clock.advance(1)
-            await server.server._context.leader.send(EXTEND, request)
-            heard_s = server.server.leases._heard_s
+            await server.server.context.leader.send(EXTEND, request)
+            heard_s = server.server.expiry.leases._heard_s
             return [name for name in "ab" if heard_s.get(name) == server.clock.monotonic()]
 
         assert await extended() == ["a"]
@@ -164,8 +164,8 @@ async def test_the_leader_checks_unconfirmed_renewals_by_its_own_tables():
 async def test_a_busy_server_renews_by_tables_that_were_confirmed_lately(monkeypatch):
     monkeypatch.setattr(renewals, "BUSY_PER_S", 0)
     async with with_hosts(Mode.ENFORCE) as (server, secret):
-        context = server.server._context
-        server.server.authorizer.lags = lambda: True
+        context = server.server.context
+        server.server.context.authorizer.lags = lambda: True
         await ask(server, request(RENEW, renewal("a"), secret))
         rounds, read_index = [], context.replica.read_index
 
@@ -209,7 +209,7 @@ async def test_a_request_id_hides_no_other_field():
 
 async def test_an_overloaded_server_refuses_pings_and_coordinates_of_agents():
     async with with_hosts(Mode.OFF) as (server, _):
-        server.server.overload.report("its event loop is late")
+        server.server.context.overload.report("its event loop is late")
         for line in ("GET /v1/internal/ping?node=a", "PUT /v1/coordinate/update"):
             answer, is_fast = await ask(server, request(line, b"", "", *of_agent(1)))
             assert (answer[:12], is_fast) == (b"HTTP/1.1 429", True)

@@ -89,7 +89,7 @@ async def test_only_missed_erasures_of_the_catalog_withhold_its_past(api, monkey
     monkeypatch.setattr(rules, "ERASURES_MAX", 1)
     monkeypatch.setattr(erasures, "BACKLOG_BYTES_MAX", 0)
     index = await leak(api, register("web", "hunter2"))
-    async with blocked(api.server.recorder):
+    async with blocked(api.server.history):
         for name in ("web", "a", "b"):
             keys = HistoryErase(key=name, recurse=False)
             rows = HistoryEraseCatalog(kind="service", names=(name,))

@@ -82,7 +82,7 @@ async def test_values_are_withheld_while_no_server_knows_the_erasures(
     monkeypatch.setattr(rules, "ERASURES_MAX", 2)
     monkeypatch.setattr(erasures, "BACKLOG_BYTES_MAX", 0)
     *_, index = [(await api.server.write(each)).index for each in WRITES]
-    async with blocked(api.server.recorder):
+    async with blocked(api.server.history):
         for each in BURST[:4]:
             await api.server.write(each)
     *_, later = [(await api.server.write(put("new", each))).index for each in (b"1", b"2")]
@@ -97,8 +97,8 @@ async def test_values_are_withheld_while_no_server_knows_the_erasures(
         api.advance(VALUES_MS / 1000 + 1)
     else:
         await api.server.write(HistoryErase(key="", recurse=True))
-    await api.server.recorder.run(bool)
-    assert not api.server.recorder.coverage().failure
+    await api.server.history.run(bool)
+    assert not api.server.history.coverage().failure
     assert b"hunter2" not in on_disk(tmp_path / "history")
 
 

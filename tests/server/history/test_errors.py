@@ -38,12 +38,12 @@ def failed_read(file):
 async def test_a_failed_query_keeps_the_records(api, fault, reason):
     await api.server.write(put("a"))
     with pytest.raises(Busy, match=reason):
-        await api.server.recorder.run(lambda folder: fault(folder.files["keys"]))
+        await api.server.history.run(lambda folder: fault(folder.files["keys"]))
     assert await texts(api, "key=a") == ["created key a"]
     assert reason in (await api.json("GET", "/v1/history/status"))["Problem"]
     api.advance(recorder.FAILED_QUERY_S + 1)
-    await api.server.recorder.run(bool)
-    assert not api.server.recorder.coverage().failure
+    await api.server.history.run(bool)
+    assert not api.server.history.coverage().failure
 
 
 @pytest.fixture
@@ -86,7 +86,7 @@ async def test_an_sqlite_that_reads_wrongly_gets_no_file(keys_file, monkeypatch)
 
 async def test_a_bug_in_reading_is_no_damage(api, monkeypatch):
     await api.server.write(put("a"))
-    await api.server.recorder.run(bool)
+    await api.server.history.run(bool)
     with monkeypatch.context() as patch:
         patch.setattr(table, "_decode", Mock(side_effect=msgspec.DecodeError("truncated")))
         assert (await api.ask("GET", "/v1/history?key=a"))[0] == 429
@@ -118,4 +118,4 @@ async def test_commands_wait_until_a_write_succeeds_again(api, monkeypatch):
         await api.server.write(put("a"))
         assert (await api.ask("GET", "/v1/history"))[0] == 410
     assert await texts(api, "key=a") == ["created key a"]
-    assert not api.server.recorder.coverage().failure
+    assert not api.server.history.coverage().failure

@@ -17,7 +17,7 @@ async def test_a_blocked_writer_leaves_a_gap_that_responses_name(api, monkeypatc
     await sync(api, "n1", {"check_id": "http"})
     await api.server.write(put("same"))
     before = (await api.server.write(put("a"))).index
-    async with blocked(api.server.recorder):
+    async with blocked(api.server.history):
         with monkeypatch.context() as patch:
             patch.setattr(recorder, "QUEUE_BYTES_MAX", 4096)
             patch.setattr(recorder, "QUERY_S", 0.01)
@@ -41,13 +41,13 @@ async def test_a_blocked_writer_leaves_a_gap_that_responses_name(api, monkeypatc
         assert response.headers.get("X-Raftreg-History-Gaps") == expected
     assert (await api.ask("GET", f"/v1/history/undo/{before + 1}"))[0] == 410
     assert ('check "http": again', None, None) in (await why(api))["n1"]
-    assert api.server.metrics.get_sample_value("raftreg_history_gaps") == 1
+    assert api.server.parts.registry.get_sample_value("raftreg_history_gaps") == 1
 
 
 async def test_too_many_queries_are_refused_at_once(api):
-    async with asyncio.TaskGroup() as tasks, blocked(api.server.recorder):
+    async with asyncio.TaskGroup() as tasks, blocked(api.server.history):
         for _ in range(recorder.QUERIES_MAX):
-            tasks.create_task(api.server.recorder.run(bool))
+            tasks.create_task(api.server.history.run(bool))
         assert (await api.ask("GET", "/v1/history"))[0] == 429
 
 
@@ -67,7 +67,7 @@ async def test_a_lack_of_disk_space_loses_nothing(api, tmp_path, monkeypatch, fr
     api.advance(1)
     assert await texts(api, "prefix=") == [*before, "deleted key key"]
     assert await api.json("GET", f"/v1/kv/key?raw&at={old}") == "precious"
-    assert not api.server.recorder.coverage().failure
+    assert not api.server.history.coverage().failure
 
 
 async def test_a_clock_that_is_ahead_for_a_while_loses_nothing(api):
@@ -87,7 +87,7 @@ async def test_a_record_from_a_wrong_clock_delays_no_expiry(api, tmp_path):
     api.clock.jump_wall(-40 * 86_400)
     for hours, is_kept in ((71.9, True), (0.2, False)):
         api.advance(hours * 3600)
-        await api.server.recorder.run(bool)
+        await api.server.history.run(bool)
         assert (b"hunter2" in on_disk(tmp_path / "history")) is is_kept
 
 

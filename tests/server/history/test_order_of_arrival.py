@@ -53,7 +53,7 @@ async def fill_gaps(api, late, rng):
     while own.gaps:
         rng.shuffle(own.gaps)
         respond = partial(exchange.respond, own, api.machine.state.index)
-        own = await late.respond(await api.server.recorder.run(respond))
+        own = await late.respond(await api.server.history.run(respond))
 
 
 async def answers(api, moments):
@@ -97,7 +97,7 @@ async def test_a_server_that_has_filled_its_gaps_answers_as_the_others(
                 await fill_gaps(api, late, rng)
         moments = rng.sample(moments, 8)
         expected = await answers(api, moments)
-        monkeypatch.setattr(api.server.recorder, "run", late.recorder.run)
+        monkeypatch.setattr(api.server.history, "run", late.recorder.run)
         for path, answer in (await answers(api, moments)).items():
             assert answer == expected[path], path
 
@@ -122,7 +122,7 @@ async def test_an_undo_sees_later_writes_after_its_gap_was_filled(tmp_path, monk
 async def test_a_copy_of_a_value_expires_with_its_original(api, tmp_path, monkeypatch):
     await api.server.write(put("k", b"hunter2"))
     await api.server.write(delete_tree(""))
-    await api.server.recorder.run(bool)
+    await api.server.history.run(bool)
     api.advance(VALUES_MS / 1000 - 100)
     await api.server.write(put("later"))
     async with server(tmp_path / "new") as new:

@@ -279,7 +279,7 @@ async def test_a_client_that_leaves_is_forgotten(api: Running) -> None:
         )
         await api.waiting(1)
         blocked.cancel()
-    await eventually(lambda: not api.server.hub.count)
+    await eventually(lambda: not api.server.context.reads.hub.count)
 
 
 async def test_a_request_id_is_checked(api: Running) -> None:

@@ -29,7 +29,7 @@ SERVICE = {"node": "n1", "id": "web", "name": "web", "port": 80}
 async def small(request):
     """A server with a small quota."""
     async with running(SystemClock(), fast_path=request.param, quota_bytes=QUOTA_BYTES) as api:
-        await eventually(api.server._upkeep.epoch)
+        await eventually(api.server.context.feed.epoch)
         yield api
 
 
@@ -168,7 +168,7 @@ async def test_keys_leave_room_for_locks_and_these_for_sessions_and_instances(sm
 
 async def test_keys_above_a_lowered_quota_leave_a_limited_room_for_instances(small):
     await fill(small, "/v1/kv/plain/{}")
-    small.server.quota.disk_bytes = 80_000
+    small.server.context.quota.disk_bytes = 80_000
     for number in count():
         body = NODE | {"Service": {"Service": f"s{number}"}}
         if (await small.ask("PUT", "/v1/catalog/register", json=body))[0] != 200:
@@ -178,7 +178,7 @@ async def test_keys_above_a_lowered_quota_leave_a_limited_room_for_instances(sma
 
 async def test_the_server_with_the_least_memory_limits_the_quota(small, monkeypatch):
     """Also while it is down, or its reports lack the field, but not after its removal."""
-    status, disks = small.replica.status(), small.server._disks
+    status, disks = small.replica.status(), small.server.cluster.disks
     other = replace(status.servers[0], id="other")
     with monkeypatch.context() as patch:
         larger = replace(status, servers=(*status.servers, other))
@@ -205,7 +205,7 @@ async def test_outputs_of_checks_grow_a_full_store_by_a_quarter(small):
     """They must not be a way around the quota."""
     rows = [check("passing", "", f"c{number}") for number in range(200)]
     await small.json("PUT", "/v1/internal/node-sync", json=sync(checks=rows))
-    small.server.quota._setting_bytes = quota_bytes = small.machine.state.size_bytes
+    small.server.context.quota._setting_bytes = quota_bytes = small.machine.state.size_bytes
     statuses = [
         (await small.ask("PUT", "/v1/internal/node-sync", json=sync(checks=[row | long])))[0]
         for row in rows
@@ -249,8 +249,10 @@ async def test_writes_in_flight_count(small, monkeypatch):
 
 async def test_the_client_does_not_repeat_a_refused_write(full, monkeypatch):
     """It raises an error of its own, which says that the write had no effect."""
-    reserve, asked = full.server.quota.reserve, []
-    monkeypatch.setattr(full.server.quota, "reserve", lambda *a: asked.append(a) or reserve(*a))
+    reserve, asked = full.server.context.quota.reserve, []
+    monkeypatch.setattr(
+        full.server.context.quota, "reserve", lambda *a: asked.append(a) or reserve(*a)
+    )
     async with RegistryClient([full.url]) as client:
         with pytest.raises(StoreFull, match="the store is full") as raised:
             await client.kv.put("new", b"1")
@@ -260,12 +262,12 @@ async def test_the_client_does_not_repeat_a_refused_write(full, monkeypatch):
 async def test_size_and_quota_are_reported(small):
     """A small disk lowers the quota, and changes the remedy."""
     await small.json("PUT", "/v1/kv/k", data=VALUE)
-    small.server._disks._limit_store([DiskReport(server="6a3f", store_bytes_max=150_000)])
+    small.server.cluster.disks._limit_store([DiskReport(server="6a3f", store_bytes_max=150_000)])
     size_bytes = small.machine.state.size_bytes
     (server,) = (await small.json("GET", "/v1/operator/autopilot/health"))["Servers"]
     assert (server["StoreBytes"], server["QuotaBytes"]) == (size_bytes, 150_000)
     assert server["QuotaByDisk"]
-    metric = small.server.metrics.get_sample_value
+    metric = small.server.parts.registry.get_sample_value
     assert metric("raftreg_store_bytes") == size_bytes
     assert metric("raftreg_store_quota_bytes") == 150_000
     status, text, _ = await small.ask("PUT", "/v1/kv/other", data=VALUE)

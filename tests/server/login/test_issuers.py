@@ -92,14 +92,14 @@ async def test_each_request_to_a_slow_issuer_has_its_own_time(
     platform.pages["/keys"] = {"keys": [issuer("next").jwk]}
     good = signed("next", iss=platform.url)
     assert (await log_in(acl, good))[0] == 200
-    acl.api.server._issuers._verifiers.clear()  # as after a restart
+    acl.api.server.issuers._verifiers.clear()  # as after a restart
     assert [(await log_in(acl, good))[0] for _ in range(2)] == [500, 200]
 
 
 async def test_a_removed_key_ends_without_a_login_that_asks(rule, platform, acl):
     platform.pages["/keys"] = {"keys": [issuer("next").jwk]}
     acl.api.advance(key_sets.REFRESH_S)
-    acl.api.server._issuers._refresh()
+    acl.api.server.issuers._refresh()
 
     async def is_refused():
         return (await log_in(acl))[0] == 403
@@ -128,7 +128,7 @@ async def test_known_keys_serve_for_a_day(rule, platform, acl, monkeypatch):
     with capture_logs() as logs:
         assert (await log_in(acl, signed("next")))[0] == 500
     assert "no response within" in str(logs)
-    (keys,) = acl.api.server._issuers._verifiers.values()
+    (keys,) = acl.api.server.issuers._verifiers.values()
     await eventually(keys._fetch.done)
     monkeypatch.setattr(issuer_client, "FETCH_S", 600.0)
     assert (await log_in(acl))[0] == 200
@@ -177,7 +177,7 @@ async def test_a_discovery_document_of_another_issuer_needs_its_name(platform, a
     platform.pages[DISCOVERY] = {"jwks_uri": f"{platform.url}/keys"}
     await set_up(acl, OIDCDiscoveryURL=platform.url)
     platform.pages[DISCOVERY]["issuer"] = "https://other"
-    acl.api.server._issuers._verifiers.clear()  # a stored method stays in use
+    acl.api.server.issuers._verifiers.clear()  # a stored method stays in use
     assert (await log_in(acl, signed(iss=platform.url)))[0] == 200
     other = {"AuthMethod": "ci", "BearerToken": signed(iss="https://other")}
     assert platform.url not in (await log_in(acl, other["BearerToken"]))[1]
@@ -252,27 +252,29 @@ def _problems(acl):
     """Return the problems of the server after three looks."""
     for _ in range(3):
         acl.api.advance(10)
-        found = acl.api.server.own_problems.all()
+        found = acl.api.server.context.own_problems.all()
     return found
 
 
 async def test_a_server_without_keys_names_its_issuer_until_that_answers(rule, platform, acl):
-    issuers, keys = acl.api.server._issuers, platform.pages.pop("/keys")
+    issuers, keys = acl.api.server.issuers, platform.pages.pop("/keys")
     issuers._verifiers.clear()  # as after a restart
     assert (await log_in(acl))[0] == 500
-    assert not acl.api.server.own_problems.all()
+    assert not acl.api.server.context.own_problems.all()
     (found,) = _problems(acl)
     assert (found.code, found.warning) == ("issuer_unavailable", False)
-    assert f"Server {acl.api.server.settings.node} can't use {platform.url}/keys" in found.fact
+    assert (
+        f"Server {acl.api.server.context.settings.node} can't use {platform.url}/keys" in found.fact
+    )
     platform.pages["/keys"] = keys
     issuers._refresh()
-    await eventually(lambda: not acl.api.server.own_problems.all())
+    await eventually(lambda: not acl.api.server.context.own_problems.all())
 
 
 async def test_an_issuer_that_is_down_is_a_warning_while_known_keys_serve(rule, platform, acl):
     platform.pages.clear()
     acl.api.advance(key_sets.REFRESH_S)
-    acl.api.server._issuers._refresh()
+    acl.api.server.issuers._refresh()
     await eventually(lambda: platform.requests == 2 and _problems(acl))
     assert [each.warning for each in _problems(acl)] == [True]
     await log_in(acl, signed("next"))
@@ -284,8 +286,8 @@ async def test_the_outage_of_an_api_server_ends_without_a_login(kubernetes, acl)
     await log_in(acl)
     assert "status 404" in _problems(acl)[0].fact
     kubernetes.pages[REVIEWS] = page
-    acl.api.server._issuers._refresh()
-    await eventually(lambda: not acl.api.server.own_problems.all())
+    acl.api.server.issuers._refresh()
+    await eventually(lambda: not acl.api.server.context.own_problems.all())
 
 
 async def test_refused_logins_are_a_problem_unless_one_client_may_be_at_fault(rule, acl):
@@ -293,7 +295,7 @@ async def test_refused_logins_are_a_problem_unless_one_client_may_be_at_fault(ru
         for client in clients:
             acl.api.advance(10)
             await log_in(acl, jwt, **{"X-Forwarded-For": client})
-        return [each.code for each in acl.api.server.own_problems.all()]
+        return [each.code for each in acl.api.server.context.own_problems.all()]
 
     assert await after(signed(exp=1), "a", "a", "a") == []
     assert await after(signed(exp=1), "b") == ["logins_failing"]

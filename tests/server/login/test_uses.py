@@ -16,13 +16,13 @@ DAY_S = 86_400
 def _quick_reports(monkeypatch):
     monkeypatch.setattr(token_uses, "PERIOD_S", 0.002)
     monkeypatch.setattr(token_uses, "PERIODS_PER_HOUR", 2)
-    monkeypatch.setattr(upkeep, "MARK_EVERY_S", 3600.0)
+    monkeypatch.setattr(upkeep, "PERIOD_S", 3600.0)
 
 
 async def after_upkeep(acl, steps=3):
     """Let the leader do its duties for some minutes; return the remaining tokens of logins."""
     for _ in range(steps):
-        await acl.api.server._upkeep._step()
+        await acl.api.keep_up()
         acl.api.advance(REPORTS_MS / 2000)
     return {row["AccessorID"] for row in await acl.get("GET tokens?authmethod=ci")}
 
@@ -33,8 +33,8 @@ async def test_after_31_days_only_unused_tokens_are_gone(acl):
     await acl.get("PUT auth-method", issuer().method() | {"MaxTokenTTL": "2000h"})
     _, limited = await log_in(acl)
     api, used = acl.api, {each["AccessorID"] for each in (fast, held, remote)}
-    api.server.authorizer.held_secrets = lambda: [held["SecretID"]]
-    table, feed = api.machine.state.logins, api.server._context.feed
+    api.server.context.authorizer.held_secrets = lambda: [held["SecretID"]]
+    table, feed = api.machine.state.logins, api.server.context.feed
     version = feed.version
 
     async def are_recorded():

@@ -103,10 +103,10 @@ async def test_a_learned_plan_is_returned(timed: Running, monkeypatch: pytest.Mo
 async def test_a_new_leader_has_no_statistics(api: Running) -> None:
     """A follower refuses requests for statistics. A new leader starts without any."""
     await api.json("PUT", REPORT, data=Proxy().report({"api": [OK]}).encode())
-    api.server.records._role_changed(Role.FOLLOWER, 2)
+    api.become(Role.FOLLOWER)
     status, text, _ = await api.ask("GET", "/v1/mesh/traffic")
     assert (status, text) == (500, "No cluster leader")
-    api.server.records._role_changed(Role.LEADER, 3)
+    api.become(Role.LEADER)
     assert await api.json("GET", "/v1/mesh/traffic") == NO_TRAFFIC
 
 

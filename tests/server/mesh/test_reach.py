@@ -25,7 +25,7 @@ async def test_warnings_name_only_what_the_reader_may_read(api):
     traffic = Traffic()
     traffic.count("job", "api", "", Outcome(status=200, duration_s=0.1))
     report = MeshReport(reporter="r", traffic=traffic.report(1, 2.0))
-    await api.server.records.report(report.encode(), "n1")
+    await api.server.mesh.records.report(report.encode(), "n1")
     *_, response = await api.ask("PUT", "/v1/config", json=EMPTY_SUBSET)
     path = f"/v1/mesh/config/warnings?revision={response.headers['X-Consul-Index']}"
     await turn_on(api)

@@ -38,9 +38,9 @@ def drop_deadlines(api):
 async def roots_after(api, days):
     """Return the number of roots after some days, and after the leader's next upkeep."""
     api.advance(days * DAY_S)
-    await api.server._upkeep._step()
+    await api.keep_up()
     authority = api.machine.state.connect
-    await api.server._upkeep._step()
+    await api.keep_up()
     assert api.machine.state.connect is authority  # nothing is written twice
     return len(authority.roots)
 
@@ -92,7 +92,7 @@ async def test_a_restore_into_a_new_cluster(timed, is_dated, imported, age_days,
 
 
 async def test_a_joined_datacenter_follows(site, monkeypatch):
-    monkeypatch.setattr("raftreg.server.upkeep.MARK_EVERY_S", 0.05)
+    monkeypatch.setattr("raftreg.server.upkeep.PERIOD_S", 0.05)
     west, east = await site("west"), await site("east")
     await east.json("PUT", CONFIG, json={"Rotate": True})
     await west.join(east)

@@ -28,18 +28,17 @@ async def test_steps_have_calls_and_health(timed: Running) -> None:
     api, clock = timed, timed.clock
     assert isinstance(clock, ManualClock)
     await shop(api)
-    await api.server.history.sample()
+    await api.server.mesh.history.sample()
     clock.advance(STEP_S)
     await api.json("PUT", REPORT, data=Proxy().report({"api": [OK, OK, BAD]}).encode())
     clock.advance(STEP_S)
     for status in ("critical", "passing"):
         await sidecar(api, "n2", "api", status, LocalServicePort=80)
-        await api.server.history.sample()
+        await api.server.mesh.history.sample()
     clock.advance(2 * STEP_S)
     assert await last(api, 4) == [UNKNOWN, (3, 1, 2, 3), (0, 0, 1, 3), (0, 0, 2, 3)]
 
-    api.server.history._role_changed(Role.LEADER, 2)
-    api.server.records._role_changed(Role.LEADER, 2)
+    api.become(Role.LEADER)
     clock.advance(STEP_S)
     assert await last(api, 4) == [UNKNOWN] * 4
 
@@ -48,7 +47,7 @@ async def test_a_token_needs_the_service_and_for_health_all_nodes(timed: Running
     api, clock = timed, timed.clock
     assert isinstance(clock, ManualClock)
     await shop(api)
-    await api.server.history.sample()
+    await api.server.mesh.history.sample()
     clock.advance(2 * STEP_S)
     await turn_on(api)
     rules = 'service "api" { policy = "read" } '

@@ -206,7 +206,7 @@ async def test_a_client_that_leaves_frees_its_connection_to_consul(
         await both.consul.waiting(1)
         assert (await raftreg.ask("GET", f"{query}&wait=1ms"))[0] == 429
         waiting.cancel()
-        await eventually(lambda: not raftreg.server.hub.count)
+        await eventually(lambda: not raftreg.server.context.reads.hub.count)
         assert (await raftreg.ask("GET", f"{query}&wait=1ms"))[0] == 200
 
 

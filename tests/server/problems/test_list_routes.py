@@ -6,7 +6,7 @@ from structlog.testing import capture_logs
 from raftreg.core.access.host_tokens import accessors_of
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.problems import Problem
-from raftreg.server import app
+from raftreg.server.cluster import wiring
 from tests.server.access_rig import MANAGEMENT, by, token, turn_on
 
 CATALOG = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }'
@@ -66,7 +66,7 @@ async def test_a_report_beyond_its_limits_is_refused(api, body):
 
 async def test_a_rule_that_raises_is_listed_and_logged_once(api, monkeypatch):
     await fail(api, "n1", "web")
-    monkeypatch.setattr(app, "server_problems", lambda *_: 1 / 0)
+    monkeypatch.setattr(wiring, "server_problems", lambda *_: 1 / 0)
     with capture_logs() as logs:
         assert await codes(api) == await codes(api) == ["rule_failed", "check_critical"]
     assert [line["event"] for line in logs].count("problem_rule_failed") == 1
@@ -101,7 +101,7 @@ async def test_a_sidecar_is_listed_only_while_its_instance_could_serve(api):
 async def test_an_owner_learns_of_its_outage_but_not_of_the_callers(api, monkeypatch, name, count):
     reads = (("service", "db"), ("service", "shop"))
     problem = Problem("calls_failing", "From shop.", "", subject="service db", reads=reads)
-    monkeypatch.setattr(app, "server_problems", lambda *_: [problem])
+    monkeypatch.setattr(wiring, "server_problems", lambda *_: [problem])
     await turn_on(api)
     secret = await token(api, f'service "{name}" {{ policy = "read" }}')
     found = await api.json("GET", "/v1/problems", **by(secret))
@@ -124,7 +124,7 @@ async def test_an_injected_fault_is_a_warning_until_its_end(api, monkeypatch, ki
 @pytest.mark.parametrize("path", ["health/service/Web?passing", "catalog/service/web?pretty"])
 async def test_http_lookups_count_while_they_miss_what_was_there(api, monkeypatch, path):
     monkeypatch.setattr("raftreg.problems.thresholds.LASTING_S", 0)
-    lookups = api.server.meter.lookups
+    lookups = api.server.context.meter.lookups
 
     async def facts(query="", **options):
         for _ in range(3):

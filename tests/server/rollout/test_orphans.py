@@ -15,7 +15,7 @@ async def kinds_after(api, days):
     server.clock.advance(days * 86_400)
     orphans = OrphanedRollouts(server.replica, server.machine, server.clock)
     for _ in range(3):
-        await orphans.look()
+        await orphans.look(server.term)
         server.clock.advance(GRACE_S)
     kinds = {kind for kind, name in server.machine.state.config if name == "api"}
     return {"rollout" if "rollout" in kind else kind for kind in kinds}

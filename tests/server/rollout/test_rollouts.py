@@ -64,7 +64,7 @@ class Service:
     async def judge(self):
         """Let the leader judge once."""
         rollouts = self.server.server.rollouts
-        await rollouts.tick(rollouts._term)
+        await rollouts.tick(self.server.term)
 
     async def shares(self):
         """Return the share of each subset."""
@@ -150,7 +150,7 @@ async def test_a_command_that_is_sent_again_takes_effect_once(service, command, 
 async def test_a_step_of_the_leader_does_not_double_that_of_a_person(service, monkeypatch):
     """Both want the same next step at the same moment."""
     await service.ask("PUT", json=START)
-    writes = service.server.server._context.writes
+    writes = service.server.server.context.writes
     run = writes.run
 
     async def run_later(*args):
@@ -165,7 +165,7 @@ async def test_a_step_of_the_leader_does_not_double_that_of_a_person(service, mo
 async def test_a_command_wins_over_a_change_at_the_same_moment(service, monkeypatch):
     """Clients send an id with each change, so the second attempt must not repeat the first one."""
     await service.ask("PUT", json=START)
-    writes = service.server.server._context.writes
+    writes = service.server.server.context.writes
     run = writes.run
 
     async def run_later(*args):
@@ -331,7 +331,7 @@ async def test_a_leader_survives_any_record(service, value):
     """Servers of the last version let users write it."""
     await service.add_instance()
     await service.ask("PUT", json=START)
-    writes = service.server.server._context.writes
+    writes = service.server.server.context.writes
     await writes.propose(KVOp(verb=KVVerb.SET, key=f"{ROLLOUTS}api", value=value), Actor())
     assert (await service.ask("GET"))["Comparison"] is None
     await service.report(old(80), new(20), times=40)
@@ -434,8 +434,7 @@ async def test_reports_of_an_earlier_term_do_not_count(service):
     await service.ask("PUT", json=START | {"Limits": limits})
     await service.judge()
     rollouts._reports.append(("agent", [old(80), new(20, bad=20)]))
-    rollouts._role_changed(Role.FOLLOWER, rollouts._term)
-    rollouts._role_changed(Role.LEADER, service.server.replica.status().term)
+    service.server.become(Role.FOLLOWER, Role.LEADER)
     await service.judge()
     assert (await service.ask("GET"))["State"] == "judging"
 

@@ -114,7 +114,7 @@ async def test_a_session_lasts_two_ttls(timed: Running) -> None:
     await timed.advance_until(lambda: not timed.machine.state.sessions)
     (entry,) = await timed.json("GET", "/v1/kv/l")
     assert "Session" not in entry
-    assert timed.server.leases.expired_sessions == 1
+    assert timed.server.expiry.leases.expired_sessions == 1
 
 
 async def test_a_session_expires_after_its_ttl() -> None:
@@ -133,7 +133,7 @@ async def test_a_renewed_session_lives(timed: Running) -> None:
     for _ in range(3):
         timed.advance(19.0)
         assert len(await timed.json("PUT", f"/v1/session/renew/{session}")) == 1
-    assert timed.server.leases.session_count == 1
+    assert timed.server.expiry.leases.session_count == 1
 
 
 async def test_a_new_leader_gives_every_lease_a_full_term(timed: Running) -> None:
@@ -215,11 +215,11 @@ async def test_a_lease_is_lost_and_comes_back(timed: Running) -> None:
     timed.advance(2.9)
     assert await renew(digest) == "ok"
     timed.advance(3.1)
-    await timed.advance_until(lambda: timed.server.leases.expired_nodes == 1)
+    await timed.advance_until(lambda: timed.server.expiry.leases.expired_nodes == 1)
     assert await timed.json("GET", "/v1/health/service/web?passing") == []
     assert await renew(digest) == "ok"
     assert len(await timed.json("GET", "/v1/health/service/web?passing")) == 1
-    assert timed.server.leases.node_count == 1
+    assert timed.server.expiry.leases.node_count == 1
 
 
 async def test_an_unknown_host_must_register_again(timed: Running) -> None:

@@ -349,12 +349,12 @@ async def test_a_server_reports_its_backups_in_health_and_metrics(tmp_path, monk
         api.advance(90)
         (server,) = (await api.json("GET", "/v1/operator/autopilot/health"))["Servers"]
         assert server["Backup"] == {"AgeSeconds": 90, "Problem": ""}
-        assert api.server.metrics.get_sample_value("raftreg_backup_age_seconds") == 90
-        assert api.server.metrics.get_sample_value("raftreg_backup_failing") == 0
+        assert api.server.parts.registry.get_sample_value("raftreg_backup_age_seconds") == 90
+        assert api.server.parts.registry.get_sample_value("raftreg_backup_failing") == 0
 
 
 async def test_a_server_without_the_setting_reports_nothing():
     async with running(SystemClock()) as api:
         (server,) = (await api.json("GET", "/v1/operator/autopilot/health"))["Servers"]
         assert "Backup" not in server
-        assert api.server.metrics.get_sample_value("raftreg_backup_age_seconds") is None
+        assert api.server.parts.registry.get_sample_value("raftreg_backup_age_seconds") is None

@@ -177,9 +177,9 @@ def deposed_leader_keeps_leases(patch: Patch) -> None:
     real = Leases._extend_sessions
 
     def extend(self: Leases, *arguments: Any) -> None:
-        term, self._term = self._term, 0
+        term, self._leadership.term = self._leadership.term, 0
         real(self, *arguments)
-        self._term = term
+        self._leadership.term = term
 
     patch.setattr(Leases, "_extend_sessions", extend)
 

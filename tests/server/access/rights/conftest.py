@@ -15,7 +15,7 @@ from raftreg_agent.mesh.xds import routes as xds_routes
 def only_requests_write(monkeypatch):
     """Stop the loops that write rows by themselves. Coordinates stay in their queue."""
 
-    async def idle(_self):
+    async def idle(*_):
         await asyncio.Event().wait()
 
     for part in (ChaosLeader, CoordinateKeeper, CoordinateQueue, RolloutLeader):

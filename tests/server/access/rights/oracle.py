@@ -23,7 +23,7 @@ def tables(world: World) -> Tables:
     rows |= {("query", key): row for key, row in state.queries.rows.items()}
     rows |= {("entry", *key): row for key, row in state.config.items()}
     rows |= {("event", row.id): row for row in state.events.all()}
-    queued = world.registry.server._coordinates._pending.values()
+    queued = world.registry.server.coordinates._pending.values()
     rows |= {("coordinate", row.node): row for row in queued}
     for local in (world.registry.local.state, world.agent.local.state):
         node = local.node.name

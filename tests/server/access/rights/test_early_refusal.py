@@ -64,7 +64,7 @@ async def test_a_leader_refuses_without_a_read_index(api, monkeypatch, method, p
     async def ready(options):
         waits.append(options)
 
-    monkeypatch.setattr(api.server.reads, "ready", ready)
+    monkeypatch.setattr(api.server.context.reads, "ready", ready)
     _, text, _ = await api.ask(method, f"/v1/{path}", json=body, **by(secret))
     assert ("Permission denied" in str(text), waits) == (True, [])
 

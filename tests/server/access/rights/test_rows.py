@@ -136,7 +136,7 @@ async def test_the_repeated_deletion_of_a_query_has_its_first_result(filled):
 async def test_audit_mode_allows_a_write_and_counts_it_once(filled, path, body):
     await turn_on(filled, Mode.AUDIT)
     await filled.json("PUT", f"/v1/{path}", json=body)
-    denials = filled.server.authorizer.denials.all()
+    denials = filled.server.context.authorizer.denials.all()
     assert [each.times for each in denials if each.level.name == "WRITE"] == [1]
 
 

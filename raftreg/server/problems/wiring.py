@@ -1,0 +1,15 @@
+"""Connects the list of problems to a server."""
+
+from raftreg.server.context import Context
+from raftreg.server.parts import Parts
+from raftreg.server.problems.keeper import ProblemKeeper
+from raftreg.server.problems.routes import ProblemRoutes
+
+
+def setup(context: Context, parts: Parts) -> ProblemKeeper:
+    """Run the rules of all subjects, and serve their results with the reports of hosts."""
+    keeper = ProblemKeeper(context, context.own_problems, parts.all_rules)
+    parts.routes(ProblemRoutes(context, keeper))
+    parts.loop("problems", keeper.run)
+    parts.metrics(keeper)
+    return keeper
