@@ -22,7 +22,7 @@ from raftreg.problems import Problems
 from raftreg.raft.network.probe import Found
 from raftreg.runtime.clock import SystemClock
 from raftreg.schema.access.authority import AUTHORITY_PATH, HISTORY_PATH
-from raftreg.server import app
+from raftreg.server.access import wiring
 from raftreg.server.access.authority import AuthorityRoutes
 from raftreg.tls.authority import signing_certificate
 from raftreg.tls.fingerprints import fingerprints
@@ -63,7 +63,7 @@ async def servers(tmp_path, monkeypatch):
         certificates = OwnCertificates(context.settings, SystemClock())
         return AuthorityRoutes(context, lambda: certificates.renew(lambda: None))
 
-    monkeypatch.setattr(app, "AuthorityRoutes", routes)
+    monkeypatch.setattr(wiring, "AuthorityRoutes", routes)
     own = issued(tmp_path)
     (tmp_path / "ca/client.toml").touch()
     copy = own | {"data_dir": shutil.copytree(own["data_dir"], str(tmp_path / "copy"))}

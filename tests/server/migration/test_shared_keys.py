@@ -14,7 +14,6 @@ from aiohttp.test_utils import TestServer
 
 from raftreg.client import RegistryClient
 from raftreg.config import ConsulSettings
-from raftreg.core import levels
 from raftreg.core.commands import SharedKeysSet
 from raftreg.core.migration.shared_keys import SharedKeys
 from raftreg.runtime.clock import SystemClock
@@ -273,9 +272,8 @@ async def test_an_absurd_index_of_consul_is_refused(both: Both) -> None:
 
 
 async def test_an_absurd_lock_index_is_not_proposed(both: Both) -> None:
-    """After one more lock no snapshot could be written, and older servers would accept it."""
+    """After one more lock no snapshot could be written."""
     state = both.raftreg.machine.state
-    state.level = levels.FLAWS - 1
     index = (await both.raftreg.json("GET", PATH))["Index"]
     copies = {"Written": [{"Key": "a", "Value": "", "LockIndex": 2**64 - 1}]}
     status, text, _ = await both.raftreg.ask("PUT", f"{PATH}/copies?cas={index}", json=copies)
