@@ -30,6 +30,7 @@ from raftreg.model import Status
 from raftreg.runtime.background import finish_in_thread, keep_running
 from raftreg.runtime.clock import Clock
 from raftreg.runtime.durable import write_durably
+from raftreg.schema.bodies import Rules
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind, check_definition
 from raftreg.schema.catalog.node_sync import check_key, service_key
 from raftreg.schema.catalog.service_definition import ServiceDefinition, service_definition
@@ -257,7 +258,7 @@ def read_registrations(directory: Path, node: str) -> StoredRegistrations:
     tokens: list[RowToken] = []
     for path, row in _rows(directory / "services"):
         with _reported(path):
-            service = service_definition(row["Service"], node=node, strict=False)
+            service = service_definition(row["Service"], node=node, rules=Rules.PARTIAL)
             services[service.service.id] = service
             tokens.append(RowToken(service_key(service.service.id), row.get("Token") or ""))
     for path, row in _rows(directory / "checks"):
@@ -284,7 +285,7 @@ def _check(row: Mapping[str, Any]) -> CheckDefinition:
     if not kind:
         return maintenance_check(check["ServiceID"], check["Notes"])
     named = {name: check[name] for name in ("CheckID", "Name", "Notes", "ServiceID")}
-    return check_definition({**kind, **named}, strict=False)
+    return check_definition({**kind, **named}, Rules.PARTIAL)
 
 
 def _rows(directory: Path) -> Iterator[tuple[Path, Any]]:

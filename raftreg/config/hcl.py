@@ -7,7 +7,7 @@ commas can therefore be read here too.
 A block says the same as an assignment of an object, and a label is the name of an object around it:
 `a "b" { c = 1 }` is `a = { b = { c = 1 } }`. Several blocks of one name are a list, and so are
 lists; of other values of one name the last one counts. HCL does not tell a single block from a list
-of one: `raftreg.schema.coerce` decides that by the type of the field.
+of one: `raftreg.schema.bodies` decides that by the type of the field.
 """
 
 import json  # noqa: TID253 - msgspec refuses raw tabs in a string, which HCL allows

@@ -6,11 +6,11 @@ from aiohttp import web
 
 from raftreg.errors import TooLarge
 from raftreg.http.access.authorizer import WaitingCaller
-from raftreg.http.operation import AnyOf, operation_of
+from raftreg.http.operation import operation_of
 from raftreg.schema import json
-from raftreg.schema.bodies import converted, refuse_unknown
+from raftreg.schema.bodies import Rules, convert
 
-_STRUCT_BYTES_MAX: Final = 128 * 1024
+_SHORT_BYTES_MAX: Final = 128 * 1024
 
 
 async def read_body(request: web.Request, bytes_max: int = 0, what: str = "Request body") -> bytes:
@@ -38,29 +38,29 @@ async def read_body(request: web.Request, bytes_max: int = 0, what: str = "Reque
 
 
 async def json_body(request: web.Request, bytes_max: int = 0, what: str = "Request body") -> Any:
-    """Read and decode a JSON body, and compare it with the type that the route declares.
+    """Read and decode a JSON body, which the handler then passes to `convert`.
 
     An empty body is {} if the route does not require one. See `read_body` for the arguments.
 
     Raises:
-        InvalidRequest: It is not JSON, or has an unknown field.
+        InvalidRequest: It is not JSON.
         TooLarge: It is over a limit.
     """
     data = await read_body(request, bytes_max, what)
-    if (described := operation_of(request.match_info.handler)) is None:
-        return json.loads(data)
-    body = json.loads(data) if described.body_required or data.strip() else {}
-    if not isinstance(described.body, AnyOf):  # `typed` refuses unknown fields of the chosen type
-        refuse_unknown(described.body, body)
-    return body
-
-
-async def unchecked_json(request: web.Request) -> Any:
-    """Read a JSON body whose parser calls `refuse_unknown`, after the check of permissions."""
-    return json.loads(await read_body(request))
+    described = operation_of(request.match_info.handler)
+    is_required = described is None or described.body_required
+    return json.loads(data) if is_required or data.strip() else {}
 
 
 async def body_as[Body](request: web.Request, kind: type[Body]) -> Body:
-    """Read a body as a struct, or another type of msgspec. An empty body is {}; see `json_body`."""
-    is_empty = not (await read_body(request, _STRUCT_BYTES_MAX)).strip()
-    return converted(kind, {} if is_empty else await json_body(request))
+    """Read a short body, and convert it to a type. An empty body is {}.
+
+    An internal route ignores unknown fields: during an upgrade the sender may be newer.
+
+    Raises:
+        InvalidRequest: It is not JSON, or does not fit the type.
+        TooLarge: It is over a limit.
+    """
+    data = await read_body(request, _SHORT_BYTES_MAX)
+    rules = Rules.REQUEST if operation_of(request.match_info.handler) else Rules.PARTIAL
+    return convert(kind, json.loads(data) if data.strip() else {}, rules)

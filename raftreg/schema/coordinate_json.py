@@ -6,22 +6,19 @@ See https://developer.hashicorp.com/consul/api-docs/coordinate.
 from collections.abc import Iterable
 from typing import Annotated, NotRequired, TypedDict
 
-from msgspec import Meta
-
 from raftreg.core.coordinates.vivaldi import DIMENSIONS, PART_MAX_S, is_valid
 from raftreg.errors import InvalidRequest
 from raftreg.model import Coordinate, NodeCoordinate
-from raftreg.schema.bodies import also_accepts
-from raftreg.schema.fields import Fields, name_of
+from raftreg.schema.fields import Unlisted, documented, name_of
 
-_Part = Annotated[float, Meta(ge=-PART_MAX_S, le=PART_MAX_S)]
-_Length = Annotated[float, Meta(ge=0, le=PART_MAX_S)]
+_Part = Annotated[float, documented(minimum=-PART_MAX_S, maximum=PART_MAX_S)]
+_Length = Annotated[float, documented(minimum=0, maximum=PART_MAX_S)]
 
 
 class CoordJson(TypedDict):
     """A network coordinate. All values but `Error` are in seconds."""
 
-    Vec: Annotated[list[_Part], Meta(min_length=DIMENSIONS, max_length=DIMENSIONS)]
+    Vec: Annotated[list[_Part], documented(minItems=DIMENSIONS, maxItems=DIMENSIONS)]
     Error: _Length
     Adjustment: _Part
     Height: _Length
@@ -43,13 +40,13 @@ class DatacenterCoordinatesJson(TypedDict):
     Coordinates: list[NodeCoordinateJson]
 
 
-@also_accepts("Datacenter")
 class CoordinateBody(TypedDict):
     """Update of the coordinate of a node."""
 
-    Node: Annotated[str, Meta(min_length=1, max_length=128)]
-    Segment: NotRequired[Annotated[str, Meta(max_length=128)]]
+    Node: Annotated[str, documented(minLength=1, maxLength=128)]
+    Segment: NotRequired[Annotated[str, documented(maxLength=128)]]
     Coord: CoordJson
+    Datacenter: NotRequired[Unlisted[str]]
 
 
 class PingJson(TypedDict):
@@ -63,57 +60,45 @@ class PingJson(TypedDict):
     Known: bool
 
 
-def node_coordinate_of(fields: Fields) -> NodeCoordinate:
+def node_coordinate_of(body: CoordinateBody) -> NodeCoordinate:
     """Read an update.
 
     Raises:
         InvalidRequest: The node is missing, or the coordinate is invalid.
     """
-    node = fields.text("Node")
+    node = body["Node"]
     if not node:
         raise InvalidRequest("Must provide node")
     return NodeCoordinate(
         node=name_of(node, "node name"),
-        segment=name_of(fields.text("Segment"), "segment"),
-        coordinate=coordinate_of(fields.fields("Coord") or Fields({}, "Coord")),
+        segment=name_of(body.get("Segment", ""), "segment"),
+        coordinate=coordinate_of(body["Coord"]),
     )
 
 
-def coordinate_of(fields: Fields) -> Coordinate:
+def coordinate_of(body: CoordJson) -> Coordinate:
     """Read a coordinate.
 
     Raises:
         InvalidRequest: It has the wrong number of dimensions, or a value that is infinite or too
             large.
     """
-    vec = [_number(part) for part in fields.items("Vec")]
+    vec = body["Vec"]
     if len(vec) != DIMENSIONS:
         raise InvalidRequest(
             f"incompatible coordinate: it has {len(vec)} dimensions, {DIMENSIONS} are needed"
         )
     coordinate = Coordinate(
         vec=tuple(vec),
-        error=_number(fields.get("Error")),
-        adjustment=_number(fields.get("Adjustment")),
-        height=_number(fields.get("Height")),
+        error=body["Error"],
+        adjustment=body["Adjustment"],
+        height=body["Height"],
     )
     if not is_valid(coordinate):
         raise InvalidRequest(
             "invalid coordinate: a part of it is not finite, negative or too large"
         )
     return coordinate
-
-
-def _number(value: object) -> float:
-    """Return a number. A missing one is 0, as in Go."""
-    if value is None:
-        return 0.0
-    if isinstance(value, bool) or not isinstance(value, int | float):
-        raise InvalidRequest("Request decode failed: a part of a coordinate must be a number")
-    try:
-        return float(value)
-    except OverflowError:
-        raise InvalidRequest("invalid coordinate: a part of it is too large") from None
 
 
 def coord_json(coordinate: Coordinate) -> CoordJson:

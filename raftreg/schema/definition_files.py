@@ -5,22 +5,16 @@ files are Consul's (https://developer.hashicorp.com/consul/docs/services/usage/d
 """
 
 from collections.abc import Callable, Iterator
-from typing import Any, TypedDict
+from typing import Any
 
 import msgspec
 
 from raftreg.core.config.entries import KINDS
 from raftreg.errors import InvalidRequest
+from raftreg.schema.bodies import Rules, convert, listed
 from raftreg.schema.catalog.checks import CheckBody
 from raftreg.schema.catalog.service_definition import ServiceBody
-from raftreg.schema.coerce import listed, shaped
 from raftreg.schema.fields import fold
-
-
-class _ConfigEntries(TypedDict, total=False):
-    """The block `config_entries` of a server's file."""
-
-    bootstrap: list[dict[str, Any]]
 
 
 class Defined(msgspec.Struct, frozen=True):
@@ -28,7 +22,8 @@ class Defined(msgspec.Struct, frozen=True):
 
     Attributes:
         place: Its path in the file: `service`, or `services[1]`.
-        body: The body for `PUT /v1/agent/service/register` or `/v1/agent/check/register`.
+        body: The body for `PUT /v1/agent/service/register` or `/v1/agent/check/register`, with
+            the declared names of its fields.
     """
 
     place: str
@@ -56,7 +51,8 @@ def definitions_in(table: object) -> DefinitionFile:
     A file with a `name` instead of a `service` is the definition of that service.
 
     Raises:
-        InvalidRequest: The file or a definition is no object, or the file is a configuration entry.
+        InvalidRequest: The file or a definition is no object, the file is a configuration entry,
+            or a field of a definition is unknown or has the wrong type.
     """
     if not isinstance(table, dict):
         raise InvalidRequest('the file must hold an object such as {"service": {...}}')
@@ -73,8 +69,7 @@ def definitions_in(table: object) -> DefinitionFile:
             case "check" | "checks":
                 found.checks.extend(_defined(name, value, _check))
             case "configentries":
-                blocks = shaped(_ConfigEntries, value)
-                found.entries.extend((isinstance(blocks, dict) and blocks.get("bootstrap")) or ())
+                found.entries.extend(_entries(value))
             case _:
                 found.others.append(name)
     return found
@@ -82,29 +77,33 @@ def definitions_in(table: object) -> DefinitionFile:
 
 def _defined(name: str, value: object, read: Callable[[object], Any]) -> Iterator[Defined]:
     """Iterate over the definitions in a field: one, or a list of them."""
-    for at, item in enumerate([] if value is None else listed(value)):
+    for at, item in enumerate(listed(value)):
         place = f"{name}[{at}]" if isinstance(value, list) else name
-        body = read(item)
-        if not isinstance(body, dict):
+        if not isinstance(item, dict):
             raise InvalidRequest(f"{place}: a definition is an object")
+        try:
+            body = read(item)
+        except InvalidRequest as error:
+            raise InvalidRequest(f"{place}: {error.message}") from error
         yield Defined(place, body)
 
 
-def _service(value: object) -> Any:
-    """Convert a service and its sidecar to the lists and objects of their type."""
-    body = shaped(ServiceBody, value)
-    for connect in _below(body, "connect"):
-        for name in connect:
-            if fold(name) == "sidecarservice":
-                connect[name] = shaped(ServiceBody, connect[name])
+def _service(value: object) -> ServiceBody:
+    """Convert a service and its sidecar, so that an agent can read them as a request."""
+    body = convert(ServiceBody, value, Rules.FILE)
+    connect = body.get("Connect", {})
+    for name, item in connect.items():
+        if item and fold(name) == "sidecarservice":
+            connect[name] = convert(ServiceBody, item, Rules.FILE, "Connect.SidecarService")
     return body
 
 
-def _below(body: Any, field: str) -> list[dict[str, Any]]:
-    """Return the objects below a field. The letter case of its name does not matter."""
-    fields = body.items() if isinstance(body, dict) else ()
-    return [each for name, each in fields if fold(name) == field and isinstance(each, dict)]
+def _check(value: object) -> CheckBody:
+    return convert(CheckBody, value, Rules.FILE)
 
 
-def _check(value: object) -> Any:
-    return shaped(CheckBody, value)
+def _entries(value: object) -> Iterator[Any]:
+    """Iterate over the entries in the block `config_entries` of a server's file."""
+    for block in listed(value):
+        if isinstance(block, dict):
+            yield from listed(block.get("bootstrap") or None)

@@ -11,6 +11,8 @@ from typing import (
     ClassVar,
     Final,
     Literal,
+    NotRequired,
+    Required,
     TypedDict,
     get_args,
     get_origin,
@@ -21,7 +23,6 @@ from typing import (
 import msgspec
 
 from raftreg.schema.catalog.json import CatalogServiceJson, CheckJson, NodeJson, NodeServiceJson
-from raftreg.schema.coerce import unwrapped
 
 _EQUALITY: Final = frozenset({"Equal", "Not Equal"})
 _EMPTINESS: Final = frozenset({"Is Empty", "Is Not Empty"})
@@ -112,9 +113,8 @@ def fields_of(shape: Any, **others: Field | None) -> Struct:
 
 def _field_of(shape: Any) -> Field | None:
     """Return the field for a type; None if a filter can't select it."""
-    shape = unwrapped(shape)
     origin, arguments = get_origin(shape), get_args(shape)
-    if origin in {Annotated, UnionType}:  # the only unions are with None
+    if origin in {Annotated, Required, NotRequired, UnionType}:  # the only unions are with None
         return _field_of(arguments[0])
     if is_typeddict(shape):
         return fields_of(shape)

@@ -25,6 +25,7 @@ from raftreg.http.operation import (
     route,
 )
 from raftreg.http.reply import Reply, json_reply
+from raftreg.schema.fields import UNLISTED
 from raftreg.schema.json import dumps
 
 _SCHEMA_REF = "#/components/schemas/{name}"
@@ -151,6 +152,9 @@ def _schemas(described: Iterable[Operation]) -> tuple[_Schemas, dict[str, Any]]:
     for present, released in _RELEASED_MODULES.items():
         text = text.replace(present, released)
     made, components = msgspec.json.decode(text)
+    for schema in components.values():
+        if fields := schema.get("properties"):
+            schema["properties"] = {name: it for name, it in fields.items() if UNLISTED not in it}
     return dict(zip(types, made, strict=True)), dict(sorted(components.items()))
 
 

@@ -40,7 +40,7 @@ def test_the_fields_in_the_row_of_a_type_select_it(kind: CheckKind) -> None:
     body = {name: ["10s"] if name == "Args" else "10s" for name in fields(row[1])}
     if kind not in {CheckKind.TTL, CheckKind.ALIAS}:
         body["Interval"] = "10s"
-    assert check_definition(body, default_name="check").kind is kind
+    assert check_definition({"Name": "check", **body}).kind is kind
 
 
 @pytest.mark.parametrize(

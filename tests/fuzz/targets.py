@@ -39,21 +39,28 @@ from raftreg.model import Node
 from raftreg.raft import messages
 from raftreg.raft.network import wire
 from raftreg.schema import json
+from raftreg.schema.bodies import convert
 from raftreg.schema.catalog import json as catalog_json
 from raftreg.schema.catalog.checks import check_definition
 from raftreg.schema.catalog.service_definition import service_definition
 from raftreg.schema.config.body import config_entry
-from raftreg.schema.fields import Fields
 from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
 from raftreg.server.access.bodies import expires_ms_of, policy_of, role_of, token_of
-from raftreg.server.access.json import policy_json, role_json, token_json
+from raftreg.server.access.json import (
+    PolicyBody,
+    RoleBody,
+    TokenBody,
+    policy_json,
+    role_json,
+    token_json,
+)
 from raftreg.server.catalog.json import catalog_deregistration, catalog_registration
 from raftreg.server.config.json import config_entry_json
 from raftreg.server.kv.routes import decoded
-from raftreg.server.prepared_queries.json import query_json, query_of
+from raftreg.server.prepared_queries.json import QueryBody, query_json, query_of
 from raftreg.server.prepared_queries.templates import render as render_template
-from raftreg.server.sessions.json import session_json, session_of
+from raftreg.server.sessions.json import SessionBody, session_json, session_of
 from raftreg.server.snapshots.archive import extract_state
 from raftreg.server.txn.operations import operations_of
 from tests.dataplane.http.memory import got, passed
@@ -140,7 +147,7 @@ def config(data: bytes) -> None:
 
 def prepared_query(data: bytes) -> None:
     """Prepared queries. Accepted ones are rendered, with their templates."""
-    query = query_of(Fields(json.loads(data)), "id")
+    query = query_of(convert(QueryBody, json.loads(data)), "id")
     _apply(commands.QuerySet(query=query))
     json.dumps(query_json(query))
     render_template(query, "web-v1-canary")
@@ -155,17 +162,17 @@ def acl_rules(data: bytes) -> None:
 
 def acl_bodies(data: bytes) -> None:
     """Bodies of tokens, policies and roles. Accepted ones are applied and rendered."""
-    fields, state = Fields(json.loads(data)), State()
+    body, state = json.loads(data), State()
     makers: tuple[Callable[[], commands.Command], ...] = (
-        lambda: AclPolicySet(policy=policy_of(fields, "p")),
-        lambda: AclRoleSet(role=role_of(fields, state.acl, "r")),
-        lambda: AclTokenSet(token=token_of(fields, state.acl, "t", b"hash")),
+        lambda: AclPolicySet(policy=policy_of(convert(PolicyBody, body), "p")),
+        lambda: AclRoleSet(role=role_of(convert(RoleBody, body), state.acl, "r")),
+        lambda: AclTokenSet(token=token_of(convert(TokenBody, body), state.acl, "t", b"hash")),
     )
     for make in makers:
         with contextlib.suppress(RaftregError):
             apply(state, commands.decode(commands.encode(make())), 1)
     with contextlib.suppress(RaftregError):
-        expires_ms_of(fields, 0)
+        expires_ms_of(convert(TokenBody, body), 0)
     json.dumps([token_json(row, state.acl) for row in state.acl.tokens.values()])
     json.dumps([policy_json(row, state.acl) for row in state.acl.policies.values()])
     json.dumps([role_json(row, state.acl) for row in state.acl.roles.values()])
@@ -207,7 +214,7 @@ def spiffe_id(data: bytes) -> None:
 
 def session(data: bytes) -> None:
     """Bodies of new sessions."""
-    found = session_of(Fields(json.loads(data)), session_id="id", node="n1")
+    found = session_of(convert(SessionBody, json.loads(data)), session_id="id", node="n1")
     json.dumps(session_json(found))
     _apply(commands.SessionCreate(session=found))
 

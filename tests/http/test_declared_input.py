@@ -204,8 +204,6 @@ def test_each_flag_refuses_other_values_than_true_and_false(http):
 def misspelt_bodies(info, rng):
     """Yield a misspelt name and a value with it, for each field at any depth of a type."""
     match info:
-        case types.Metadata(extra={"fields_of": kind}):
-            yield from misspelt_bodies(types.type_info(kind), rng)
         case types.Metadata(type=inner) | types.UnionType(types=(inner, *_)):
             yield from misspelt_bodies(inner, rng)
         case types.CollectionType():
@@ -216,7 +214,7 @@ def misspelt_bodies(info, rng):
         case types.TypedDictType() | types.StructType():
             names = [field.encode_name for field in info.fields]
             for field in info.fields:
-                wrong = misspelt(field.encode_name, [*names, "Headers"], rng)
+                wrong = misspelt(field.encode_name, names, rng)
                 yield wrong, {wrong: "x"}
                 found = misspelt_bodies(field.type, rng)
                 yield from ((wrong, {field.encode_name: item}) for wrong, item in found)

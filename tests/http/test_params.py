@@ -164,7 +164,7 @@ def test_a_service_with_checks() -> None:
         ({"Name": "w", "Check": {"TTL": "1s", "Interval": "1s"}}, "cannot both be specified"),
         ({"Name": "w", "Check": {"AliasService": "x", "TTL": "1s"}}, "Alias checks"),
         ({"Name": "w", "Check": {"DockerContainerID": "x", "Interval": "1s"}}, "needs Args"),
-        ({"Name": "w", "Check": {"TTL": "1s", "Status": "fine"}}, "Bad check status"),
+        ({"Name": "w", "Check": {"TTL": "1s", "Status": "fine"}}, "Check.Status must be one of"),
         ({"Name": "w\n"}, "control character"),
         ({"Name": "w", "Meta": {"k": "v" * 513}}, "longer than"),
         ({"Name": "w", "Checks": [{"CheckID": "c", "TTL": "1s"}] * 2}, "the same CheckID twice"),

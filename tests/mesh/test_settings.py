@@ -168,7 +168,7 @@ def test_special_groups_replace_general_ones() -> None:
     ("block", "says"),
     [
         ({"Breaker": {"Open": "100s"}}, r"Raftreg.Breaker.Open \(1m40s\) must not exceed"),
-        ({"Breaker": {"Opens": "1s"}}, 'invalid config key "Opens" in Raftreg.Breaker'),
+        ({"Breaker": {"Opens": "1s"}}, 'unknown field "Opens" in Raftreg.Breaker'),
         ({"Breaker": {"ErrorRateMax": 2}}, "Raftreg.Breaker.ErrorRateMax"),
         ({"Breaker": {"SlowRateMax": 0.5}}, "Raftreg.Breaker.SlowCall must be set"),
         ({"Breaker": {"WindowKind": "count", "VolumeMin": 200}}, "Raftreg.Breaker.VolumeMin"),

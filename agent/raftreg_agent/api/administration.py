@@ -19,7 +19,7 @@ from raftreg.http.operation import PLAIN, Flag, Param, route
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import SERF_HEALTH, Status
-from raftreg.schema.fields import Fields
+from raftreg.schema.bodies import convert
 from raftreg.version import CONSUL_API_VERSION
 from raftreg_agent.access.permissions import READ_AGENT, WRITE_AGENT
 from raftreg_agent.access.tokens import KINDS
@@ -243,5 +243,5 @@ class Administration:
         kind = KINDS.get(request.match_info["kind"])
         if kind is None:
             raise NotFound(f"Token {quoted(request.match_info['kind'])} is unknown")
-        await self._local.tokens.put(kind, Fields(await json_body(request)).text("Token"))
+        await self._local.tokens.put(kind, convert(TokenBody, await json_body(request))["Token"])
         return web.Response()

@@ -7,19 +7,19 @@ from aiohttp import web
 
 from raftreg.client.liveness.program_check import HOLD_S, SECRET_HEADER, check_id_of
 from raftreg.core.access.rights import Resource
-from raftreg.errors import InvalidRequest
 from raftreg.http.access.authorizer import token_of
 from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, authorization_of
 from raftreg.http.operation import Param, route
-from raftreg.http.request_body import json_body, unchecked_json
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of
 from raftreg.model import Status
 from raftreg.problems import installation
 from raftreg.runtime.slices import finish, listed
+from raftreg.schema.bodies import convert
 from raftreg.schema.catalog import json as catalog_json
-from raftreg.schema.catalog.checks import CheckBody, CheckUpdateBody, check_definition
+from raftreg.schema.catalog.checks import CheckBody, CheckUpdateBody, check_of
 from raftreg.schema.catalog.json import CheckJson
-from raftreg.schema.fields import Duration, Fields
+from raftreg.schema.fields import Duration
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import CHECK
 from raftreg_agent.access.permissions import (
@@ -76,10 +76,10 @@ class CheckRoutes:
     )
     async def register(self, request: web.Request) -> web.Response:
         """Registers a check."""
-        body = await unchecked_json(request)
+        body = convert(CheckBody, await json_body(request))
         access = authorization_of(request)
-        require_check_owner(access, self._local.state, Fields(body).text("ServiceID"))
-        check = check_definition(body)
+        require_check_owner(access, self._local.state, body.get("ServiceID", ""))
+        check = check_of(body)
         require_check_content(access, self._local, check)
         await self._local.requests.register_check(
             check, token=token_of(request).secret, by=cause_of(access)
@@ -157,15 +157,11 @@ class CheckRoutes:
         )
 
 
-def check_update(body: object) -> tuple[Status, str]:
+def check_update(obj: object) -> tuple[Status, str]:
     """Read status and output from the decoded body of `check/update`.
 
     Raises:
         InvalidRequest: The body is malformed, or the status is unknown.
     """
-    fields = Fields(body)
-    text = fields.text("Status")
-    try:
-        return Status(text), fields.text("Output")
-    except ValueError as error:
-        raise InvalidRequest(f"Invalid check status: {text[:64]!r}") from error
+    body = convert(CheckUpdateBody, obj)
+    return Status(body["Status"]), body.get("Output", "")

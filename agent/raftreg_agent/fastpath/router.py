@@ -27,15 +27,13 @@ from raftreg.model import Status
 from raftreg.remote.forwarding.forwarder import Forwarder
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.schema import json
-from raftreg.schema.bodies import refuse_unknown
-from raftreg.schema.catalog.checks import CheckUpdateBody
 from raftreg.schema.catalog.node_sync import check_key
 from raftreg.schema.catalog.service_definition import (
     ServiceDefinition,
     service_definition,
+    service_name_in,
     with_own_checks,
 )
-from raftreg.schema.fields import Fields
 from raftreg_agent.access.decisions import AgentAuthorizer
 from raftreg_agent.access.permissions import cause_of, may_change_check, require_registration
 from raftreg_agent.catalog.discovery import ViewSource, allows
@@ -251,9 +249,7 @@ class RegisterRoute:
         try:
             body = json.loads(caller.body)
             is_checked = access is not UNCHECKED
-            if is_checked and not access.has(
-                Resource.SERVICE, Fields(body).text("Name", "Service"), Level.WRITE
-            ):
+            if is_checked and not access.has(Resource.SERVICE, service_name_in(body), Level.WRITE):
                 return None
             definition = service_definition(body, node=local.node.name)
             definition = with_own_checks(definition, local.state.services)
@@ -268,8 +264,7 @@ class RegisterRoute:
 
 def _update(data: bytes) -> tuple[Status, str]:
     """Read the body of `check/update`."""
-    refuse_unknown(CheckUpdateBody, body := json.loads(data))
-    return check_update(body)
+    return check_update(json.loads(data))
 
 
 async def _settle(

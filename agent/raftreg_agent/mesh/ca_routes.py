@@ -24,8 +24,8 @@ from raftreg.http.params import ReadOptions
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of
 from raftreg.schema import json
+from raftreg.schema.bodies import convert
 from raftreg.schema.certificate_json import AuthorizeJson, LeafJson, RootsJson
-from raftreg.schema.config.body import typed
 from raftreg.schema.fields import name_of
 from raftreg_agent.mesh.certificates import DEADLINE_S, MeshCertificates
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
@@ -118,7 +118,7 @@ class ConnectRoutes:
     async def authorize(self, request: web.Request) -> web.Response:
         """Authorizes the owner of a certificate to connect to a service."""
         options = options_of(request)
-        body = typed(AuthorizeBody, await json_body(request))
+        body = convert(AuthorizeBody, await json_body(request))
         target = body.get("Target", "")
         if not target:
             raise InvalidRequest("Target service must be specified")

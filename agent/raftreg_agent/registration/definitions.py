@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import structlog
@@ -10,16 +11,15 @@ import structlog
 from raftreg.config import is_setting
 from raftreg.config.files import decoded_file, definition_files
 from raftreg.errors import ConfigurationError, InvalidRequest
-from raftreg.schema.catalog.checks import CheckDefinition, check_definition
+from raftreg.schema.catalog.checks import CheckDefinition, check_of
 from raftreg.schema.catalog.node_sync import check_key, service_key
 from raftreg.schema.catalog.service_definition import (
     ServiceDefinition,
     service_definition,
     with_port,
 )
-from raftreg.schema.coerce import suggestion
 from raftreg.schema.definition_files import Defined, definitions_in
-from raftreg.schema.fields import Fields
+from raftreg.schema.near_names import did_you_mean
 
 log = structlog.get_logger(__name__)
 
@@ -90,7 +90,7 @@ def _add_file(found: Definitions, places: _Places, path: Path, node: str) -> boo
     file = definitions_in(decoded_file(path))
     for name in file.others:
         if not is_setting(name):
-            hint = suggestion(name, ("service", "services", "check", "checks"))
+            hint = did_you_mean(name, ("service", "services", "check", "checks"))
             raise InvalidRequest(f"unknown field {name!r}{hint}")
     for each in file.services:
         service = _read(each, partial(service_definition, node=node))
@@ -99,23 +99,19 @@ def _add_file(found: Definitions, places: _Places, path: Path, node: str) -> boo
         for check in _checks_of(service):
             _claim(places, f"check {check.check_id!r}", check, path, each)
         found.services[service.service.id] = service
-        found.tokens[service_key(service.service.id)] = _token_of(each)
+        found.tokens[service_key(service.service.id)] = each.body.get("Token", "")
     for each in file.checks:
-        name = Fields(each.body).text("CheckID", "ID")
-        check = _read(each, partial(check_definition, default_name=name))
+        name = each.body.get("CheckID") or each.body.get("ID", "")
+        check = _read(each, partial(check_of, default_name=name))
         _claim(places, f"check {check.check_id!r}", check, path, each)
         found.checks[check.check_id] = check
-        found.tokens[check_key(check.check_id)] = _token_of(each)
+        found.tokens[check_key(check.check_id)] = each.body.get("Token", "")
     return bool(file.entries)
 
 
-def _token_of(defined: Defined) -> str:
-    return Fields(defined.body).text("Token")
-
-
-def _read[T](defined: Defined, convert: Callable[[object], T]) -> T:
+def _read[T](defined: Defined, read: Callable[[Any], T]) -> T:
     try:
-        return convert(defined.body)
+        return read(defined.body)
     except InvalidRequest as error:
         raise InvalidRequest(f"{defined.place}: {error.message}") from error
 

@@ -18,7 +18,7 @@ from raftreg.http.operation import Flag, Param, route
 from raftreg.http.params import parse_bool
 from raftreg.http.reads.watch import WatchHub
 from raftreg.http.reply import Reply
-from raftreg.http.request_body import unchecked_json
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import ServiceInstance
 from raftreg.runtime.slices import finish, listed
@@ -28,9 +28,10 @@ from raftreg.schema.catalog.json import AgentServiceHashJson, AgentServiceJson
 from raftreg.schema.catalog.service_definition import (
     ServiceBody,
     service_definition,
+    service_name_in,
     with_own_checks,
 )
-from raftreg.schema.fields import Duration, Fields
+from raftreg.schema.fields import Duration
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import SERVICE
 from raftreg_agent.access.permissions import (
@@ -127,9 +128,9 @@ class ServiceRoutes:
     )
     async def register(self, request: web.Request) -> Reply:
         """Registers a service instance; responds when the catalog has it."""
-        body = await unchecked_json(request)
+        body = await json_body(request)
         access = authorization_of(request)
-        if access is not UNCHECKED and (name := Fields(body).text("Name", "Service")):
+        if access is not UNCHECKED and (name := service_name_in(body)):
             is_local = connection_kind(request.transport).is_local
             with self._local.host.denied.checking(name) if is_local else nullcontext():
                 refuse_early(access, Resource.SERVICE, name)

@@ -15,8 +15,8 @@ from raftreg.config.files import decoded
 from raftreg.config.url_secrets import shown_url
 from raftreg.durations import format_duration
 from raftreg.errors import ConfigurationError, InvalidRequest
-from raftreg.schema.coerce import suggestion
 from raftreg.schema.definition_files import DefinitionFile, definitions_in
+from raftreg.schema.near_names import did_you_mean
 from raftreg_cli.durations import DURATION, Duration
 from raftreg_cli.values import not_blank, once
 
@@ -168,7 +168,7 @@ def read_definitions(file: Any) -> DefinitionFile:
     for name in found.others:
         if not is_setting(name):
             raise InvalidRequest(
-                f"{file.name}: unknown field {name!r}{suggestion(name, _FILE_FIELDS)}"
+                f"{file.name}: unknown field {name!r}{did_you_mean(name, _FILE_FIELDS)}"
             )
     if not found.services and not found.checks:
         raise InvalidRequest(f"{file.name} defines no service and no check")

@@ -12,7 +12,6 @@ from raftreg.config import join_host_port
 from raftreg.errors import InvalidRequest, RaftregError
 from raftreg.model import Check, Status
 from raftreg.schema.definition_files import Defined, DefinitionFile
-from raftreg.schema.fields import Fields
 from raftreg_cli import output
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.commands.definition import (
@@ -64,7 +63,7 @@ def _refuse_mistakes(found: DefinitionFile, file: str) -> None:
         id_, place = str(_registered(item.body)["id"]), f"{file}, {item.place}"
         if bodies.setdefault(id_, item.body) != item.body:
             raise InvalidRequest(f"{place}: the instance {id_!r} is defined twice")
-        if address := Fields(item.body, place).text("Address"):
+        if address := item.body.get("Address"):
             checked_address(address, place)
 
 

@@ -6,11 +6,10 @@ import msgspec
 
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
-from raftreg.schema.fields import fold, names
+from raftreg.schema.fields import fold
 
-_FIELDS: Final = names(
-    "key flags value ttl_ms TTL Session LockIndex CreateIndex ModifyIndex Namespace Partition"
-)
+_NAMES: Final = "key flags value ttl_ms TTL Session LockIndex CreateIndex ModifyIndex"
+_FIELDS: Final = {fold(name): name for name in (*_NAMES.split(), "Namespace", "Partition")}
 
 
 class Entry(msgspec.Struct, frozen=True):

@@ -11,7 +11,8 @@ from typing import Any, Final
 
 import msgspec
 
-from raftreg.schema.fields import Fields, service_port_of
+from raftreg.schema.bodies import Rules, convert
+from raftreg.schema.catalog.service_definition import InstanceBody, service_port_of
 from raftreg_agent.registration.own_rows import REPLACES_META
 
 Row = dict[str, Any]
@@ -217,7 +218,7 @@ def _service(service: Row) -> Row:
     """Return the copied fields of an instance. Consul 1.22 has `Ports` in place of `Port`."""
     row = _copied(service, _SERVICE)
     if service.get("Ports"):
-        row["Port"] = service_port_of(Fields(service))
+        row["Port"] = service_port_of(convert(InstanceBody, service, Rules.PARTIAL))
     return row
 
 

@@ -5,7 +5,7 @@ the fallbacks of both.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import msgspec
 
@@ -21,8 +21,8 @@ from raftreg.errors import InvalidRequest
 from raftreg.mesh.rollout.failovers import with_version_failovers
 from raftreg.mesh.settings_reader import merged
 from raftreg.model import ServiceInstance
+from raftreg.schema.bodies import Rules, convert
 from raftreg.schema.catalog.proxies import LOCAL_ADDRESS
-from raftreg.schema.config.body import typed
 
 TCP: Final = "tcp"
 CONNECT_MS_MAX: Final = 86_400_000
@@ -103,7 +103,7 @@ def registered_settings(sidecar: ServiceInstance) -> Iterator[tuple[str, Upstrea
             continue
         seen.add(name)
         try:
-            yield name, cast(UpstreamConfig, typed(UpstreamConfig, given, "Config"))
+            yield name, convert(UpstreamConfig, given, Rules.WEAK, "Config")
         except InvalidRequest as error:
             yield name, error.message
 

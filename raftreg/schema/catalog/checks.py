@@ -5,18 +5,28 @@ https://developer.hashicorp.com/consul/docs/reference/service/health-check descr
 
 import enum
 import re
-from typing import Any, Final, Required, TypedDict
+from collections.abc import Mapping
+from typing import Annotated, Any, Final, Required, TypedDict
 
 import msgspec
 
 from raftreg.config.addresses import bracketed
 from raftreg.config.url_secrets import shown_url
-from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
 from raftreg.model import Status
-from raftreg.schema.bodies import also_accepts, refuse_unknown
+from raftreg.schema.bodies import Rules, also_accepts, convert, listed
 from raftreg.schema.catalog.json import StatusName
-from raftreg.schema.fields import Count, Duration, Fields, Name, Text, name_of, status_of
+from raftreg.schema.fields import (
+    Count,
+    Duration,
+    Name,
+    Text,
+    Unlisted,
+    name_of,
+    prepared,
+    seconds,
+    status_of,
+)
 
 INTERVAL_MIN_S = 1.0
 TIMEOUT_DEFAULT_S = 10.0
@@ -94,19 +104,17 @@ class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True):
     output_max_bytes: int = OUTPUT_BYTES_MAX
 
 
-_OTHER_NAMES: Final = "ScriptArgs Headers Shell ProxyHTTP ProxyGRPC"
+#: A single string counts as a list.
+_Headers = dict[str, Annotated[list[str], prepared(lambda value: listed(value or None))]]
 
 
-@also_accepts(
-    f"{_OTHER_NAMES} SessionName "
-    "IntervalDuration TimeoutDuration DeregisterCriticalServiceAfterDuration"
-)
 class DefinitionBody(TypedDict, total=False):
-    """Target and times of a check; in the catalog, its `Definition`."""
+    """Target and times of a check."""
 
     HTTP: str
     Method: str
-    Header: dict[str, list[str]]
+    Header: _Headers
+    Headers: Unlisted[_Headers]
     Body: str
     DisableRedirects: bool
     TCP: str
@@ -118,6 +126,8 @@ class DefinitionBody(TypedDict, total=False):
     H2PingUseTLS: bool
     OSService: str
     Args: list[str]
+    ScriptArgs: Unlisted[list[str]]
+    Shell: Unlisted[str]
     DockerContainerID: str
     AliasNode: str
     AliasService: str
@@ -133,7 +143,18 @@ class DefinitionBody(TypedDict, total=False):
     OutputMaxSize: Count
 
 
-@also_accepts(f"{_OTHER_NAMES} Node Output ServiceName ServiceTags Type ExposedPort Definition")
+@also_accepts("ProxyHTTP ProxyGRPC")
+class CatalogDefinitionBody(DefinitionBody, total=False):
+    """Target and times of a check in the catalog, which servers or other programs run."""
+
+    SessionName: Unlisted[str]
+    # consul-esm sends these names too, which are newer than the short ones.
+    IntervalDuration: Unlisted[Duration]
+    TimeoutDuration: Unlisted[Duration]
+    DeregisterCriticalServiceAfterDuration: Unlisted[Duration]
+
+
+@also_accepts("ProxyHTTP ProxyGRPC Node Output ServiceTags Type ExposedPort Definition")
 class CheckBody(DefinitionBody, total=False):
     """Registration of a check that an agent runs.
 
@@ -146,6 +167,8 @@ class CheckBody(DefinitionBody, total=False):
     ServiceID: str
     Status: StatusName
     Notes: Text
+    ServiceName: Unlisted[str]
+    Token: Unlisted[str]
 
 
 class CheckUpdateBody(TypedDict, total=False):
@@ -168,88 +191,85 @@ _TARGETS: Final = (
 )
 _BEFORE_EMPTY_HOST: Final = re.compile(r"(?:https?://(?:[^/?#]*@)?)?(?=:\d+(?:[/?#]|$))", re.I)
 _PROGRAMS: Final = frozenset({CheckKind.SCRIPT, CheckKind.DOCKER, CheckKind.OS_SERVICE})
-#: Numbers count nanoseconds. A duration below a millisecond was probably meant in seconds.
-_NANOSECONDS_MIN: Final = 1_000_000
 
 
-def check_definition(
-    obj: object,
+def check_definition(obj: object, rules: Rules = Rules.REQUEST) -> CheckDefinition:
+    """Convert a decoded `CheckBody`; see `check_of`. `Rules.PARTIAL` is for stored checks."""
+    return check_of(convert(CheckBody, obj, rules), is_new=rules is not Rules.PARTIAL)
+
+
+def check_of(
+    body: CheckBody,
     *,
     default_id: str = "",
     default_name: str = "",
     service_id: str = "",
-    strict: bool = True,
+    is_new: bool = True,
 ) -> CheckDefinition:
     """Read a check registration: PUT /v1/agent/check/register, a service's `Check`, or a file.
 
     Args:
-        obj: The decoded JSON object.
+        body: The registration.
         default_id: Id if it has none; "" uses its name.
         default_name: Name if it has none; "" makes the name required.
         service_id: The instance that it belongs to, if it does not name one.
-        strict: Refuse input that would be ignored, or be taken for something else.
+        is_new: Refuse fields that would not do what they say.
 
     Raises:
         InvalidRequest: The registration is invalid.
     """
-    fields = Fields(obj)
-    if strict:
-        refuse_unknown(CheckBody, obj)
-        _refuse_mistakes(fields, service_id)
-    name = fields.text("Name") or default_name
+    service_id = body.get("ServiceID") or service_id
+    if is_new:
+        _refuse_mistakes(body, service_id)
+    name = body.get("Name", "") or default_name
     if not name:
         raise InvalidRequest("Missing check name")
-    kind = _kind(fields)
+    kind = _kind(body)
     timeout_s = PROGRAM_TIMEOUT_DEFAULT_S if kind in _PROGRAMS else TIMEOUT_DEFAULT_S
     check = CheckDefinition(
-        check_id=name_of(fields.text("CheckID", "ID") or default_id or name, "check ID"),
+        check_id=name_of(body.get("CheckID") or body.get("ID") or default_id or name, "check ID"),
         name=name_of(name, "check name"),
         kind=kind,
-        service_id=fields.text("ServiceID") or service_id,
-        notes=fields.text("Notes"),
-        url=fields.text("HTTP"),
-        method=fields.text("Method"),
-        headers=headers_of(fields),
-        body=fields.text("Body"),
-        follow_redirects=not fields.boolean("DisableRedirects"),
-        tcp=fields.text("TCP"),
-        tcp_tls=fields.boolean("TCPUseTLS"),
-        udp=fields.text("UDP"),
-        grpc=fields.text("GRPC"),
-        grpc_tls=fields.boolean("GRPCUseTLS"),
-        h2ping=fields.text("H2PING"),
-        h2ping_tls=fields.boolean("H2PingUseTLS", default=True),
-        os_service=name_of(fields.text("OSService"), "OSService"),
-        container_id=fields.text("DockerContainerID"),
-        args=fields.texts("ScriptArgs", "Args"),
-        alias_node=fields.text("AliasNode"),
-        alias_service=fields.text("AliasService"),
-        interval_s=fields.duration_s("Interval"),
-        timeout_s=fields.duration_s("Timeout") or timeout_s,
-        ttl_s=fields.duration_s("TTL"),
-        status=status_of(fields.text("Status")),
-        success_before_passing=fields.integer("SuccessBeforePassing", low=0),
-        failures_before_warning=fields.integer("FailuresBeforeWarning", low=0),
-        failures_before_critical=fields.integer("FailuresBeforeCritical", low=0),
-        deregister_after_s=fields.duration_s("DeregisterCriticalServiceAfter"),
-        tls_skip_verify=fields.boolean("TLSSkipVerify"),
-        tls_server_name=fields.text("TLSServerName"),
-        output_max_bytes=fields.integer("OutputMaxSize", low=0) or OUTPUT_BYTES_MAX,
+        service_id=service_id,
+        notes=body.get("Notes", ""),
+        url=body.get("HTTP", ""),
+        method=body.get("Method", ""),
+        headers={name: tuple(values) for name, values in _headers_of(body).items()},
+        body=body.get("Body", ""),
+        follow_redirects=not body.get("DisableRedirects", False),
+        tcp=body.get("TCP", ""),
+        tcp_tls=body.get("TCPUseTLS", False),
+        udp=body.get("UDP", ""),
+        grpc=body.get("GRPC", ""),
+        grpc_tls=body.get("GRPCUseTLS", False),
+        h2ping=body.get("H2PING", ""),
+        h2ping_tls=body.get("H2PingUseTLS", True),
+        os_service=name_of(body.get("OSService", ""), "OSService"),
+        container_id=body.get("DockerContainerID", ""),
+        args=tuple(_args_of(body)),
+        alias_node=body.get("AliasNode", ""),
+        alias_service=body.get("AliasService", ""),
+        interval_s=seconds(body.get("Interval")),
+        timeout_s=seconds(body.get("Timeout")) or timeout_s,
+        ttl_s=seconds(body.get("TTL")),
+        status=status_of(body.get("Status", "")),
+        success_before_passing=body.get("SuccessBeforePassing", 0),
+        failures_before_warning=body.get("FailuresBeforeWarning", 0),
+        failures_before_critical=body.get("FailuresBeforeCritical", 0),
+        deregister_after_s=seconds(body.get("DeregisterCriticalServiceAfter")),
+        tls_skip_verify=body.get("TLSSkipVerify", False),
+        tls_server_name=body.get("TLSServerName", ""),
+        output_max_bytes=body.get("OutputMaxSize", 0) or OUTPUT_BYTES_MAX,
     )
     return _checked(check)
 
 
-def _refuse_mistakes(fields: Fields, service_id: str) -> None:
+def _refuse_mistakes(body: CheckBody, service_id: str) -> None:
     """Refuse known fields that would not do what they say."""
-    check_service_id(fields.text("ServiceName"), fields.text("ServiceID") or service_id)
-    if len(kinds := kinds_of(fields)) > 1:
+    check_service_id(body.get("ServiceName", ""), service_id)
+    if len(kinds := _kinds(body)) > 1:
         named = ", ".join(kind.value for kind in kinds)
         raise InvalidRequest(f"Invalid check: it has several kinds ({named}); register one of each")
-    for name in (*_TIMES, "TTL"):
-        value = fields.get(name)
-        if isinstance(value, int | float) and 0 < value < _NANOSECONDS_MIN:
-            meant = format_duration(value)
-            raise InvalidRequest(f'Invalid check: {name} {value} is nanoseconds; write "{meant}"')
 
 
 def check_service_id(service_name: str, service_id: str) -> None:
@@ -282,31 +302,31 @@ def with_host(check: CheckDefinition, host: str) -> CheckDefinition:
     return msgspec.structs.replace(check, **filled) if filled else check
 
 
-def kinds_of(fields: Fields) -> list[CheckKind]:
+def _kinds(body: Mapping[str, object]) -> list[CheckKind]:
     """List the kinds that the fields of a check select."""
-    kinds = [kind for kind, targets in _TARGETS if fields.get(*targets)]
-    if fields.get("DockerContainerID"):
+    kinds = [kind for kind, targets in _TARGETS if any(map(body.get, targets))]
+    if body.get("DockerContainerID"):
         kinds = [CheckKind.DOCKER if kind is CheckKind.SCRIPT else kind for kind in kinds]
     return kinds
 
 
-def _kind(fields: Fields) -> CheckKind:
+def _kind(body: DefinitionBody) -> CheckKind:
     """Return the kind of a check: the first that its fields select, or TTL."""
-    kinds = kinds_of(fields)
-    if not kinds and fields.get("DockerContainerID"):
+    kinds = _kinds(body)
+    if not kinds and body.get("DockerContainerID"):
         raise InvalidRequest("Invalid check: DockerContainerID needs Args, the program to run")
     return kinds[0] if kinds else CheckKind.TTL
 
 
 def _checked(check: CheckDefinition) -> CheckDefinition:
     """Check a definition by Consul's rules, and raise short intervals to their minimum."""
-    for what, seconds in (
+    for what, time_s in (
         ("Interval", check.interval_s),
         ("Timeout", check.timeout_s),
         ("TTL", check.ttl_s),
         ("DeregisterCriticalServiceAfter", check.deregister_after_s),
     ):
-        if seconds < 0:
+        if time_s < 0:
             raise InvalidRequest(f"Invalid check: {what} must not be negative")
     _check_times(check)
     _check_thresholds(check)
@@ -346,64 +366,63 @@ def _check_thresholds(check: CheckDefinition) -> None:
         )
 
 
-def headers_of(fields: Fields) -> dict[str, tuple[str, ...]]:
-    """Return the `Header` field of an HTTP check: lists of values by name.
+def _args_of(body: DefinitionBody) -> list[str]:
+    return body.get("ScriptArgs") or body.get("Args", [])
 
-    A string counts as a list.
-    """
-    headers: dict[str, tuple[str, ...]] = {}
-    for name, value in fields.mapping("Header", "Headers").items():
-        values = [value] if isinstance(value, str) else value or []
-        if not isinstance(values, list) or not all(isinstance(item, str) for item in values):
-            raise InvalidRequest(f"Invalid check: Header {name!r} must be a list of strings")
+
+def _headers_of(body: DefinitionBody) -> dict[str, list[str]]:
+    """Return the headers of an HTTP check. Raise InvalidRequest for a line break in one."""
+    headers = body.get("Header") or body.get("Headers", {})
+    for name, values in headers.items():
         if any(char in "\r\n\0" for text in (name, *values) for char in text):
             raise InvalidRequest(f"Invalid check: Header {name!r} holds a line break")
-        headers[name] = tuple(values)
     return headers
 
 
 # -- `Definition` in the catalog -------------------------------------------------------------------
 
-_TEXTS: Final = (
+#: The fields that are stored as they are sent.
+_AS_SENT: Final = (
     "HTTP", "TLSServerName", "Method", "Body", "TCP", "UDP", "GRPC", "H2PING", "OSService",
     "AliasNode", "AliasService", "DockerContainerID", "Shell", "SessionName",
-)  # fmt: skip
-_FLAGS: Final = ("TLSSkipVerify", "DisableRedirects", "TCPUseTLS", "GRPCUseTLS")
-_COUNTS: Final = (
+    "TLSSkipVerify", "DisableRedirects", "TCPUseTLS", "GRPCUseTLS",
     "OutputMaxSize", "SuccessBeforePassing", "FailuresBeforeWarning", "FailuresBeforeCritical",
 )  # fmt: skip
 _TIMES: Final = ("Interval", "Timeout", "DeregisterCriticalServiceAfter")
 
 
-def catalog_definition(fields: Fields) -> dict[str, Any]:
-    """Read the `Definition` of a check in the catalog, which servers or other programs run.
+def catalog_definition(body: CatalogDefinitionBody) -> dict[str, Any]:
+    """Read the `Definition` of a check in the catalog.
 
     Returns:
         The fields that are set, in the form of Consul's responses: durations as text (`1m30s`),
         `TTL` in nanoseconds.
 
     Raises:
-        InvalidRequest: A value has the wrong type.
+        InvalidRequest: A header is invalid.
     """
-    found: dict[str, Any] = {name: fields.text(name) for name in _TEXTS}
-    found |= {name: fields.boolean(name) for name in _FLAGS}
-    found |= {name: fields.integer(name, low=0) for name in _COUNTS}
-    for name in _TIMES:
-        # consul-esm sends both names; the longer one is newer.
-        seconds = fields.duration_s(name + "Duration") or fields.duration_s(name)
-        found[name] = format_duration(seconds) if seconds else ""
-    found["TTL"] = round(fields.duration_s("TTL") * 1e9)
-    found["Header"] = {name: list(values) for name, values in headers_of(fields).items()}
-    found["ScriptArgs"] = list(fields.texts("ScriptArgs", "Args"))
+    found = {name: body.get(name) for name in _AS_SENT} | times_of(body)
+    found["TTL"] = round(seconds(body.get("TTL")) * 1e9)
+    found["Header"], found["ScriptArgs"] = _headers_of(body), _args_of(body)
     found = {name: value for name, value in found.items() if value}
     if "H2PING" in found:
-        found["H2PingUseTLS"] = fields.boolean("H2PingUseTLS", default=True)
+        found["H2PingUseTLS"] = body.get("H2PingUseTLS", True)
     return found
 
 
-def type_of(fields: Fields) -> str:
+def times_of(body: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the interval and the time limits of a converted check that are not zero."""
+    return {
+        name: time
+        for name in _TIMES
+        for time in (body.get(name), body.get(f"{name}Duration"))
+        if seconds(time)
+    }
+
+
+def type_of(body: DefinitionBody) -> str:
     """Return the `Type` of a check with this `Definition`; "" for an empty definition."""
-    kinds = kinds_of(fields)
+    kinds = _kinds(body)
     if kinds:
         return kinds[0].value
-    return CheckKind.TTL.value if fields.get("TTL") else ""
+    return CheckKind.TTL.value if seconds(body.get("TTL")) else ""

@@ -6,7 +6,7 @@ With `external-probe: true`, servers also probe the node itself, by a TCP connec
 `external-probe-port`, or else to the port of its first TCP or HTTP check.
 """
 
-from typing import Any, Final
+from typing import Final
 from urllib.parse import urlsplit
 
 from raftreg.config import split_host_port
@@ -14,8 +14,16 @@ from raftreg.config.addresses import bracketed
 from raftreg.core.catalog.table import Catalog
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.model import EXTERNAL_HEALTH, Check, Node
-from raftreg.schema.catalog.checks import CheckDefinition, CheckKind, check_definition, with_host
-from raftreg.schema.fields import PORT_MAX, fold
+from raftreg.schema.bodies import Rules, convert
+from raftreg.schema.catalog.checks import (
+    CatalogDefinitionBody,
+    CheckDefinition,
+    CheckKind,
+    check_definition,
+    times_of,
+    with_host,
+)
+from raftreg.schema.fields import PORT_MAX, seconds
 
 NODE_META: Final = "external-node"
 PROBE_META: Final = "external-probe"
@@ -37,7 +45,6 @@ _KINDS: Final = frozenset(
         CheckKind.H2PING,
     }
 )
-_DURATIONS: Final = ("Interval", "Timeout", "DeregisterCriticalServiceAfter")
 
 
 def is_external(node: Node | None) -> bool:
@@ -54,24 +61,16 @@ def external_definition(check: Check, address: str = "") -> CheckDefinition | No
     """
     if not check.definition:
         return None
-    given: dict[str, Any] = {fold(name): value for name, value in check.definition.items()}
-    for name in _DURATIONS:
-        # consul-esm sends both names; the longer one is newer.
-        longer = given.pop(fold(name + "Duration"), None)
-        given[fold(name)] = _set(longer) or _set(given.get(fold(name)))
-    if given["interval"] is None and _set(given.get("ttl")) is None:
-        given["interval"] = f"{INTERVAL_DEFAULT_S:g}s"
-    named = {"checkid": check.check_id, "name": check.name, "serviceid": check.service_id}
     try:
-        definition = check_definition(given | named, strict=False)
+        given = convert(CatalogDefinitionBody, check.definition, Rules.PARTIAL)
+        default = {} if seconds(given.get("TTL")) else {"Interval": f"{INTERVAL_DEFAULT_S:g}s"}
+        named = {"CheckID": check.check_id, "Name": check.name, "ServiceID": check.service_id}
+        definition = check_definition(
+            {**given, **default, **times_of(given), **named}, Rules.PARTIAL
+        )
     except InvalidRequest:
         return None
     return with_host(definition, address) if definition.kind in _KINDS else None
-
-
-def _set(duration: Any) -> Any:
-    """Return a duration unchanged; None for one that is not set, or zero."""
-    return None if duration in ("", "0", "0s", 0) else duration
 
 
 def host_definition(node: Node, catalog: Catalog) -> CheckDefinition | None:

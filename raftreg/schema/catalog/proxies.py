@@ -21,9 +21,8 @@ from raftreg.core.config.entries.common import (
 from raftreg.core.config.entries.routing import AccessLogs
 from raftreg.errors import InvalidRequest
 from raftreg.model import ServiceInstance
+from raftreg.schema.bodies import Rules, convert
 from raftreg.schema.catalog.zones import sidecar_meta
-from raftreg.schema.config.body import typed
-from raftreg.schema.fields import Fields
 
 CONNECT_PROXY: Final = "connect-proxy"
 GATEWAYS: Final = frozenset(
@@ -88,8 +87,14 @@ class Connect(TypedDict, total=False):
     PeerMeta: Opaque
 
 
+class _Sidecar(TypedDict, total=False):
+    """The sidecar in `Connect`, where an empty object asks for one with all defaults."""
+
+    SidecarService: Opaque
+
+
 def mesh_parts(
-    fields: Fields, *, by_catalog: bool = False
+    given: Opaque | None, connect: Opaque | None, *, by_catalog: bool = False
 ) -> tuple[dict[str, Any], dict[str, Any]]:
     """Read `Proxy` and `Connect` of a registration, in the form in which they are stored.
 
@@ -97,15 +102,15 @@ def mesh_parts(
     `sidecar_registration`.
 
     Args:
-        fields: The instance.
+        given: Its `Proxy`.
+        connect: Its `Connect`.
         by_catalog: Leave an unset `DestinationType` of upstreams unset, as Consul's catalog does.
             Its agents write "service".
 
     Raises:
         InvalidRequest: A field is invalid.
     """
-    given, connect = fields.get("Proxy"), fields.get("Connect")
-    proxy = typed(Proxy, given, "Proxy") if given else {}
+    proxy = convert(Proxy, given, Rules.WEAK, "Proxy") if given else Proxy()
     for upstream in proxy.get("Upstreams", ()):
         if not by_catalog:
             upstream["DestinationType"] = upstream.get("DestinationType") or "service"
@@ -113,33 +118,16 @@ def mesh_parts(
     if proxy:
         proxy.setdefault("MeshGateway", {})
         proxy.setdefault("Expose", {})
-    found = typed(Connect, connect, "Connect") if connect else {}
+    found = convert(Connect, connect, Rules.WEAK, "Connect") if connect else Connect()
     native = {"Native": True} if found.get("Native") else {}
-    return proxy, native
+    return dict(proxy), native
 
 
-def sidecar_registration(fields: Fields) -> dict[str, Any] | None:
-    """Return `Connect.SidecarService` of a registration, unchanged; None if there is none.
-
-    Raises:
-        InvalidRequest: It has a field that only the agent may set.
-    """
-    connect = fields.fields("Connect")
-    inner = None if connect is None else connect.fields("SidecarService")
-    if connect is None or inner is None:
+def sidecar_registration(connect: Opaque | None) -> Opaque | None:
+    """Return the `SidecarService` in the `Connect` of a registration, unchanged, or None."""
+    if not connect:
         return None
-    if inner.text("ID"):
-        raise InvalidRequest(
-            "Invalid SidecarService: A SidecarService cannot specify an ID as this is managed by "
-            "the agent"
-        )
-    if inner.fields("Connect") is not None and sidecar_registration(inner) is not None:
-        raise InvalidRequest(
-            "Invalid SidecarService: A SidecarService cannot have a nested SidecarService"
-        )
-    if connect.boolean("Native"):
-        raise InvalidRequest("Invalid Connect: Native and SidecarService exclude each other")
-    return connect.mapping("SidecarService")
+    return convert(_Sidecar, connect, Rules.PARTIAL, "Connect").get("SidecarService")
 
 
 def check_mesh_types(row: ServiceInstance) -> None:

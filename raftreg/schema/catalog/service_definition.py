@@ -5,15 +5,15 @@ ones.
 """
 
 from collections.abc import Container
-from typing import Any, Required, TypedDict
+from typing import Annotated, Any, Required, TypedDict
 
 import msgspec
 
 from raftreg.config import join_host_port
 from raftreg.errors import InvalidRequest
-from raftreg.model import ServiceInstance
-from raftreg.schema.bodies import also_accepts, refuse_unknown
-from raftreg.schema.catalog.checks import CheckBody, CheckDefinition, CheckKind, check_definition
+from raftreg.model import ServiceAddress, ServiceInstance, Weights
+from raftreg.schema.bodies import Rules, also_accepts, convert, field_in
+from raftreg.schema.catalog.checks import CheckBody, CheckDefinition, CheckKind, check_of
 from raftreg.schema.catalog.proxies import (
     CONNECT_PROXY,
     LOCAL_ADDRESS,
@@ -25,25 +25,24 @@ from raftreg.schema.catalog.proxies import (
     sidecar_id,
     sidecar_registration,
 )
-from raftreg.schema.catalog.zones import locality_zone, with_zone
+from raftreg.schema.catalog.zones import LocalityBody, locality_zone, with_zone
 from raftreg.schema.config.unapplied import PROXY, refuse_restrictions
 from raftreg.schema.fields import (
-    Fields,
     Host,
     MetaMap,
     Name,
     Port,
     Tag,
+    Unlisted,
     Weight,
     checked_weights,
+    counted,
     meta_of,
     name_of,
     port_of,
+    prepared,
     refuse_long_list,
     service_address_of,
-    service_port_of,
-    tagged_addresses_of,
-    weights_of,
 )
 
 
@@ -61,14 +60,24 @@ class AddressBody(TypedDict, total=False):
     Port: Port
 
 
+class PortBody(TypedDict, total=False):
+    """One of several ports of an instance. Only the default one, or else the first, is kept."""
+
+    Name: str
+    Port: Port
+    Default: bool
+
+
 class InstanceBody(TypedDict, total=False):
     """An instance without its name, whose field differs between endpoints."""
 
     ID: Name
     Tags: list[Tag]
     Address: Host
-    TaggedAddresses: dict[str, AddressBody]
+    TaggedAddresses: Annotated[dict[str, AddressBody], counted("tagged addresses")]
     Port: Port
+    Ports: list[PortBody]
+    Locality: LocalityBody
     Meta: MetaMap
     Weights: WeightsBody
     EnableTagOverride: bool
@@ -77,13 +86,22 @@ class InstanceBody(TypedDict, total=False):
     Connect: dict[str, Any]
 
 
-@also_accepts("Service Ports Locality ContentHash Datacenter")  # `Service` is `Name`
+def _never_empty(check: object) -> object:
+    """Keep a check whose fields are all unset from becoming {}, which means that there is none."""
+    return {"Name": ""} | check if check and isinstance(check, dict) else check or {}
+
+
+_Check = Annotated[CheckBody, prepared(_never_empty)]
+
+
+@also_accepts("ContentHash Datacenter")
 class ServiceBody(InstanceBody, total=False):
     """Registration of a service at an agent."""
 
     Name: Required[Name]
-    Check: CheckBody
-    Checks: list[CheckBody]
+    Service: Unlisted[str]  # `Name`, as responses have it
+    Check: _Check
+    Checks: Annotated[list[_Check], counted("checks")]
     Token: str
 
 
@@ -98,29 +116,35 @@ class ServiceDefinition(msgspec.Struct, frozen=True):
     sidecar: ServiceDefinition | None = None
 
 
-def service_definition(obj: object, *, node: str = "", strict: bool = True) -> ServiceDefinition:
+def service_name_in(obj: object) -> str:
+    """Return the service of a decoded registration, without reading the rest; "" if it has none."""
+    name = field_in(obj, "Name") or field_in(obj, "Service")
+    return name if isinstance(name, str) else ""
+
+
+def service_definition(
+    obj: object, *, node: str = "", rules: Rules = Rules.REQUEST
+) -> ServiceDefinition:
     """Read a service registration: PUT /v1/agent/service/register, or a definition file.
 
     Args:
-        obj: The decoded JSON object.
+        obj: The decoded `ServiceBody`.
         node: Name of the agent's node.
-        strict: Refuse unknown fields.
+        rules: `Rules.PARTIAL` for a stored registration.
 
     Raises:
         InvalidRequest: The registration is invalid.
+        TooLarge: It has too many checks or addresses.
     """
-    fields = Fields(obj)
-    if strict:
-        refuse_long_list("checks", len(fields.items("Checks")))
-        refuse_unknown(ServiceBody, obj)
-    name = fields.text("Name", "Service")
+    body = convert(ServiceBody, obj, rules)
+    name = body["Name"] or body.get("Service")
     if not name:
         raise InvalidRequest("Missing service name")
-    service = instance_of(fields, name, fields.text("ID") or name, node)
+    service = instance_of(body, name, body.get("ID") or name, node)
     check_mesh_parts(service)
-    checks = _service_checks(fields, service, strict=strict)
-    inner = sidecar_registration(fields)
-    sidecar = None if inner is None else _sidecar(inner, service, strict=strict)
+    checks = _service_checks(body, service, rules)
+    inner = sidecar_registration(body.get("Connect"))
+    sidecar = None if inner is None else _sidecar(inner, service, rules)
     for row in (service, *([sidecar.service] if sidecar else ())):
         if row.kind == CONNECT_PROXY:
             refuse_restrictions(PROXY, row.proxy)
@@ -128,12 +152,12 @@ def service_definition(obj: object, *, node: str = "", strict: bool = True) -> S
 
 
 def instance_of(
-    fields: Fields, name: str, service_id: str, node: str, *, by_catalog: bool = False
+    body: InstanceBody, name: str, service_id: str, node: str, *, by_catalog: bool = False
 ) -> ServiceInstance:
     """Read an instance.
 
     Args:
-        fields: The JSON object.
+        body: The instance.
         name: Its service. The fields of names and ids differ between endpoints.
         service_id: Its id on the node.
         node: Name of its node.
@@ -142,23 +166,50 @@ def instance_of(
     Raises:
         InvalidRequest: A field is invalid.
     """
-    proxy, connect = mesh_parts(fields, by_catalog=by_catalog)
-    address = fields.text("Address")
+    proxy, connect = mesh_parts(body.get("Proxy"), body.get("Connect"), by_catalog=by_catalog)
+    address = body.get("Address", "")
     return ServiceInstance(
         node=node,
         id=name_of(service_id, "service ID"),
         name=name_of(name, "service name"),
-        tags=fields.texts("Tags"),
+        tags=tuple(body.get("Tags", ())),
         address=address if by_catalog else service_address_of(address),
-        port=service_port_of(fields),
-        meta=with_zone(meta_of(fields.text_map("Meta"), "Service"), locality_zone(fields)),
-        tagged_addresses=tagged_addresses_of(fields),
-        weights=weights_of(fields, by_catalog=by_catalog),
-        enable_tag_override=fields.boolean("EnableTagOverride"),
-        kind=fields.text("Kind"),
+        port=service_port_of(body),
+        meta=with_zone(
+            meta_of(body.get("Meta", {}), "Service"), locality_zone(body.get("Locality"))
+        ),
+        tagged_addresses={tag: _address(it) for tag, it in body.get("TaggedAddresses", {}).items()},
+        weights=_weights(body.get("Weights", {}), by_catalog=by_catalog),
+        enable_tag_override=body.get("EnableTagOverride", False),
+        kind=body.get("Kind", ""),
         proxy=proxy,
         connect=connect,
     )
+
+
+def service_port_of(body: InstanceBody) -> int:
+    """Return the port of an instance: `Port`, or else the default one of `Ports`, or its first."""
+    port, ports = body.get("Port", 0), body.get("Ports")
+    if not port and ports:
+        port = next((item for item in ports if item.get("Default")), ports[0]).get("Port", 0)
+    return port_of(port)
+
+
+def _address(body: AddressBody) -> ServiceAddress:
+    return ServiceAddress(service_address_of(body.get("Address", "")), port_of(body.get("Port", 0)))
+
+
+def _weights(body: WeightsBody, *, by_catalog: bool) -> Weights:
+    """Read the weights of an instance; 1 and 1 by default.
+
+    Consul's catalog takes a `Passing` of 0 as not set even if `Warning` is set. Its agent refuses
+    that.
+    """
+    weights = Weights(body.get("Passing", 1), body.get("Warning", 1))
+    # Clients in Go always send both, with 0 for a weight that is not set.
+    if not weights.passing and (by_catalog or not body.get("Warning")):
+        return Weights()
+    return checked_weights(weights)
 
 
 def check_instance(row: ServiceInstance) -> None:
@@ -180,15 +231,24 @@ def check_instance(row: ServiceInstance) -> None:
     check_mesh_parts(row)
 
 
-def _sidecar(obj: object, owner: ServiceInstance, *, strict: bool) -> ServiceDefinition:
+def _sidecar(obj: object, owner: ServiceInstance, rules: Rules) -> ServiceDefinition:
     """Read `Connect.SidecarService`, completed with the values of its service."""
-    fields = Fields(obj, "Connect.SidecarService")
-    if strict:
-        refuse_unknown(ServiceBody, obj, "Connect.SidecarService.")
-    name = fields.text("Name", "Service") or owner.name + SIDECAR_SUFFIX
-    row = as_sidecar(instance_of(fields, name, sidecar_id(owner.id), owner.node), owner)
+    body = convert(ServiceBody, obj, rules, "Connect.SidecarService")
+    if body.get("ID"):
+        raise InvalidRequest(
+            "Invalid SidecarService: A SidecarService cannot specify an ID as this is managed by "
+            "the agent"
+        )
+    if sidecar_registration(body.get("Connect")) is not None:
+        raise InvalidRequest(
+            "Invalid SidecarService: A SidecarService cannot have a nested SidecarService"
+        )
+    if owner.connect.get("Native"):
+        raise InvalidRequest("Invalid Connect: Native and SidecarService exclude each other")
+    name = body["Name"] or body.get("Service") or owner.name + SIDECAR_SUFFIX
+    row = as_sidecar(instance_of(body, name, sidecar_id(owner.id), owner.node), owner)
     check_mesh_parts(row, sidecar=True)
-    checks = _service_checks(fields, row, strict=strict)
+    checks = _service_checks(body, row, rules)
     return ServiceDefinition(row, checks, sidecar_of=owner.id)
 
 
@@ -225,24 +285,24 @@ def _sidecar_checks(row: ServiceInstance, owner: str) -> tuple[CheckDefinition, 
 
 
 def _service_checks(
-    fields: Fields, service: ServiceInstance, *, strict: bool
+    body: ServiceBody, service: ServiceInstance, rules: Rules
 ) -> tuple[CheckDefinition, ...]:
     """Read `Check` and `Checks` of a service. Checks without id or name get a default.
 
     Default ids are numbered if there are several checks, beginning with `Check`, as in Consul.
     """
-    given = [item for item in (fields.mapping("Check"), *fields.items("Checks")) if item]
+    given = [item for item in (body.get("Check"), *body.get("Checks", [])) if item]
     refuse_long_list("checks", len(given))
     checks = []
     for number, item in enumerate(given, start=1):
         suffix = f":{number}" if len(given) > 1 else ""
         checks.append(
-            check_definition(
+            check_of(
                 item,
                 default_id=f"service:{service.id}{suffix}",
                 default_name=f"Service '{service.name}' check",
                 service_id=service.id,
-                strict=strict,
+                is_new=rules is not Rules.PARTIAL,
             )
         )
     ids = [check.check_id for check in checks]

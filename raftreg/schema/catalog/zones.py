@@ -1,21 +1,22 @@
 """The zone of a node or an instance, which is its metadata `zone`. Pure."""
 
-from typing import Final
+from typing import Final, TypedDict
 
-from raftreg.errors import InvalidRequest
 from raftreg.model import META_PAIRS_MAX, META_VALUE_CHARS_MAX
-from raftreg.schema.fields import Fields
 
 ZONE: Final = "zone"
 
 
-def locality_zone(fields: Fields) -> str:
-    """Return `Locality.Zone` of a registration; "" if it is missing or can't be metadata."""
-    try:
-        locality = fields.fields("Locality")
-        zone = "" if locality is None else locality.text("Zone")
-    except InvalidRequest:
-        return ""
+class LocalityBody(TypedDict, total=False):
+    """Place of a node or an instance. `Zone` becomes its metadata `zone`; `Region` is ignored."""
+
+    Region: str
+    Zone: str
+
+
+def locality_zone(locality: LocalityBody | None) -> str:
+    """Return the zone of a registration; "" if it is missing or too long for metadata."""
+    zone = locality.get("Zone", "") if locality else ""
     return zone if len(zone) <= META_VALUE_CHARS_MAX else ""
 
 

@@ -1,6 +1,6 @@
 """Reader for configuration entries in requests. Pure.
 
-The names of fields may be in any letter case (see `raftreg.schema.coerce`); the result has those of
+The names of fields may be in any letter case (see `raftreg.schema.bodies`); the result has those of
 `raftreg.core.config.entries`. Keys of maps (metadata, names of subsets) and everything below
 `Config` and similar fields stay unchanged.
 """
@@ -15,7 +15,6 @@ from raftreg.core.config.entries import (
     KINDS,
     PROXY_DEFAULTS,
     SERVICE_DEFAULTS,
-    SERVICE_INTENTIONS,
     SERVICE_RESOLVER,
 )
 from raftreg.core.config.entry_rules import ONLY_NAMES
@@ -23,11 +22,12 @@ from raftreg.core.patterns import ENTRY_INSTRUCTIONS_MAX, pattern_budget
 from raftreg.core.results import quoted
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.model import ConfigEntry
-from raftreg.schema.coerce import suggestion, typed
+from raftreg.schema.bodies import Rules, convert
 from raftreg.schema.config.unapplied import refuse_restrictions
 from raftreg.schema.fields import fold
 from raftreg.schema.filter import Predicate, compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY, Struct, fields_of
+from raftreg.schema.near_names import did_you_mean
 
 ENTRY_BYTES_MAX: Final = 256 * 1024
 _TENANCY: Final = ("Namespace", "Partition")
@@ -52,23 +52,23 @@ def config_entry(obj: object, *, kind: str = "", is_new: bool = True) -> ConfigE
         TooLarge: The entry has more than `ENTRY_BYTES_MAX` bytes.
     """
     if not isinstance(obj, dict):
-        raise InvalidRequest("Request decoding failed: the body must be a JSON object")
+        raise InvalidRequest("Request decode failed: the body must be a JSON object")
     named = {fold(key): value for key, value in obj.items()}
     found = kind or _kind(named.get("kind"))
     name = str(named.get("name") or ONLY_NAMES.get(found, ""))
     if not name:
-        raise InvalidRequest(f"Request decoding failed: {found}: Name is required")
-    obj = _as_stored(found, obj)
+        raise InvalidRequest(f"Request decode failed: {found}: Name is required")
+    obj = _as_stored(found, obj) | ({} if "kind" in named else {"Kind": found})
     try:
         with pattern_budget(ENTRY_INSTRUCTIONS_MAX):
-            body = typed(KINDS[found], {**obj, **({} if "kind" in named else {"Kind": found})})
+            body: dict[str, Any] = convert(KINDS[found], obj, Rules.WEAK)
             _normalize(found, body)
         if is_new:
             refuse_restrictions(found, {**body, "Name": name})
     except InvalidRequest as error:
         raise InvalidRequest(f"{found} {quoted(name)}: {error.message}") from error
     if body.pop("Kind") != found:
-        raise InvalidRequest(f"Request decoding failed: Kind must be {found!r}")
+        raise InvalidRequest(f"Request decode failed: Kind must be {found!r}")
     body.pop("Name", None)
     entry = ConfigEntry(kind=found, name=name, body=body)
     size = len(msgspec.json.encode(body))
@@ -84,7 +84,7 @@ def known_kind(kind: str) -> str:
         InvalidRequest: It does not exist.
     """
     if kind not in KINDS:
-        hint = suggestion(kind, KINDS) or f"; known kinds: {', '.join(KINDS)}"
+        hint = did_you_mean(kind, KINDS) or f"; known kinds: {', '.join(KINDS)}"
         raise InvalidRequest(f"invalid config entry kind: {kind[:64]!r}{hint}")
     return kind
 
@@ -107,7 +107,7 @@ def _kind(value: object) -> str:
     """Check the kind in a body: it must be given and known."""
     if not isinstance(value, str) or not value:
         raise InvalidRequest(
-            "Request decoding failed: Payload does not contain a Kind key at the top level"
+            "Request decode failed: Payload does not contain a Kind key at the top level"
         )
     return known_kind(value)
 
@@ -167,6 +167,3 @@ def _normalize_protocol(body: dict[str, Any]) -> None:
             raise InvalidRequest(
                 f"{where}: {quoted(str(value))} is none of {', '.join(_PROTOCOLS)}"
             )
-
-
-__all__ = ["ENTRY_BYTES_MAX", "SERVICE_INTENTIONS", "config_entry", "known_kind", "typed"]

@@ -15,7 +15,7 @@ from raftreg.http.error_responses import AclDisabled
 from raftreg.http.operation import Details, Param, route
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
-from raftreg.schema.fields import Fields
+from raftreg.schema.bodies import convert
 from raftreg.server.access.bodies import BODY_BYTES_MAX, is_uuid, not_found
 from raftreg.server.handlers import Endpoints, ReadRequest
 
@@ -65,11 +65,11 @@ class AclEndpoints(Endpoints):
         reading = ReadRequest(self._context, request, cacheable=False)
         return reading, await reading.ready()
 
-    async def _fields(self, request: web.Request) -> Fields:
+    async def _body[Body](self, request: web.Request, kind: type[Body]) -> Body:
         """Read the body of a write, and wait until the tables are up to date."""
-        fields = Fields(await json_body(request, BODY_BYTES_MAX))
+        body = convert(kind, await json_body(request, BODY_BYTES_MAX))
         await self._read(request)
-        return fields
+        return body
 
     def _now_ms(self) -> int:
         return int(self._context.clock.wall() * 1000)
@@ -120,13 +120,13 @@ def creates(request: web.Request, object_id: str) -> bool:
     return not object_id or cas == "0"
 
 
-def check_id(fields: Fields, name: str, path_id: str, kind: str) -> None:
+def check_id(given: str, path_id: str, kind: str) -> None:
     """Check the id in a body, which may be left out if it is in the path.
 
     Raises:
         InvalidRequest: The ids differ, or a new object has one.
     """
-    given, path_id = fields.text(name).lower(), path_id.lower()
+    given, path_id = given.lower(), path_id.lower()
     if given and not path_id:
         raise InvalidRequest(f"Cannot specify the ID when creating a new {kind.lower()}")
     if given and given != path_id:

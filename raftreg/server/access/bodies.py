@@ -23,7 +23,17 @@ from raftreg.core.access.writes import missing
 from raftreg.core.results import quoted
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest, NotFound
-from raftreg.schema.fields import Fields
+from raftreg.schema.fields import seconds
+from raftreg.server.access.json import (
+    GrantsJson,
+    LinkJson,
+    NodeIdentityJson,
+    PolicyBody,
+    RoleBody,
+    ServiceIdentityJson,
+    TemplatedPolicyJson,
+    TokenBody,
+)
 
 BODY_BYTES_MAX: Final = 512 * 1024
 LINKS_MAX: Final = 256
@@ -41,11 +51,11 @@ _ROLE_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,256}\Z")
 IDENTITY: Final = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.-]{0,254}[A-Za-z0-9_])?\Z")
 
 
-def token_of(fields: Fields, table: AclTable, accessor: str, secret_hash: bytes) -> AclToken:
+def token_of(body: TokenBody, table: AclTable, accessor: str, secret_hash: bytes) -> AclToken:
     """Read a token without its times.
 
     Args:
-        fields: The body.
+        body: The body.
         table: Has the linked policies and roles.
         accessor: Id of the token.
         secret_hash: Hash of its secret.
@@ -53,33 +63,33 @@ def token_of(fields: Fields, table: AclTable, accessor: str, secret_hash: bytes)
     Raises:
         InvalidRequest: The token is invalid, or links to something that does not exist.
     """
-    if fields.text("Rules"):
+    if body.get("Rules", ""):
         raise InvalidRequest("Rules cannot be specified for this token: link to a policy")
-    local = fields.boolean("Local")
+    local = body.get("Local", False)
     return AclToken(
         accessor=accessor,
         secret_hash=secret_hash,
-        description=short_text(fields, "Description"),
-        grants=_grants(fields, table, "token", local=local),
-        roles=_links(fields, "Roles", "role", table),
+        description=short_text(body, "Description"),
+        grants=_grants(body, table, "token", local=local),
+        roles=_links(_items(body, "Roles"), "role", table),
         local=local,
     )
 
 
-def policy_of(fields: Fields, policy_id: str) -> AclPolicy:
+def policy_of(body: PolicyBody, policy_id: str) -> AclPolicy:
     """Read a policy, and check its rules. Raises `InvalidRequest` if it is invalid."""
-    rules = fields.text("Rules")
+    rules = body.get("Rules", "")
     parse_rules(rules, is_new=True)
     return AclPolicy(
         id=policy_id,
-        name=_name(fields, "Policy", _POLICY_NAME),
-        description=short_text(fields, "Description"),
+        name=_name(body, "Policy", _POLICY_NAME),
+        description=short_text(body, "Description"),
         rules=rules,
-        datacenters=_datacenters(fields),
+        datacenters=_datacenters(body),
     )
 
 
-def role_of(fields: Fields, table: AclTable, role_id: str) -> AclRole:
+def role_of(body: RoleBody, table: AclTable, role_id: str) -> AclRole:
     """Read a role.
 
     Raises:
@@ -87,18 +97,14 @@ def role_of(fields: Fields, table: AclTable, role_id: str) -> AclRole:
     """
     return AclRole(
         id=role_id,
-        name=_name(fields, "Role", _ROLE_NAME),
-        description=short_text(fields, "Description"),
-        grants=_grants(fields, table, "role", local=False),
+        name=_name(body, "Role", _ROLE_NAME),
+        description=short_text(body, "Description"),
+        grants=_grants(body, table, "role", local=False),
     )
 
 
-def template_of(fields: Fields, template: str) -> TemplatedPolicy:
-    """Read the variables of a template.
-
-    Args:
-        fields: An object with a field `Name`.
-        template: Name of the template.
+def template_of(template: str, name: str) -> TemplatedPolicy:
+    """Return a template with the `name` of its object, which is dropped if it has no variable.
 
     Raises:
         InvalidRequest: The template is unknown, or its variable is missing or invalid.
@@ -106,7 +112,6 @@ def template_of(fields: Fields, template: str) -> TemplatedPolicy:
     if template not in TEMPLATES:
         known = ", ".join(TEMPLATES)
         raise InvalidRequest(f"unknown templated policy {quoted(template)}: there are {known}")
-    name = fields.text("Name")
     if has_variable(template) and not IDENTITY.match(name):
         raise InvalidRequest(f"templated policy {quoted(template)} needs the name of its object")
     return TemplatedPolicy(template, name if has_variable(template) else "")
@@ -145,16 +150,16 @@ def not_found(kind: str, id_or_name: str) -> NotFound:
     return NotFound(missing(kind, id_or_name).message)
 
 
-def short_text(fields: Fields, name: str, chars_max: int = DESCRIPTION_CHARS_MAX) -> str:
+def short_text(body: Mapping[str, Any], name: str, chars_max: int = DESCRIPTION_CHARS_MAX) -> str:
     """Return a text. Raises `InvalidRequest` if it is too long."""
-    text = fields.text(name)
+    text: str = body.get(name, "")
     if len(text) > chars_max:
         raise InvalidRequest(f"{name} is longer than {chars_max} characters")
     return text
 
 
-def _name(fields: Fields, kind: str, pattern: re.Pattern[str]) -> str:
-    name = fields.text("Name")
+def _name(body: PolicyBody | RoleBody, kind: str, pattern: re.Pattern[str]) -> str:
+    name = body.get("Name", "")
     if not name:
         raise InvalidRequest(f"Invalid {kind}: no Name is set")
     if not pattern.match(name):
@@ -164,34 +169,34 @@ def _name(fields: Fields, kind: str, pattern: re.Pattern[str]) -> str:
     return name
 
 
-def _datacenters(fields: Fields) -> tuple[str, ...]:
-    found = fields.texts("Datacenters")
+def _datacenters(body: PolicyBody | ServiceIdentityJson | TemplatedPolicyJson) -> tuple[str, ...]:
+    found = tuple(body.get("Datacenters") or ())
     if len(found) > LINKS_MAX or any(len(name) > 128 for name in found):
         raise InvalidRequest("Invalid Datacenters: too many, or too long names")
     return found
 
 
-def _items(fields: Fields, name: str) -> Iterable[Fields]:
-    """Return the objects in a list of limited length."""
-    items = fields.items(name)
+def _items(body: Mapping[str, Any], name: str) -> list[Any]:
+    """Return the items of a field. Raises `InvalidRequest` if there are too many."""
+    items: list[Any] = body.get(name, [])
     if len(items) > LINKS_MAX:
         raise InvalidRequest(f"{name} has {len(items)} items, at most {LINKS_MAX} are allowed")
-    return [Fields(item, name) for item in items]
+    return items
 
 
-def _grants(fields: Fields, table: AclTable, owner: str, *, local: bool) -> Grants:
+def _grants(body: GrantsJson, table: AclTable, owner: str, *, local: bool) -> Grants:
     """Read policies, identities and templated policies of a token or role (`owner`)."""
     return Grants(
-        policies=_links(fields, "Policies", "policy", table),
+        policies=_links(_items(body, "Policies"), "policy", table),
         service_identities=_unique(
             _service_identity(item, owner, local=local)
-            for item in _items(fields, "ServiceIdentities")
+            for item in _items(body, "ServiceIdentities")
         ),
         node_identities=_unique(
-            _node_identity(item, owner) for item in _items(fields, "NodeIdentities")
+            _node_identity(item, owner) for item in _items(body, "NodeIdentities")
         ),
         templated_policies=_unique(
-            _templated_policy(item) for item in _items(fields, "TemplatedPolicies")
+            _templated_policy(item) for item in _items(body, "TemplatedPolicies")
         ),
     )
 
@@ -200,13 +205,13 @@ def _unique(found: Iterable[Any]) -> tuple[Any, ...]:
     return tuple(dict.fromkeys(found))
 
 
-def _links(fields: Fields, name: str, kind: str, table: AclTable) -> tuple[str, ...]:
+def _links(links: list[LinkJson], kind: str, table: AclTable) -> tuple[str, ...]:
     """Return the ids of linked policies or roles, which clients name by id or name."""
     rows: Mapping[str, AclPolicy | AclRole] = table.policies if kind == "policy" else table.roles
     find = table.policy_named if kind == "policy" else table.role_named
     found = []
-    for item in _items(fields, name):
-        row_id, row_name = item.text("ID"), item.text("Name")
+    for item in links:
+        row_id, row_name = item.get("ID", ""), item.get("Name", "")
         row = rows.get(row_id) if row_id else find(row_name)
         if row is None:
             by = "id" if row_id else "name"
@@ -215,8 +220,8 @@ def _links(fields: Fields, name: str, kind: str, table: AclTable) -> tuple[str, 
     return _unique(found)
 
 
-def _service_identity(fields: Fields, owner: str, *, local: bool) -> ServiceIdentity:
-    name, datacenters = fields.text("ServiceName"), _datacenters(fields)
+def _service_identity(body: ServiceIdentityJson, owner: str, *, local: bool) -> ServiceIdentity:
+    name, datacenters = body["ServiceName"], _datacenters(body)
     if not name:
         raise InvalidRequest(f"Service identity is missing the service name field on this {owner}")
     if not IDENTITY.match(name):
@@ -231,8 +236,8 @@ def _service_identity(fields: Fields, owner: str, *, local: bool) -> ServiceIden
     return ServiceIdentity(name, datacenters)
 
 
-def _node_identity(fields: Fields, owner: str) -> NodeIdentity:
-    name, datacenter = fields.text("NodeName"), fields.text("Datacenter")
+def _node_identity(body: NodeIdentityJson, owner: str) -> NodeIdentity:
+    name, datacenter = body["NodeName"], body["Datacenter"]
     if not name:
         raise InvalidRequest(f"Node identity is missing the node name field on this {owner}")
     if not IDENTITY.match(name):
@@ -245,21 +250,21 @@ def _node_identity(fields: Fields, owner: str) -> NodeIdentity:
     return NodeIdentity(name, datacenter[:128])
 
 
-def _templated_policy(fields: Fields) -> TemplatedPolicy:
-    variables = fields.fields("TemplateVariables") or Fields({})
-    found = template_of(variables, fields.text("TemplateName"))
-    if variables.text("Name") != found.variable:
+def _templated_policy(body: TemplatedPolicyJson) -> TemplatedPolicy:
+    name = (body.get("TemplateVariables") or {}).get("Name", "")
+    found = template_of(body["TemplateName"], name)
+    if name != found.variable:
         raise InvalidRequest(no_variable(found.template))
-    return msgspec.structs.replace(found, datacenters=_datacenters(fields))
+    return msgspec.structs.replace(found, datacenters=_datacenters(body))
 
 
-def expires_ms_of(fields: Fields, now_ms: int) -> int:
+def expires_ms_of(body: TokenBody, now_ms: int) -> int:
     """Return the time at which a new token expires, in milliseconds; 0: never.
 
     Raises:
         InvalidRequest: It is too near or too far.
     """
-    time, ttl_s = fields.text("ExpirationTime"), fields.duration_s("ExpirationTTL")
+    time, ttl_s = body.get("ExpirationTime") or "", seconds(body.get("ExpirationTTL"))
     if time and ttl_s:
         raise InvalidRequest("Token Expiration TTL and Expiration Time cannot both be set")
     if not time and not ttl_s:

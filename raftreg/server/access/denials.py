@@ -18,7 +18,7 @@ from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_body import json_body, read_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import agent_of
-from raftreg.schema.config.body import typed
+from raftreg.schema.bodies import convert
 from raftreg.schema.json import dumps
 from raftreg.server.access.reports import AccessReports, Report
 from raftreg.server.context import Context
@@ -148,7 +148,7 @@ class AccessModes(Endpoints):
         registrations.
         """
         self._check(request)
-        wanted = Mode(typed(ModeJson, await json_body(request))["Mode"])
+        wanted = Mode(convert(ModeJson, await json_body(request))["Mode"])
         await self._access(request)
         present = self._context.machine.state.acl.settings.mode
         if wanted is Mode.ENFORCE and present is not wanted and "force" not in query_of(request):

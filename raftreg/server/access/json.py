@@ -13,7 +13,7 @@ from raftreg.core.access.records import AclPolicy, AclRole, AclToken, Grants, Te
 from raftreg.core.access.table import AclTable
 from raftreg.durations import timestamp
 from raftreg.schema.bodies import also_accepts
-from raftreg.schema.fields import Duration
+from raftreg.schema.fields import Duration, Unlisted
 
 #: Stands for a secret in responses. In a request it means "unchanged".
 HIDDEN: Final = "<hidden>"
@@ -102,7 +102,7 @@ class BootstrapBody(TypedDict, total=False):
     BootstrapSecret: str
 
 
-@also_accepts(f"{_OF_RESPONSES} ID Name Rules Subject")
+@also_accepts(f"{_OF_RESPONSES} ID Name Subject")
 class TokenBody(GrantsJson, total=False):
     """A token in a request."""
 
@@ -113,6 +113,9 @@ class TokenBody(GrantsJson, total=False):
     Local: bool
     ExpirationTTL: Duration
     ExpirationTime: str | None
+    # These are read to refuse them.
+    AuthMethod: Unlisted[str]
+    Rules: Unlisted[str]
 
 
 class PolicyJson(TypedDict):

@@ -50,10 +50,10 @@ class Policies(AclEndpoints):
     )
     async def write(self, request: web.Request) -> Reply:
         """Creates a policy, or replaces the one that the path names."""
-        fields = await self._fields(request)
+        body = await self._body(request, PolicyBody)
         path_id = request.match_info.get("id", "").lower()
-        check_id(fields, "ID", path_id, "Policy")
-        policy = policy_of(fields, path_id or self._context.new_id())
+        check_id(body.get("ID", ""), path_id, "Policy")
+        policy = policy_of(body, path_id or self._context.new_id())
         command = AclPolicySet(policy=policy, update=not creates(request, path_id))
         outcome = await self._context.writes.run(request, command)
         row = existing(self.table.policies.get(str(outcome.result)), "policy", str(outcome.result))
@@ -108,10 +108,10 @@ class Roles(AclEndpoints):
     )
     async def write(self, request: web.Request) -> Reply:
         """Creates a role, or replaces the one that the path names."""
-        fields = await self._fields(request)
+        body = await self._body(request, RoleBody)
         path_id = request.match_info.get("id", "").lower()
-        check_id(fields, "ID", path_id, "Role")
-        role = role_of(fields, self.table, path_id or self._context.new_id())
+        check_id(body.get("ID", ""), path_id, "Role")
+        role = role_of(body, self.table, path_id or self._context.new_id())
         command = AclRoleSet(role=role, update=not creates(request, path_id))
         outcome = await self._context.writes.run(request, command)
         row = existing(self.table.roles.get(str(outcome.result)), "role", str(outcome.result))

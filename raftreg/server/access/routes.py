@@ -25,7 +25,7 @@ from raftreg.http.operation import BYTES, PLAIN
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_body import json_body, read_body
 from raftreg.schema import json
-from raftreg.schema.fields import Fields
+from raftreg.schema.bodies import convert
 from raftreg.server.access.base import MISSING, READ, AclEndpoints, acl_route
 from raftreg.server.access.bodies import BODY_BYTES_MAX, has_variable, template_of
 from raftreg.server.access.json import PolicyJson, TemplateVariablesJson, policy_json
@@ -101,21 +101,15 @@ class AclExtras(AclEndpoints):
         asked = await json_body(request, BODY_BYTES_MAX)
         if not isinstance(asked, list) or len(asked) > QUESTIONS_MAX:
             raise InvalidRequest(f"the body must be a list of at most {QUESTIONS_MAX} permissions")
+        questions = convert(list[QuestionJson], asked)
         await self._read(request)
         principal = authorization_of(request).principal
         if principal is None:
             raise AclNotFound
-        answers = []
-        for fields in (Fields(each, "permission") for each in asked):
-            allowed = _is_allowed(principal.rights, fields)
-            answers.append(
-                {
-                    "Resource": fields.text("Resource"),
-                    "Access": fields.text("Access"),
-                    "Segment": fields.text("Segment"),
-                    "Allow": allowed,
-                }
-            )
+        answers = [
+            {"Segment": "", **each, "Allow": _is_allowed(principal.rights, each)}
+            for each in questions
+        ]
         return Reply(json.dumps(answers))
 
     @acl_route("POST /v1/acl/rules/translate", needs=READ, body=PLAIN, answer=PLAIN)
@@ -156,8 +150,8 @@ class AclExtras(AclEndpoints):
     )
     async def preview(self, request: web.Request) -> Reply:
         """Shows the policy that a template makes."""
-        fields = Fields(await json_body(request))
-        made = template_of(fields, request.match_info["name"])
+        body = convert(TemplateVariablesJson, await json_body(request))
+        made = template_of(request.match_info["name"], body.get("Name", ""))
         policy = AclPolicy(
             id="",
             name="-".join(filter(None, (made.template.replace("/", "-"), made.variable))),
@@ -209,13 +203,13 @@ def _template_json(name: str) -> TemplateJson:
     }
 
 
-def _is_allowed(rights: Rights, fields: Fields) -> bool:
+def _is_allowed(rights: Rights, question: QuestionJson) -> bool:
     """Answer a question about a permission. `write-prefix` asks for all keys with a prefix.
 
     Raises:
         InvalidRequest: Its resource or access is unknown.
     """
-    name, access, segment = map(fields.text, ("Resource", "Access", "Segment"))
+    name, access, segment = question["Resource"], question["Access"], question.get("Segment", "")
     if (name, access) == (Resource.KEY.value, "write-prefix"):
         return rights.allows_below(Resource.KEY, segment, Level.WRITE)
     known = {resource.value: resource for resource in Resource}

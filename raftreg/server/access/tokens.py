@@ -37,7 +37,8 @@ from raftreg.http.reply import Reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.schema import json
-from raftreg.schema.fields import Duration, Fields
+from raftreg.schema.bodies import convert, is_zero
+from raftreg.schema.fields import Duration, seconds
 from raftreg.server.access.base import (
     MISSING,
     READ,
@@ -60,6 +61,7 @@ from raftreg.server.access.json import (
     HIDDEN,
     BootstrapBody,
     BootstrapJson,
+    GrantsJson,
     TokenBody,
     TokenJson,
     token_json,
@@ -77,7 +79,7 @@ _FILTERS = (
     Param("authmethod", "only tokens of this auth method"),
     Param("unused", "only tokens of logins whose last recorded use is this old", Duration),
 )
-_CLONED = sorted(TokenBody.__annotations__.keys() - {"Description", "AccessorID", "SecretID"})
+_CLONED = (*GrantsJson.__annotations__, "Roles", "Local", "ExpirationTTL", "ExpirationTime")
 
 
 class Tokens(AclEndpoints):
@@ -107,8 +109,8 @@ class Tokens(AclEndpoints):
         """
         # The request id is ignored: everybody may call this, and a repetition must not return the
         # secret again.
-        fields = Fields(await json_body(request))
-        given = fields.text("BootstrapSecret")
+        body = convert(BootstrapBody, await json_body(request))
+        given = body.get("BootstrapSecret", "")
         secret = uuid_of(given, "BootstrapSecret") if given else self._context.new_id()
         await self._read(request)
         token = AclToken(
@@ -139,17 +141,17 @@ class Tokens(AclEndpoints):
 
         This response is the only one that always has the secret.
         """
-        fields = await self._fields(request)
-        if fields.text("AuthMethod"):  # the token would outlast the method
+        body = await self._body(request, TokenBody)
+        if body.get("AuthMethod", ""):  # the token would outlast the method
             raise InvalidRequest("AuthMethod field is disallowed outside of Login")
-        accessor, secret = fields.text("AccessorID"), fields.text("SecretID")
+        accessor, secret = body.get("AccessorID", ""), body.get("SecretID", "")
         accessor = uuid_of(accessor, "AccessorID") if accessor else self._context.new_id()
         secret = uuid_of(secret, "SecretID") if secret else self._context.new_id()
         now_ms = self._now_ms()
         token = msgspec.structs.replace(
-            token_of(fields, self.table, accessor, hash_secret(secret)),
+            token_of(body, self.table, accessor, hash_secret(secret)),
             created_ms=now_ms,
-            expires_ms=expires_ms_of(fields, now_ms),
+            expires_ms=expires_ms_of(body, now_ms),
         )
         return await self._created(request, token, secret)
 
@@ -158,8 +160,8 @@ class Tokens(AclEndpoints):
     )
     async def clone(self, request: web.Request) -> Reply:
         """Creates a token with the permissions of another one."""
-        fields = await self._fields(request)
-        if name := next(filter(fields.get, _CLONED), ""):
+        body = await self._body(request, TokenBody)
+        if name := next((name for name in _CLONED if not is_zero(body.get(name))), ""):
             raise InvalidRequest(f"a clone has the {name} of its original: create a token instead")
         old = self._existing(request)
         if old.origin.parent:
@@ -173,7 +175,7 @@ class Tokens(AclEndpoints):
             old,
             accessor=self._context.new_id(),
             secret_hash=hash_secret(secret),
-            description=fields.text("Description") or old.description,
+            description=body.get("Description", "") or old.description,
             origin=NO_ORIGIN,
             created_ms=self._now_ms(),
         )
@@ -202,11 +204,11 @@ class Tokens(AclEndpoints):
         """
         if not request.match_info["id"]:
             return await self.create(request)
-        fields = await self._fields(request)
+        body = await self._body(request, TokenBody)
         old = self._existing(request)
-        check_id(fields, "AccessorID", old.accessor, "Token")
-        new = token_of(fields, self.table, old.accessor, old.secret_hash)
-        _check_unchanged(fields, old, new)
+        check_id(body.get("AccessorID", ""), old.accessor, "Token")
+        new = token_of(body, self.table, old.accessor, old.secret_hash)
+        _check_unchanged(body, old, new)
         outcome = await self._context.writes.run(request, AclTokenSet(token=new, update=True))
         row = self._row(old.accessor)
         shown = token_json(row, self.table, await self._secret(request, row))
@@ -303,16 +305,16 @@ class Tokens(AclEndpoints):
         return await self._secrets.find(row.secret_hash) or HIDDEN
 
 
-def _check_unchanged(fields: Fields, old: AclToken, new: AclToken) -> None:
+def _check_unchanged(body: TokenBody, old: AclToken, new: AclToken) -> None:
     """Raise InvalidRequest if an update changes what must stay."""
-    secret, time = fields.text("SecretID"), fields.text("ExpirationTime")
+    secret, time = body.get("SecretID", ""), body.get("ExpirationTime", "")
     if secret not in ("", HIDDEN) and hash_secret(secret) != old.secret_hash:
         raise InvalidRequest("Changing a tokens SecretID is not permitted")
-    if fields.text("AuthMethod").lower() not in ("", old.origin.method.lower()):
+    if body.get("AuthMethod", "").lower() not in ("", old.origin.method.lower()):
         raise InvalidRequest(f"Cannot change AuthMethod of {old.accessor}")
     if new.local != old.local:
         raise InvalidRequest(f"cannot toggle local mode of {old.accessor}")
-    if fields.duration_s("ExpirationTTL") or (time and time_ms_of(time) != old.expires_ms):
+    if seconds(body.get("ExpirationTTL")) or (time and time_ms_of(time) != old.expires_ms):
         raise InvalidRequest(f"Cannot change expiration time of {old.accessor}")
 
 

@@ -14,16 +14,17 @@ from raftreg.http.access.early_refusal import refuse_early, writes_on_node
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
 from raftreg.http.operation import Param, route
 from raftreg.http.reply import TRUE, Reply
-from raftreg.http.request_body import json_body, unchecked_json
+from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.model import Status
+from raftreg.schema.bodies import Rules, convert, field_in
 from raftreg.schema.catalog.checks import OUTPUT_BYTES_MAX
-from raftreg.schema.fields import Fields
 from raftreg.server.access.catalog_permissions import CatalogPermissions
 from raftreg.server.access.permissions import require_by_state, unwritten_head
 from raftreg.server.catalog.json import (
     CatalogDeregistrationBody,
     CatalogRegistrationBody,
+    RegistrationNames,
     catalog_deregistration,
     catalog_registration,
 )
@@ -65,10 +66,11 @@ class Catalog(Endpoints):
     )
     async def register(self, request: web.Request) -> Reply:
         """Registers a node, optionally with a service instance and checks."""
-        body, access = await unchecked_json(request), authorization_of(request)
-        fields = self._own_fields(body)
+        body, access = await json_body(request), authorization_of(request)
+        names = convert(RegistrationNames, body, Rules.PARTIAL)
+        self._context.check_datacenter(names.get("Datacenter", ""))
         if access is not UNCHECKED:
-            _refuse_early(access, fields)
+            _refuse_early(access, names)
         command = catalog_registration(body, datacenter=self._datacenter)
         await self._require(
             request,
@@ -96,8 +98,8 @@ class Catalog(Endpoints):
     async def deregister(self, request: web.Request) -> Reply:
         """Deregisters an instance, a check, or a node with everything on it."""
         body = await json_body(request)
-        self._own_fields(body)
         command = catalog_deregistration(body)
+        self._context.check_datacenter(field_in(body, "Datacenter") or "")
         await self._require(request, lambda rows: rows.require_deregistration(command))
         reads = self._context.reads
         if authorization_of(request) is UNCHECKED:
@@ -122,12 +124,6 @@ class Catalog(Endpoints):
             lambda access: require(CatalogPermissions(access, reads.catalog())),
             is_likely=is_likely,
         )
-
-    def _own_fields(self, body: object) -> Fields:
-        """Return the fields of a write, which must not name another datacenter."""
-        fields = Fields(body)
-        self._context.check_datacenter(fields.text("Datacenter"))
-        return fields
 
     @route(
         "PUT /v1/health/external/{verb}/{node}/{check:(?s:.+)}",
@@ -156,14 +152,12 @@ class Catalog(Endpoints):
         return Reply(TRUE)
 
 
-def _refuse_early(access: Authorization, body: Fields) -> None:
+def _refuse_early(access: Authorization, names: RegistrationNames) -> None:
     """Refuse a registration by the names in its body; see `refuse_early`."""
-    service = body.fields("Service")
-    if service is not None and (name := service.text("Service")):
+    if "Service" in names and (name := names["Service"]["Service"]):
         refuse_early(access, Resource.SERVICE, name)
         return
-    node, checks = body.text("Node"), body.get("Check") or body.get("Checks")
+    node, checks = names.get("Node"), [names["Check"]] if "Check" in names else names.get("Checks")
     if node and checks and not writes_on_node(access, node):
-        first = Fields(checks[0] if isinstance(checks, list) else checks, "Check")
-        service_id = first.text("ServiceID")
+        service_id = checks[0]["ServiceID"]
         refuse_early(access, Resource.SERVICE if service_id else Resource.NODE, service_id or node)

@@ -41,7 +41,7 @@ from raftreg.mesh.chaos.gates import cluster_agreement, experiment, experiments
 from raftreg.mesh.chaos.hours import parse_hours, time_zone
 from raftreg.mesh.chaos.picture import svg
 from raftreg.model import ConfigEntry
-from raftreg.schema.coerce import typed
+from raftreg.schema.bodies import Rules, convert
 from raftreg.schema.json import dumps
 from raftreg.server.chaos.leader import stopped, write_experiment
 from raftreg.server.chaos.plan import START, Start
@@ -127,7 +127,7 @@ class ChaosExperiments(Endpoints):
         begins after 30 seconds in which a baseline is measured, and expires by itself.
         """
         params = query_of(request)
-        body = typed(ExperimentStartJson, await json_body(request))
+        body = convert(ExperimentStartJson, await json_body(request), Rules.WEAK)
         authorization_of(request).require(Resource.SERVICE, body["Service"], Level.WRITE)
         await self._require_accepted_risk()
         dry_run = "dry-run" in params
@@ -214,7 +214,7 @@ class ChaosExperiments(Endpoints):
 
         Turning them off ends all faults within two seconds.
         """
-        body = typed(ClusterJson, await json_body(request))
+        body = convert(ClusterJson, await json_body(request), Rules.WEAK)
         now_ms = int(self._context.clock.wall() * 1000)
         for_s = parse_duration(body.get("For", "0s"))
         await self._context.reads.ready(ReadOptions())

@@ -9,7 +9,7 @@ redundancy zones and upgrade migrations belong to Consul Enterprise.
 
 import math
 from contextlib import suppress
-from typing import Any, Final, Literal, TypedDict
+from typing import Annotated, Any, Final, Literal, TypedDict
 
 import msgspec
 from aiohttp import web
@@ -18,7 +18,7 @@ from raftreg.core import levels
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import ConfigSet
 from raftreg.core.state import State
-from raftreg.durations import format_duration
+from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, RaftregError
 from raftreg.http.access.permissions import Need
 from raftreg.http.operation import Param, Unsigned, route
@@ -28,7 +28,7 @@ from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import ConfigEntry
 from raftreg.raft.api import ReplicaStatus, Role, Server
-from raftreg.schema.fields import Fields
+from raftreg.schema.bodies import convert
 from raftreg.schema.json import dumps
 from raftreg.server.cluster.disks import DiskReport, Disks
 from raftreg.server.cluster.json import ClusterHealthJson, ServerHealthJson
@@ -75,10 +75,12 @@ def _json_name(field: str) -> str:
 _FIELDS: Final = {
     _json_name(field.name): field for field in msgspec.structs.fields(AutopilotSettings)
 }
+#: Types of the fields of a request that differ from those of the settings.
+_SENT_AS: Final = {float: str | int, int: Annotated[int, msgspec.Meta(ge=0, le=_NUMBER_MAX)]}
 AutopilotBody: Any = msgspec.defstruct(
     "AutopilotBody",
     [
-        (name, str | int if field.type is float else field.type, msgspec.UNSET)
+        (name, _SENT_AS.get(field.type, field.type), msgspec.UNSET)
         for name, field in _FIELDS.items()
     ],
     namespace={"__doc__": "Autopilot settings; a missing one gets its default."},
@@ -229,23 +231,25 @@ def parse_settings(body: object) -> AutopilotSettings:
     Raises:
         InvalidRequest: A setting has the wrong type or is out of range.
     """
-    fields = Fields(body)
     found: dict[str, Any] = {}
-    for name, field in _FIELDS.items():
-        if field.type is bool:
-            value: Any = fields.boolean(name, default=field.default)
-        elif field.type is str:
-            value = fields.text(name)
-        elif field.type is int:
-            value = fields.integer(name, default=field.default, low=0)
-            if value > _NUMBER_MAX:
-                raise InvalidRequest(f"Error parsing autopilot config: {name} is out of range")
-        else:
-            value = fields.duration_s(name, default=field.default)
-            if value < 0:
-                raise InvalidRequest(f"Error parsing autopilot config: {name} must not be negative")
-        found[field.name] = value
+    for name, value in msgspec.to_builtins(convert(AutopilotBody, body)).items():
+        field = _FIELDS[name]
+        if field.type is not float:
+            found[field.name] = value
+        elif value != "":
+            found[field.name] = _duration_s(name, value)
     return AutopilotSettings(**found)
+
+
+def _duration_s(name: str, value: str | int) -> float:
+    """Parse the duration of a setting. Raise InvalidRequest if it is malformed or negative."""
+    try:
+        seconds = parse_duration(value)
+    except InvalidRequest as error:
+        raise InvalidRequest(f"Error parsing autopilot config: {name}: {error.message}") from error
+    if seconds < 0:
+        raise InvalidRequest(f"Error parsing autopilot config: {name} must not be negative")
+    return seconds
 
 
 def settings_json(settings: AutopilotSettings, entry: ConfigEntry | None) -> dict[str, Any]:

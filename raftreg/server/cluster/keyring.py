@@ -17,7 +17,7 @@ from raftreg.http.operation import Param, route
 from raftreg.http.params import parse_bool, parse_uint
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of, query_of
-from raftreg.schema.fields import Fields
+from raftreg.schema.bodies import convert
 from raftreg.server.handlers import Endpoints
 
 RELAY_FACTOR_MAX = 5
@@ -60,7 +60,7 @@ class Keyring(Endpoints):
             raise InvalidRequest(
                 "Invalid use of local-only: local-only can only be set for GET requests"
             )
-        Fields(await json_body(request)).text("Key")
+        convert(KeyBody, await json_body(request))
         raise self._failed(_NOTHING_TO_CHANGE)
 
     def _check(self, request: web.Request) -> None:

@@ -17,7 +17,8 @@ from raftreg.errors import InvalidRequest, NotFound, RaftregError
 from raftreg.mesh.rollout.entries import ROUTING, read_rollout
 from raftreg.mesh.rollout.rollback_plan import last_change, plan_undo
 from raftreg.model import ConfigEntry
-from raftreg.schema.config.body import config_entry, known_kind, typed
+from raftreg.schema.bodies import Rules, convert
+from raftreg.schema.config.body import config_entry, known_kind
 from raftreg.server.config.json import version_json
 
 Operation = ConfigSet | ConfigDelete
@@ -64,7 +65,7 @@ def operations(obj: object, state: State) -> tuple[Operation, ...]:
         InvalidRequest: An operation is invalid. The text contains its index.
         NotFound: A version does not exist.
     """
-    body = typed(BatchBody, obj)
+    body = convert(BatchBody, obj, Rules.WEAK)
     with pattern_budget(ENTRY_INSTRUCTIONS_MAX):
         return tuple(_with_index(at, each, state) for at, each in enumerate(body["Operations"]))
 

@@ -21,7 +21,7 @@ from raftreg.http.reply import Reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.mesh.rollout.failovers import with_version_failovers
-from raftreg.schema.config.body import typed
+from raftreg.schema.bodies import Rules, convert
 from raftreg.server.context import Context
 from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.mesh.certificate_issuer import CertificateIssuer
@@ -77,7 +77,7 @@ class DiscoveryChains(Endpoints):
     )
     async def compile(self, request: web.Request) -> Reply:
         """Compiles the discovery chain of a service with overrides."""
-        body = typed(ChainBody, await json_body(request))
+        body = convert(ChainBody, await json_body(request), Rules.WEAK)
         timeout = body.get("OverrideConnectTimeout", "")
         if timeout.startswith("-"):
             raise InvalidRequest(f"OverrideConnectTimeout must not be negative: {timeout}")

@@ -27,7 +27,8 @@ from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of, with_shown_actor
-from raftreg.schema.config.body import known_kind, typed
+from raftreg.schema.bodies import Rules, convert
+from raftreg.schema.config.body import known_kind
 from raftreg.schema.json import dumps
 from raftreg.server.access.permissions import (
     refuse_entry_early,
@@ -299,7 +300,7 @@ class ConfigHistory(Endpoints):
         params = query_of(request)
         body = await json_body(request)
         access = authorization_of(request)
-        for given in typed(BatchBody, body)["Operations"]:
+        for given in convert(BatchBody, body, Rules.WEAK)["Operations"]:
             for verb in ("Write", "Delete", "Restore"):
                 refuse_entry_early(access, given.get(verb))
         await self._context.reads.ready(ReadOptions())

@@ -32,9 +32,9 @@ from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.runtime.slices import finish, listed
-from raftreg.schema.config.body import typed
+from raftreg.schema.bodies import Rules, convert, field_in
 from raftreg.schema.config.ignored_limits import in_fields, refuse_ignored
-from raftreg.schema.fields import Fields, meta_of, name_of
+from raftreg.schema.fields import meta_of, name_of
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import fields_of
 from raftreg.schema.json import dumps
@@ -330,14 +330,14 @@ class Intentions(Endpoints):
 
     async def _body(
         self, request: web.Request, destination: str = "", peer: str = ""
-    ) -> dict[str, Any]:
+    ) -> IntentionBody:
         """Read the intention for a destination ("" for that in the body) and the query's peer."""
         body = await json_body(request)
-        named = Fields(body).get("DestinationName") if isinstance(body, dict) else ""
+        named = field_in(body, "DestinationName")
         access = authorization_of(request)
         if destination or named or not access.rights.allows_any(Resource.INTENTION, Level.WRITE):
             refuse_early(access, Resource.INTENTION, destination or str(named or ""))
-        found = typed(IntentionBody, body)
+        found = convert(IntentionBody, body, Rules.WEAK)
         if fold(found.get("SourcePeer", "")) not in ("", peer):
             raise InvalidRequest(f"SourcePeer needs {PREFIX}/exact?source=peer:DATACENTER/NAME")
         if found.get("Action") != "deny":
@@ -346,7 +346,7 @@ class Intentions(Endpoints):
 
     def _command(
         self,
-        body: dict[str, Any],
+        body: IntentionBody,
         source: str,
         destination: str,
         *,
@@ -360,7 +360,7 @@ class Intentions(Endpoints):
             id=id,
             update=update,
             action=body.get("Action", ""),
-            permissions=tuple(body.get("Permissions", ())),
+            permissions=tuple(map(dict, body.get("Permissions", ()))),
             description=body.get("Description", ""),
             meta=meta_of(body.get("Meta", {}), "Intention"),
             written_ms=int(self._context.clock.wall() * 1000),
@@ -426,7 +426,7 @@ def _checked(table: ConfigTable, source: str, destination: str, peer: str) -> In
     return IntentionCheckJson(Allowed=intentions.is_allowed(found))
 
 
-def _ignored_limits(body: dict[str, Any], query: Mapping[str, str]) -> Iterator[str]:
+def _ignored_limits(body: IntentionBody, query: Mapping[str, str]) -> Iterator[str]:
     """Describe the other namespaces and partitions that a write names, also as in `ops/web`."""
     source = split_caller(query.get("source", ""))[0]
     for side, text in (("Source", source), ("Destination", query.get("destination", ""))):
@@ -479,7 +479,7 @@ def _plain(text: str, what: str) -> str:
     return name_of(found["name"], what)
 
 
-def _names_in(body: dict[str, Any]) -> tuple[str, str]:
+def _names_in(body: IntentionBody) -> tuple[str, str]:
     """Return source and destination in a body. A missing one is an InvalidRequest."""
     names = []
     for field in ("SourceName", "DestinationName"):

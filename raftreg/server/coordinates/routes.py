@@ -13,6 +13,7 @@ from raftreg.http.reply import TEXT, Reply, json_reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import SERVER_SERVICE, NodeCoordinate
+from raftreg.schema.bodies import convert
 from raftreg.schema.coordinate_json import (
     CoordinateBody,
     DatacenterCoordinatesJson,
@@ -21,7 +22,6 @@ from raftreg.schema.coordinate_json import (
     coordinates_json,
     node_coordinate_of,
 )
-from raftreg.schema.fields import Fields
 from raftreg.schema.json import dumps
 from raftreg.server.context import Context
 from raftreg.server.coordinates.updates import CoordinateQueue
@@ -112,9 +112,9 @@ class CoordinateRoutes(Endpoints):
         Updates are written in batches, within about a second. An update for an unknown node is
         ignored.
         """
-        fields = Fields(await json_body(request, BODY_BYTES_MAX))
-        self._context.check_datacenter(fields.text("Datacenter"))
-        row = node_coordinate_of(fields)
+        body = convert(CoordinateBody, await json_body(request, BODY_BYTES_MAX))
+        self._context.check_datacenter(body.get("Datacenter", ""))
+        row = node_coordinate_of(body)
         authorization_of(request).require(Resource.NODE, row.node, Level.WRITE)
         self._queue.put(row)
         return Reply(b"", kind=TEXT)

@@ -28,10 +28,10 @@ from raftreg.http.overload.admission import Admission
 from raftreg.http.params import DEFAULT_READ
 from raftreg.http.reply import FALSE, GZIP_HEAD, JSON, TRUE, gzip_bytes, is_worth_packing
 from raftreg.schema import json
-from raftreg.schema.fields import Fields
+from raftreg.schema.bodies import Rules, convert
 from raftreg.server.access.catalog_permissions import CatalogPermissions
 from raftreg.server.access.key_permissions import KEY_LEVELS, has_keys, require_key
-from raftreg.server.catalog.json import catalog_registration
+from raftreg.server.catalog.json import RegistrationNames, catalog_registration
 from raftreg.server.catalog.routes import REGISTER_PATH
 from raftreg.server.catalog.spelling import as_stored, respelled
 from raftreg.server.context import Context
@@ -268,12 +268,11 @@ class RegisterInstance(_Write):
         if len(data) > settings.http.body_bytes_max:
             return None
         body = json.loads(data)
-        fields = Fields(body)
-        service = fields.fields("Service")
-        name = "" if service is None else service.text("Service")
+        names = convert(RegistrationNames, body, Rules.PARTIAL)
+        name = names["Service"]["Service"] if "Service" in names else ""
         if not name or label_fault(name) or not access.has(Resource.SERVICE, name, Level.WRITE):
             return None
-        self._context.check_datacenter(fields.text("Datacenter"))
+        self._context.check_datacenter(names.get("Datacenter", ""))
         return catalog_registration(body, datacenter=settings.datacenter)
 
     async def _write(

@@ -24,8 +24,8 @@ from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.model import KV_KEY_BYTES_MAX, NAME_BYTES_MAX
 from raftreg.runtime.slices import Busy
+from raftreg.schema.bodies import convert
 from raftreg.schema.catalog.proxies import SIDECAR_SUFFIX
-from raftreg.schema.fields import Fields
 from raftreg.server.context import Context
 from raftreg.server.handlers import ReadRequest
 from raftreg.server.history.endpoints import GONE, MOMENT, HistoryEndpoints, text_of
@@ -214,10 +214,8 @@ class HistoryRoutes(HistoryEndpoints):
     )
     async def configure(self, request: web.Request) -> Reply:
         """Turns the keeping of former values on, or turns it off and erases them."""
-        keeps_values = Fields(await json_body(request)).get("KeepsValues")
-        if not isinstance(keeps_values, bool):
-            raise InvalidRequest("KeepsValues must be true or false")
-        command = HistoryConfigure(keeps_values=keeps_values)
+        body = convert(HistorySettingsJson, await json_body(request))
+        command = HistoryConfigure(keeps_values=body["KeepsValues"])
         return Reply(TRUE, head=write_head(await self._context.writes.run(request, command)))
 
     @route(

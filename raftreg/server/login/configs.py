@@ -1,15 +1,17 @@
 """Reads the `Config` of each type of auth method. Pure."""
 
-from typing import Any, Final
+from collections.abc import Mapping
+from typing import Any, Final, TypedDict
 
 import msgspec
 from yarl import URL
 
 from raftreg.core.login.records import AuthMethod
 from raftreg.core.results import quoted
+from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
 from raftreg.schema import json
-from raftreg.schema.fields import Fields, names
+from raftreg.schema.bodies import convert
 
 #: Items in each list or map of a configuration, and keys that one login tries.
 ITEMS_MAX: Final = 64
@@ -20,11 +22,32 @@ _ALGORITHMS: Final = (
     "EdDSA",
 )
 _SOURCES: Final = ("JWKSURL", "OIDCDiscoveryURL", "JWTValidationPubKeys")
-_JWT_FIELDS: Final = names(
-    f"""{" ".join(_SOURCES)} JWKSCACert OIDCDiscoveryCACert JWTSupportedAlgs BoundAudiences
-    BoundIssuer ClaimMappings ListClaimMappings ExpirationLeeway NotBeforeLeeway ClockSkewLeeway"""
-)
-_KUBERNETES_FIELDS: Final = names(f"Host CACert {REVIEWER}")
+
+
+class _JwtBody(TypedDict, total=False):
+    """The `Config` of the type `jwt`. A leeway is a duration, also as a negative number."""
+
+    JWKSURL: str
+    JWKSCACert: str
+    OIDCDiscoveryURL: str
+    OIDCDiscoveryCACert: str
+    JWTValidationPubKeys: list[str]
+    JWTSupportedAlgs: list[str]
+    BoundAudiences: list[str]
+    BoundIssuer: str
+    ClaimMappings: dict[str, str]
+    ListClaimMappings: dict[str, str]
+    ExpirationLeeway: str | float
+    NotBeforeLeeway: str | float
+    ClockSkewLeeway: str | float
+
+
+class _KubernetesBody(TypedDict, total=False):
+    """The `Config` of the type `kubernetes`."""
+
+    Host: str
+    CACert: str
+    ServiceAccountJWT: str
 
 
 class JwtConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -74,8 +97,9 @@ def config_of(method: AuthMethod) -> Config:
     for name, value in given.items():
         if isinstance(value, list | dict) and len(value) > ITEMS_MAX:
             raise _invalid(f"{quoted(name)} has more than {ITEMS_MAX} items")
-    fields = Fields(given, "Config")
-    return _jwt(fields) if method.type == "jwt" else _kubernetes(fields)
+    if method.type == "jwt":
+        return _jwt(convert(_JwtBody, given, where="Config"))
+    return _kubernetes(convert(_KubernetesBody, given, where="Config"))
 
 
 def ignored_ca(config: Config) -> str:
@@ -84,44 +108,42 @@ def ignored_ca(config: Config) -> str:
     return "its CA has no effect with plain HTTP: use a URL with https://" if is_ignored else ""
 
 
-def _jwt(fields: Fields) -> JwtConfig:
-    fields.refuse_unknown(_JWT_FIELDS)
-    sources = [name for name in _SOURCES if name in fields]
+def _jwt(body: _JwtBody) -> JwtConfig:
+    sources = [name for name in _SOURCES if name in body]
     if len(sources) != 1:
         raise _invalid(f"exactly one of {', '.join(_SOURCES)} must be set")
-    url = _url(fields, sources[0]) if sources[0].endswith("URL") else ""
-    algorithms = fields.texts("JWTSupportedAlgs") or ("RS256",)
+    url = _url(body, sources[0]) if sources[0].endswith("URL") else ""
+    algorithms = tuple(body.get("JWTSupportedAlgs", ())) or ("RS256",)
     if not set(algorithms) <= set(_ALGORITHMS):
         raise _invalid(f"JWTSupportedAlgs may only have {', '.join(_ALGORITHMS)}")
-    issuers = (url.rstrip("/"), f"{url.rstrip('/')}/") if "OIDCDiscoveryURL" in fields else ()
+    issuers = (url.rstrip("/"), f"{url.rstrip('/')}/") if "OIDCDiscoveryURL" in body else ()
     return JwtConfig(
         source=sources[0],
         url=url,
-        ca=fields.text("JWKSCACert", "OIDCDiscoveryCACert"),
-        public_keys=fields.texts("JWTValidationPubKeys"),
+        ca=body.get("JWKSCACert") or body.get("OIDCDiscoveryCACert", ""),
+        public_keys=tuple(body.get("JWTValidationPubKeys", ())),
         algorithms=algorithms,
-        audiences=fields.texts("BoundAudiences"),
-        issuers=(fields.text("BoundIssuer"),) if "BoundIssuer" in fields else issuers,
-        has_bound_issuer="BoundIssuer" in fields,
-        values=_mappings(fields, "ClaimMappings"),
-        lists=_mappings(fields, "ListClaimMappings"),
-        after_start_s=_leeway_s(fields, "ExpirationLeeway", 150.0),
-        before_end_s=_leeway_s(fields, "NotBeforeLeeway", 150.0),
-        skew_s=_leeway_s(fields, "ClockSkewLeeway", 60.0),
+        audiences=tuple(body.get("BoundAudiences", ())),
+        issuers=(body["BoundIssuer"],) if "BoundIssuer" in body else issuers,
+        has_bound_issuer="BoundIssuer" in body,
+        values=_mappings(body, "ClaimMappings"),
+        lists=_mappings(body, "ListClaimMappings"),
+        after_start_s=_leeway_s(body, "ExpirationLeeway", 150.0),
+        before_end_s=_leeway_s(body, "NotBeforeLeeway", 150.0),
+        skew_s=_leeway_s(body, "ClockSkewLeeway", 60.0),
     )
 
 
-def _kubernetes(fields: Fields) -> KubernetesConfig:
-    fields.refuse_unknown(_KUBERNETES_FIELDS)
-    reviewer = fields.text(REVIEWER).strip()
+def _kubernetes(body: _KubernetesBody) -> KubernetesConfig:
+    reviewer = body.get(REVIEWER, "").strip()
     if not (reviewer and reviewer.isascii() and reviewer.isprintable()):
         raise _invalid(f"{REVIEWER} must be the JWT of a service account")
-    url = _url(fields, "Host", "" if "://" in fields.text("Host") else "https://")
-    return KubernetesConfig(url.rstrip("/"), fields.text("CACert"), reviewer)
+    url = _url(body, "Host", "" if "://" in body.get("Host", "") else "https://")
+    return KubernetesConfig(url.rstrip("/"), body.get("CACert", ""), reviewer)
 
 
-def _url(fields: Fields, name: str, scheme: str = "") -> str:
-    text = scheme + fields.text(name).strip()
+def _url(body: Mapping[str, Any], name: str, scheme: str = "") -> str:
+    text: str = scheme + body.get(name, "").strip()
     try:
         url = URL(text)
         is_valid = url.scheme in ("http", "https") and url.host and "@" not in url.authority
@@ -132,16 +154,19 @@ def _url(fields: Fields, name: str, scheme: str = "") -> str:
     return text
 
 
-def _mappings(fields: Fields, name: str) -> dict[str, str]:
-    found = fields.text_map(name)
+def _mappings(body: Mapping[str, Any], name: str) -> dict[str, str]:
+    found: dict[str, str] = body.get(name, {})
     if len(set(found.values())) < len(found):
         raise _invalid(f"{name} gives two claims the same name")
     return found
 
 
-def _leeway_s(fields: Fields, name: str, default_s: float) -> float:
+def _leeway_s(body: Mapping[str, Any], name: str, default_s: float) -> float:
     """Return a leeway. As in Consul, 0 means the default, and a negative one means 0."""
-    return max(fields.duration_s(name) or default_s, 0.0)
+    try:
+        return max(parse_duration(body.get(name, 0)) or default_s, 0.0)
+    except InvalidRequest as error:
+        raise _invalid(f"{name}: {error.message}") from error
 
 
 def _invalid(text: str) -> InvalidRequest:

@@ -4,10 +4,11 @@ See https://developer.hashicorp.com/consul/api-docs/acl/auth-methods and …/acl
 """
 
 import re
-from typing import Any, Final, NotRequired, TypedDict
+from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 import msgspec
 
+from raftreg.core.config.entries.common import DURATION
 from raftreg.core.login.records import AuthMethod, BindingRule
 from raftreg.core.login.table import LoginTable
 from raftreg.core.results import quoted
@@ -15,7 +16,7 @@ from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.schema import json
 from raftreg.schema.bodies import also_accepts
-from raftreg.schema.fields import Fields, fold
+from raftreg.schema.fields import Unlisted, fold, seconds
 from raftreg.server.access.bodies import EXPIRES_S_MAX, EXPIRES_S_MIN, short_text
 from raftreg.server.access.json import HIDDEN, TemplateVariablesJson
 from raftreg.server.login.binding import check_rule
@@ -26,7 +27,7 @@ _NAME_CHARS_MAX: Final = 256
 _METHOD_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,128}")
 
 
-@also_accepts("NamespaceRules TokenNameFormat")
+@also_accepts("TokenNameFormat")
 class AuthMethodJson(TypedDict, total=False):
     """An auth method. `Type` is `jwt` or `kubernetes`. Lists do not have its `Config`."""
 
@@ -34,9 +35,10 @@ class AuthMethodJson(TypedDict, total=False):
     Type: str
     DisplayName: str
     Description: str
-    MaxTokenTTL: str
+    MaxTokenTTL: Annotated[str, msgspec.Meta(extra={DURATION: True})]
     TokenLocality: str
     Config: dict[str, Any]
+    NamespaceRules: Unlisted[list[Any]]
     CreateIndex: int
     ModifyIndex: int
 
@@ -85,48 +87,48 @@ class DryRunJson(TypedDict):
     Rules: list[RuleResultJson]
 
 
-def method_of(fields: Fields, old: AuthMethod | None = None) -> AuthMethod:
+def method_of(body: AuthMethodJson, old: AuthMethod | None = None) -> AuthMethod:
     """Read an auth method. Name, type and a hidden secret default to those of the `old` one.
 
     Raises:
         InvalidRequest: The method is invalid.
     """
-    name, ttl_s = old.name if old else fields.text("Name"), fields.duration_s("MaxTokenTTL")
+    name, ttl_s = old.name if old else body.get("Name", ""), seconds(body.get("MaxTokenTTL"))
     faults = {
         "Name must be 1 to 128 letters, digits, '-' and '_'": not _METHOD_NAME.fullmatch(name),
         "MaxTokenTTL must be from 1m to 8760h": ttl_s
         and not EXPIRES_S_MIN <= ttl_s <= EXPIRES_S_MAX,
-        "TokenLocality must be local or global": fields.text("TokenLocality")
+        "TokenLocality must be local or global": body.get("TokenLocality", "")
         not in ("", "local", "global"),
-        "there are no namespaces, and so no NamespaceRules": fields.items("NamespaceRules"),
+        "there are no namespaces, and so no NamespaceRules": body.get("NamespaceRules"),
     }
     if fault := next((text for text, is_wrong in faults.items() if is_wrong), ""):
         raise InvalidRequest(f"Invalid Auth Method: {fault}")
     former = json.loads(old.config) if old else {}
-    config = {k: former.get(k) if v == HIDDEN else v for k, v in fields.mapping("Config").items()}
+    config = {k: former.get(k) if v == HIDDEN else v for k, v in body.get("Config", {}).items()}
     method = AuthMethod(
         name=name,
-        type=fields.text("Type") or (old.type if old else ""),
+        type=body.get("Type", "") or (old.type if old else ""),
         config=msgspec.json.encode(config, order="sorted"),
-        display_name=short_text(fields, "DisplayName", _NAME_CHARS_MAX),
-        description=short_text(fields, "Description"),
+        display_name=short_text(body, "DisplayName", _NAME_CHARS_MAX),
+        description=short_text(body, "Description"),
         token_ttl_ms=round(ttl_s * 1000),
-        locality=fields.text("TokenLocality"),
+        locality=body.get("TokenLocality", ""),
     )
     config_of(method)
     return method
 
 
-def rule_of(fields: Fields, rule_id: str) -> BindingRule:
-    """Read a binding rule; see also `checked_rule`. Raises `InvalidRequest` for wrong fields."""
+def rule_of(body: BindingRuleJson, rule_id: str) -> BindingRule:
+    """Read a binding rule; see also `checked_rule`. Raises `InvalidRequest` for a long text."""
     return BindingRule(
         id=rule_id,
-        method=fields.text("AuthMethod"),
-        bind_type=fields.text("BindType"),
-        bind_name=short_text(fields, "BindName", _NAME_CHARS_MAX),
-        variable=short_text(fields.fields("BindVars") or Fields({}), "Name", _NAME_CHARS_MAX),
-        selector=short_text(fields, "Selector"),
-        description=short_text(fields, "Description"),
+        method=body.get("AuthMethod", ""),
+        bind_type=body.get("BindType", ""),
+        bind_name=short_text(body, "BindName", _NAME_CHARS_MAX),
+        variable=short_text(body.get("BindVars") or {}, "Name", _NAME_CHARS_MAX),
+        selector=short_text(body, "Selector"),
+        description=short_text(body, "Description"),
     )
 
 
@@ -143,9 +145,9 @@ def checked_rule(rule: BindingRule, table: LoginTable) -> BindingRule:
     return msgspec.structs.replace(rule, method=method.name)
 
 
-def description_of(login: Fields) -> str:
+def description_of(login: LoginBody) -> str:
     """Return the description of a login's token, from which programs for Consul read `Meta`."""
-    meta = msgspec.json.encode(login.text_map("Meta"), order="sorted")
+    meta = msgspec.json.encode(login.get("Meta") or {}, order="sorted")
     if len(meta) > META_BYTES_MAX:
         raise TooLarge(f"Meta has {len(meta)} bytes; at most {META_BYTES_MAX} are allowed")
     return f"token created via login: {meta.decode()}".removesuffix(": {}")

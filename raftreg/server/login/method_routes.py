@@ -71,11 +71,11 @@ class AuthMethods(AclEndpoints):
 
         The keys of a new `Config` must be reachable. Existing tokens stay unchanged.
         """
-        fields, name = await self._fields(request), request.match_info.get("name", "")
-        old = self._logins.method(name or fields.text("Name"))
-        if name and fold(fields.text("Name")) not in ("", fold(name)):
+        body, name = await self._body(request, AuthMethodJson), request.match_info.get("name", "")
+        old = self._logins.method(name or body.get("Name", ""))
+        if name and fold(body.get("Name", "")) not in ("", fold(name)):
             raise InvalidRequest("AuthMethod Name in URL and payload do not match")
-        method = method_of(fields, existing(old, "auth method", name) if name else old)
+        method = method_of(body, existing(old, "auth method", name) if name else old)
         if old is None or old.config != method.config:
             await self._issuers.check(method)
             WaitingCaller(request).check()
@@ -123,9 +123,10 @@ class AuthMethods(AclEndpoints):
     )
     async def write_rule(self, request: web.Request) -> Reply:
         """Creates a binding rule, or replaces the one that the path names."""
-        fields, path_id = await self._fields(request), request.match_info.get("id", "").lower()
-        check_id(fields, "ID", path_id, "BindingRule")
-        rule = checked_rule(rule_of(fields, path_id or self._context.new_id()), self._logins)
+        body = await self._body(request, BindingRuleJson)
+        path_id = request.match_info.get("id", "").lower()
+        check_id(body.get("ID", ""), path_id, "BindingRule")
+        rule = checked_rule(rule_of(body, path_id or self._context.new_id()), self._logins)
         command = BindingRuleSet(rule=rule, update=not creates(request, path_id))
         outcome = await self._context.writes.run(request, command)
         return Reply(json.dumps(self._rule_json(str(outcome.result))), head=write_head(outcome))

@@ -31,7 +31,7 @@ from raftreg.raft.api import RequestId
 from raftreg.raft.dedup import owned
 from raftreg.runtime import slices
 from raftreg.schema import json
-from raftreg.schema.fields import Fields
+from raftreg.schema.bodies import convert
 from raftreg.server.access.base import READ, AclEndpoints, acl_route
 from raftreg.server.access.json import TokenJson, token_json
 from raftreg.server.access.recent_counts import RecentCounts
@@ -132,17 +132,17 @@ class Logins(AclEndpoints):
             raise
 
     async def _login(self, request: web.Request) -> Reply:
-        fields = await _body(request)
-        description, digest = description_of(fields), _digest(_jwt(fields))
+        body = await _body(request)
+        description, digest = description_of(body), _digest(_jwt(body))
         if not self._sent.add(digest):
             raise Repeated(
                 f"this JWT was sent {REPEATS_MAX} times within a minute: keep using its token"
             )
-        request_id = _request_id(request, digest + fields.text("AuthMethod"))
+        request_id = _request_id(request, digest + body.get("AuthMethod", ""))
         for _ in range(_ATTEMPTS):
-            decision, key = None, self._key(fields.text("AuthMethod"))
+            decision, key = None, self._key(body.get("AuthMethod", ""))
             try:
-                decision = await self._decide(fields)
+                decision = await self._decide(body)
                 reply = await self._create(request, decision, description, request_id)
             except Forbidden as error:
                 refuses_all = decision is not None and not decision.rules
@@ -155,14 +155,14 @@ class Logins(AclEndpoints):
             request_id = None
         raise NotProposed("the rules of this auth method keep changing: try again")
 
-    async def _decide(self, fields: Fields) -> _Decision:
+    async def _decide(self, body: LoginBody) -> _Decision:
         """Verify the JWT of a request, and apply the rules."""
         await self._context.authorizer.catch_up(strict=True)
-        table, name = self._context.machine.state.logins, fields.text("AuthMethod")
+        table, name = self._context.machine.state.logins, body.get("AuthMethod", "")
         if (method := table.method(name)) is None:
             shown = quoted(name.partition(".")[0])  # a JWT in the wrong field must not be logged
             raise Forbidden(f"{ACL_NOT_FOUND}: auth method {shown} not found")
-        rules, jwt = table.rules_of(name), _jwt(fields)
+        rules, jwt = table.rules_of(name), _jwt(body)
         check_form(jwt)
         identity = await self._issuers.of(method).identify(jwt)
         bindings = (bind(rule, identity, self.table, self._datacenter) for rule in rules)
@@ -265,12 +265,12 @@ def _result(rule: BindingRule, binding: Binding, config: Config) -> RuleResultJs
     return shown
 
 
-async def _body(request: web.Request) -> Fields:
-    return Fields(await json_body(request, 2 * JWT_BYTES_MAX, "Login with its JWT "))
+async def _body(request: web.Request) -> LoginBody:
+    return convert(LoginBody, await json_body(request, 2 * JWT_BYTES_MAX, "Login with its JWT "))
 
 
-def _jwt(fields: Fields) -> str:
-    return fields.text("BearerToken").strip()
+def _jwt(body: LoginBody) -> str:
+    return body.get("BearerToken", "").strip()
 
 
 def _digest(text: str) -> str:

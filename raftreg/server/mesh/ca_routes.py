@@ -4,6 +4,7 @@ https://developer.hashicorp.com/consul/api-docs/connect/ca
 """
 
 import datetime
+from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Annotated, Any, Final, Literal, NotRequired, TypedDict, cast
 
@@ -22,8 +23,8 @@ from raftreg.http.params import Consistency, parse_bool
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
+from raftreg.schema.bodies import Rules, convert
 from raftreg.schema.certificate_json import LeafJson, RootJson, RootsJson
-from raftreg.schema.config.body import typed
 from raftreg.schema.json import dumps
 from raftreg.server.access.absent_hosts import wait_for_return
 from raftreg.server.context import Context
@@ -57,7 +58,7 @@ _Pem = Annotated[str, Limits(max_length=PEM_BYTES_MAX)]
 
 
 class AuthoritySettings(TypedDict, total=False):
-    """Settings of the built-in certificate authority. Unknown ones are ignored."""
+    """Settings of the built-in certificate authority."""
 
     LeafCertTTL: Duration
     RootCertTTL: Duration
@@ -173,7 +174,7 @@ class ConnectAuthority(Endpoints):
         A new root certificate with its key, another key size, or `Rotate` replace the active root.
         Previous roots stay trusted for twice `LeafCertTTL`.
         """
-        body = typed(AuthorityBody, await json_body(request))
+        body = convert(AuthorityBody, await json_body(request), Rules.WEAK)
         if body.get("State"):
             raise InvalidRequest(
                 "Provider State is read-only. It must be omitted or identical to the current value"
@@ -188,7 +189,9 @@ class ConnectAuthority(Endpoints):
         def next_root(active: Root) -> Root | None:
             return self._next_root(active, settings, root_ttl_s, rotate=rotate)
 
-        passive = {name: value for name, value in settings.items() if name in _PASSIVE}
+        passive: dict[str, Any] = {
+            name: value for name, value in settings.items() if name in _PASSIVE
+        }
         if "ForceWithoutCrossSigning" in body:
             passive["ForceWithoutCrossSigning"] = body["ForceWithoutCrossSigning"]
         await self._issuer.change(
@@ -216,7 +219,7 @@ class ConnectAuthority(Endpoints):
         return Reply(b"", kind=TEXT)
 
     def _next_root(
-        self, active: Root, settings: dict[str, Any], root_ttl_s: float, *, rotate: bool
+        self, active: Root, settings: AuthoritySettings, root_ttl_s: float, *, rotate: bool
     ) -> Root | None:
         """Return the new root that the settings ask for; None to keep the active one."""
         if settings.get("RootCert"):
@@ -266,7 +269,7 @@ class ConnectAuthority(Endpoints):
         return Reply(dumps(out))
 
 
-def _ttl(settings: dict[str, Any], field: str, low_s: float, high_s: float) -> float:
+def _ttl(settings: Mapping[str, Any], field: str, low_s: float, high_s: float) -> float:
     """Parse a lifetime in seconds; 0 if it is not given."""
     text = settings.get(field, "")
     seconds = parse_duration(text) if text else 0.0

@@ -21,7 +21,7 @@ from raftreg.http.reply import FALSE, TRUE, Reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.model import KV_VALUE_BYTES_MAX
-from raftreg.schema.bodies import converted
+from raftreg.schema.bodies import Rules, convert
 from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.kv.json import kv_json
 from raftreg.server.migration.consul import UNKNOWN
@@ -96,7 +96,7 @@ class SharedKeyRoutes(Endpoints):
 
     async def _decoded(self, request: web.Request, kind: Any) -> Any:
         """Return the body as a value of a type. Raises `InvalidRequest` if it is none."""
-        return converted(kind, await json_body(request))
+        return convert(kind, await json_body(request), Rules.PARTIAL)
 
 
 def _require_all(request: web.Request) -> None:

@@ -3,15 +3,15 @@
 See https://developer.hashicorp.com/consul/api-docs/query.
 """
 
+from collections.abc import Mapping
 from typing import Any, Final, NotRequired, TypedDict
 
 from raftreg.core.access.records import stored_secret
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
 from raftreg.model import PreparedQuery, QueryFailover, QueryService, QueryTarget, QueryTemplate
-from raftreg.schema.bodies import also_accepts
 from raftreg.schema.catalog.json import HealthEntryJson
-from raftreg.schema.fields import Fields, meta_of, name_of
+from raftreg.schema.fields import Unlisted, meta_of, name_of
 from raftreg.server.prepared_queries.templates import check_template
 
 BODY_BYTES_MAX: Final = 64 * 1024
@@ -22,13 +22,13 @@ NEAREST_N_MAX: Final = 1 << 31
 REDACTED: Final = "<hidden>"
 
 
-@also_accepts("PeerName")
 class TargetJson(TypedDict, total=False):
     """A service or datacenter to try next."""
 
     Service: str
     Datacenter: str
     Peer: str
+    PeerName: Unlisted[str]
 
 
 class FailoverJson(TypedDict):
@@ -101,6 +101,7 @@ class QueryServiceBody(TypedDict):
     NodeMeta: NotRequired[dict[str, str] | None]
     ServiceMeta: NotRequired[dict[str, str] | None]
     Connect: NotRequired[bool]
+    SamenessGroup: NotRequired[Unlisted[str]]
 
 
 class TemplateBody(TypedDict, total=False):
@@ -111,7 +112,6 @@ class TemplateBody(TypedDict, total=False):
     RemoveEmptyTags: bool
 
 
-@also_accepts("ID Datacenter")
 class QueryBody(TypedDict):
     """A prepared query in a request."""
 
@@ -121,6 +121,8 @@ class QueryBody(TypedDict):
     Token: NotRequired[str]
     Template: NotRequired[TemplateBody]
     DNS: NotRequired[QueryDnsJson]
+    ID: NotRequired[Unlisted[str]]
+    Datacenter: NotRequired[Unlisted[str]]
 
 
 class ExplainJson(TypedDict):
@@ -142,17 +144,17 @@ class ExecuteJson(TypedDict):
 # -- requests --------------------------------------------------------------------------------------
 
 
-def query_of(fields: Fields, query_id: str) -> PreparedQuery:
+def query_of(body: QueryBody, query_id: str) -> PreparedQuery:
     """Read a prepared query.
 
     Args:
-        fields: The body.
+        body: The body.
         query_id: Id of the query.
 
     Raises:
         InvalidRequest: The query is invalid.
     """
-    token = fields.text("Token")
+    token = body.get("Token", "")
     if token == REDACTED:
         raise _invalid(
             f"Bad Token '{REDACTED}', it looks like a query definition with a redacted token was "
@@ -160,12 +162,12 @@ def query_of(fields: Fields, query_id: str) -> PreparedQuery:
         )
     query = PreparedQuery(
         id=query_id,
-        name=name_of(fields.text("Name"), "query name"),
-        session=name_of(fields.text("Session"), "session ID"),
+        name=name_of(body.get("Name", ""), "query name"),
+        session=name_of(body.get("Session", ""), "session ID"),
         token=stored_secret(name_of(token, "token")) if token else "",
-        template=_template(fields.fields("Template")),
-        service=_service(fields.fields("Service") or Fields({})),
-        dns_ttl=_ttl(fields.fields("DNS")),
+        template=_template(body.get("Template", {})),
+        service=_service(body["Service"]),
+        dns_ttl=_ttl(body["DNS"]["TTL"] if "DNS" in body else ""),
     )
     check_template(query)
     return query
@@ -180,66 +182,62 @@ def _invalid(reason: str) -> InvalidRequest:
     return InvalidRequest(f"Invalid prepared query: {reason}")
 
 
-def _template(fields: Fields | None) -> QueryTemplate:
+def _template(body: TemplateBody) -> QueryTemplate:
     """Read the template settings. Without them the query is no template."""
-    if fields is None:
-        return QueryTemplate()
     return QueryTemplate(
-        type=fields.text("Type"),
-        regexp=_text(fields, "Regexp"),
-        remove_empty_tags=fields.boolean("RemoveEmptyTags"),
+        type=body.get("Type", ""),
+        regexp=_text(body, "Regexp"),
+        remove_empty_tags=body.get("RemoveEmptyTags", False),
     )
 
 
-def _service(fields: Fields) -> QueryService:
+def _service(body: QueryServiceBody) -> QueryService:
     """Read the service and the conditions for its instances. Only the name is required."""
-    name = _text(fields, "Service")
+    name = _text(body, "Service")
     if not name:
         raise _invalid("Must provide a Service name to query")
-    if fields.get("SamenessGroup"):
+    if body.get("SamenessGroup"):
         raise _invalid("SamenessGroup is not supported: use Failover.Datacenters")
     return QueryService(
         service=name,
-        failover=_failover(fields.fields("Failover") or Fields({})),
-        only_passing=fields.boolean("OnlyPassing"),
-        ignore_check_ids=_texts(fields, "IgnoreCheckIDs"),
-        near=_text(fields, "Near"),
-        tags=_texts(fields, "Tags"),
-        node_meta=meta_of(fields.text_map("NodeMeta"), "Node"),
-        service_meta=meta_of(fields.text_map("ServiceMeta"), "Service"),
-        connect=fields.boolean("Connect"),
+        failover=_failover(body.get("Failover", {})),
+        only_passing=body.get("OnlyPassing", False),
+        ignore_check_ids=_texts(body, "IgnoreCheckIDs"),
+        near=_text(body, "Near"),
+        tags=_texts(body, "Tags"),
+        node_meta=meta_of(body.get("NodeMeta") or {}, "Node"),
+        service_meta=meta_of(body.get("ServiceMeta") or {}, "Service"),
+        connect=body.get("Connect", False),
     )
 
 
-def _failover(fields: Fields) -> QueryFailover:
+def _failover(body: FailoverBody) -> QueryFailover:
     """Read the failover targets: either `Targets`, or `NearestN` and `Datacenters`."""
-    nearest_n = fields.integer("NearestN")
+    nearest_n = body.get("NearestN", 0)
     if nearest_n < 0:
         raise _invalid(f"Bad NearestN '{nearest_n}', must be >= 0")
     if nearest_n >= NEAREST_N_MAX:
         raise _invalid(f"Bad NearestN '{nearest_n}', must be below {NEAREST_N_MAX}")
     failover = QueryFailover(
         nearest_n=nearest_n,
-        datacenters=_texts(fields, "Datacenters"),
-        targets=tuple(_target(item) for item in _items(fields, "Targets")),
+        datacenters=_texts(body, "Datacenters"),
+        targets=tuple(_target(item) for item in _items(body, "Targets")),
     )
     if failover.targets and (failover.nearest_n or failover.datacenters):
         raise _invalid("Targets cannot be used with NearestN or Datacenters")
     return failover
 
 
-def _target(item: object) -> QueryTarget:
-    fields = Fields(item, "Targets")
+def _target(body: TargetJson) -> QueryTarget:
     return QueryTarget(
-        service=_text(fields, "Service"),
-        datacenter=_text(fields, "Datacenter"),
-        peer=_text(fields, "Peer", "PeerName"),
+        service=_text(body, "Service"),
+        datacenter=_text(body, "Datacenter"),
+        peer=_text(body, "Peer") or _text(body, "PeerName"),
     )
 
 
-def _ttl(fields: Fields | None) -> str:
+def _ttl(text: str) -> str:
     """Return the TTL for DNS as it was written, once it is known to be valid; "" without one."""
-    text = "" if fields is None else fields.text("TTL")
     if not text:
         return ""
     try:
@@ -251,26 +249,25 @@ def _ttl(fields: Fields | None) -> str:
     return text
 
 
-def _text(fields: Fields, *names: str) -> str:
-    """Return a text of limited length, from the first of these fields that is set; "" without."""
-    text = fields.text(*names)
+def _text(body: Mapping[str, Any], name: str) -> str:
+    """Return a text of limited length; "" without one."""
+    text: str = body.get(name, "")
     if len(text.encode()) > TEXT_BYTES_MAX:
-        raise _invalid(f"{names[0]} is longer than {TEXT_BYTES_MAX} bytes")
+        raise _invalid(f"{name} is longer than {TEXT_BYTES_MAX} bytes")
     return text
 
 
-def _items(fields: Fields, name: str) -> list[Any]:
+def _items(body: Mapping[str, Any], name: str) -> list[Any]:
     """Return a list of limited length; empty without one."""
-    items = fields.items(name)
+    items: list[Any] = body.get(name, [])
     if len(items) > LIST_ITEMS_MAX:
         raise _invalid(f"{name} holds {len(items)} items, at most {LIST_ITEMS_MAX} are allowed")
     return items
 
 
-def _texts(fields: Fields, name: str) -> tuple[str, ...]:
+def _texts(body: Mapping[str, Any], name: str) -> tuple[str, ...]:
     """Return a list of texts. Their number and lengths are limited."""
-    _items(fields, name)
-    texts = fields.texts(name)
+    texts = tuple(_items(body, name))
     if any(len(text.encode()) > TEXT_BYTES_MAX for text in texts):
         raise _invalid(f"{name} holds a text of more than {TEXT_BYTES_MAX} bytes")
     return texts

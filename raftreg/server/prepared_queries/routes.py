@@ -23,7 +23,7 @@ from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import address_of, agent_of
 from raftreg.model import PreparedQuery
-from raftreg.schema.fields import Fields
+from raftreg.schema.bodies import convert
 from raftreg.schema.json import dumps
 from raftreg.server.access.base import CREATES, creates
 from raftreg.server.access.permissions import require_by_state
@@ -73,10 +73,10 @@ class PreparedQueries(Endpoints):
     @route("POST /v1/query", needs=BY_HANDLER, body=QueryBody, answer=IdJson)
     async def create(self, request: web.Request) -> Reply:
         """Creates a prepared query."""
-        fields = await self._body(request)
-        if fields.text("ID"):
+        body = await self._body(request)
+        if body.get("ID", ""):
             raise InvalidRequest("ID must be empty when creating a new prepared query")
-        command = QuerySet(query=prepared_query_of(fields, self._context.new_id()))
+        command = QuerySet(query=prepared_query_of(body, self._context.new_id()))
         outcome = await self._write(request, command)
         return Reply(dumps({"ID": outcome.result}), head=write_head(outcome))
 
@@ -93,10 +93,10 @@ class PreparedQueries(Endpoints):
         Without `Name` in the body the query keeps its name.
         """
         query_id = _id_of(request)
-        fields = await self._body(request)
-        query = prepared_query_of(fields, query_id)
+        body = await self._body(request)
+        query = prepared_query_of(body, query_id)
         update = not creates(request, query_id)
-        command = QuerySet(query=query, update=update, keep_name="Name" not in fields)
+        command = QuerySet(query=query, update=update, keep_name="Name" not in body)
         outcome = await self._write(request, command)
         return Reply(b"", kind=TEXT, head=write_head(outcome))
 
@@ -121,17 +121,16 @@ class PreparedQueries(Endpoints):
             _refuse_missing(reads.state, command)
         return await self._context.writes.run(request, command)
 
-    async def _body(self, request: web.Request) -> Fields:
+    async def _body(self, request: web.Request) -> QueryBody:
         """Read the body of a write.
 
         The body must not name another datacenter, and the caller must be allowed to write its name.
         """
-        fields = Fields(await json_body(request, BODY_BYTES_MAX))
-        self._context.check_datacenter(fields.text("Datacenter"))
-        template = fields.fields("Template")
-        if fields.text("Name") or (template is not None and template.text("Type")):
-            refuse_early(authorization_of(request), Resource.QUERY, fields.text("Name"))
-        return fields
+        body = convert(QueryBody, await json_body(request, BODY_BYTES_MAX))
+        self._context.check_datacenter(body.get("Datacenter", ""))
+        if body.get("Name", "") or body.get("Template", {}).get("Type"):
+            refuse_early(authorization_of(request), Resource.QUERY, body.get("Name", ""))
+        return body
 
     # -- reads -------------------------------------------------------------------------------
 

@@ -24,7 +24,7 @@ from raftreg.mesh.rollout.entries import Bodies, StoredRollout, read_rollout, st
 from raftreg.mesh.rollout.rollout_json import RevisionJson, StartJson
 from raftreg.mesh.rollout.routing import without_legs
 from raftreg.mesh.settings_reader import read_settings
-from raftreg.schema.coerce import typed
+from raftreg.schema.bodies import Rules, convert
 from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
 
@@ -39,7 +39,7 @@ def new_rollout(obj: object) -> Rollout:
     Raises:
         InvalidRequest: A field is invalid.
     """
-    body = typed(StartJson, obj)
+    body = convert(StartJson, obj, Rules.WEAK)
     compile_filter(body.get("Filter", ""), HEALTH_ENTRY)
     steps = tuple(map(float, body.get("Steps", STEPS)))
     if steps[-1] != 100:

@@ -1,14 +1,11 @@
 """JSON objects of sessions."""
 
-from typing import Annotated, Literal, TypedDict
-
-from msgspec import Meta as Limit
+from typing import Annotated, Any, Literal, TypedDict
 
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, Rejected
 from raftreg.model import SERF_HEALTH, Session, SessionBehavior
-from raftreg.schema.bodies import also_accepts
-from raftreg.schema.fields import Duration, Fields, name_of
+from raftreg.schema.fields import DURATION_SCHEMA, Unlisted, documented, name_of, prepared
 
 TTL_MAX_S = 86_400.0
 LOCK_DELAY_DEFAULT_S = 15.0
@@ -39,7 +36,11 @@ class SessionJson(TypedDict):
     ModifyIndex: int
 
 
-@also_accepts("Datacenter")
+def _as_check(item: object) -> object:
+    """Take a string for the `ID` of a check."""
+    return {"ID": item} if isinstance(item, str) else item
+
+
 class SessionBody(TypedDict, total=False):
     """A new session.
 
@@ -49,12 +50,13 @@ class SessionBody(TypedDict, total=False):
 
     Name: str
     Node: str
-    LockDelay: Duration
+    LockDelay: Annotated[Any, documented(**DURATION_SCHEMA)]
     Behavior: Literal["release", "delete"]
-    TTL: Annotated[str, Limit(pattern=r"^[1-9][0-9]s$")]
+    TTL: Annotated[Any, documented(type="string", pattern=r"^[1-9][0-9]s$")]
     Checks: list[str]
     NodeChecks: list[str]
-    ServiceChecks: list[ServiceCheckJson]
+    ServiceChecks: list[Annotated[ServiceCheckJson, prepared(_as_check)]]
+    Datacenter: Unlisted[str]
 
 
 def session_json(session: Session) -> SessionJson:
@@ -74,11 +76,13 @@ def session_json(session: Session) -> SessionJson:
     }
 
 
-def session_of(fields: Fields, *, session_id: str, node: str, ttl_min_s: float = 10.0) -> Session:
+def session_of(
+    body: SessionBody, *, session_id: str, node: str, ttl_min_s: float = 10.0
+) -> Session:
     """Parse the body of a session's creation.
 
     Args:
-        fields: The body.
+        body: The body.
         session_id: Id of the session.
         node: Node of the session if the body names none.
         ttl_min_s: Smallest TTL in seconds.
@@ -87,30 +91,19 @@ def session_of(fields: Fields, *, session_id: str, node: str, ttl_min_s: float =
         InvalidRequest: A field is invalid.
         Rejected: The TTL is out of range.
     """
-    ttl = fields.get("TTL")
+    ttl = body.get("TTL")
     return Session(
         id=session_id,
-        node=fields.text("Node") or node,
-        name=name_of(fields.text("Name"), "session name"),
-        behavior=_behavior(fields.text("Behavior")),
+        node=body.get("Node", "") or node,
+        name=name_of(body.get("Name", ""), "session name"),
+        behavior=SessionBehavior(body.get("Behavior", "release")),
         ttl_s=_ttl_s(ttl, ttl_min_s),
         ttl=ttl if isinstance(ttl, str) else "",
-        lock_delay_s=_lock_delay_s(fields),
-        node_checks=_node_checks(fields),
-        service_checks=_service_checks(fields),
+        lock_delay_s=_lock_delay_s(body.get("LockDelay")),
+        # `Checks` is the older name. An empty list means that there are none.
+        node_checks=tuple(body.get("NodeChecks", body.get("Checks", [SERF_HEALTH]))),
+        service_checks=tuple(check["ID"] for check in body.get("ServiceChecks", ())),
     )
-
-
-def _behavior(text: str) -> SessionBehavior:
-    """Return what happens to the session's locks at its end. By default they are released."""
-    if not text:
-        return SessionBehavior.RELEASE
-    try:
-        return SessionBehavior(text)
-    except ValueError:
-        raise InvalidRequest(
-            f"Invalid Behavior setting {text[:32]!r}: it must be release or delete"
-        ) from None
 
 
 def _ttl_s(ttl: object, min_s: float) -> float:
@@ -127,30 +120,15 @@ def _ttl_s(ttl: object, min_s: float) -> float:
     return seconds
 
 
-def _lock_delay_s(fields: Fields) -> float:
+def _lock_delay_s(value: object) -> float:
     """Parse `LockDelay`: a duration as text, nanoseconds, or seconds if the number is small."""
-    value = fields.get("LockDelay")
-    if isinstance(value, int) and not isinstance(value, bool) and value < LOCK_DELAY_SECONDS_BELOW:
+    if type(value) is int and value < LOCK_DELAY_SECONDS_BELOW:
         seconds = float(value)
     else:
-        seconds = fields.duration_s("LockDelay", default=LOCK_DELAY_DEFAULT_S)
+        try:
+            seconds = parse_duration(value) if value else LOCK_DELAY_DEFAULT_S
+        except InvalidRequest as error:
+            raise InvalidRequest(f"Invalid LockDelay: {error.message}") from error
     if seconds < 0:
         raise InvalidRequest("Invalid LockDelay: it must not be negative")
     return min(seconds, LOCK_DELAY_MAX_S)
-
-
-def _node_checks(fields: Fields) -> tuple[str, ...]:
-    """Return `NodeChecks` or the older `Checks`, even if empty; `serfHealth` without both."""
-    if "NodeChecks" in fields:
-        return fields.texts("NodeChecks")
-    if "Checks" in fields:
-        return fields.texts("Checks")
-    return (SERF_HEALTH,)
-
-
-def _service_checks(fields: Fields) -> tuple[str, ...]:
-    """Return the ids in `ServiceChecks`, which holds objects with an `ID`, or strings."""
-    return tuple(
-        item if isinstance(item, str) else Fields(item, "ServiceChecks").text("ID")
-        for item in fields.items("ServiceChecks")
-    )

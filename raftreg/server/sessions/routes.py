@@ -16,7 +16,7 @@ from raftreg.http.params import DEFAULT_READ
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_body import json_body
 from raftreg.model import Session
-from raftreg.schema.fields import Fields
+from raftreg.schema.bodies import convert
 from raftreg.schema.json import dumps
 from raftreg.server.access.permissions import require_by_state, unwritten_head
 from raftreg.server.catalog.own_node import until_registered
@@ -44,17 +44,17 @@ class Sessions(StoreEndpoints):
         """Creates a session."""
         # The state machine refuses it if its node or a check is not registered, or a check is
         # critical.
-        fields = Fields(await json_body(request))
-        self._context.check_datacenter(fields.text("Datacenter"))
-        node = fields.text("Node") or self._context.settings.node
+        body = convert(SessionBody, await json_body(request))
+        self._context.check_datacenter(body.get("Datacenter", ""))
+        node = body.get("Node", "") or self._context.settings.node
         authorization_of(request).require(Resource.SESSION, node, Level.WRITE)
         session = session_of(
-            fields,
+            body,
             session_id=self._context.new_id(),
             node=node,
             ttl_min_s=self._context.settings.session_ttl_min_s,
         )
-        if FROM in request.query and not fields.text("Node") and not session.ttl_s:
+        if FROM in request.query and not body.get("Node", "") and not session.ttl_s:
             # It would be bound to this server, and outlive the host of its holder.
             here = request.query["dc"]
             raise InvalidRequest(f"a session in {here} needs Node, a host of {here}, or a TTL")

@@ -1,61 +1,78 @@
 """JSON objects of transactions (/v1/txn)."""
 
-from typing import Annotated, Any, Literal, Required, TypedDict
+from typing import Annotated, NotRequired, Required, TypedDict
 
 from msgspec import Meta as Limit
 
+from raftreg.core.commands import CatalogVerb, KVVerb
 from raftreg.core.txn import OPERATIONS_MAX
-from raftreg.http.operation import Unsigned
-from raftreg.schema.bodies import also_accepts, fields_of
+from raftreg.schema.bodies import also_accepts
 from raftreg.schema.catalog.json import CheckJson, NodeJson, NodeServiceJson
-from raftreg.schema.fields import Base64, Duration, Name
-from raftreg.server.catalog.json import CatalogCheckBody, CatalogServiceBody
+from raftreg.schema.catalog.service_definition import InstanceBody
+from raftreg.schema.fields import (
+    Base64,
+    Duration,
+    Host,
+    MetaMap,
+    Name,
+    Uint64,
+    Unlisted,
+    documented,
+)
+from raftreg.server.catalog.json import CheckRowBody, NodeRowBody
 from raftreg.server.kv.json import KVJson
+
+# An unknown verb is not malformed input: its operation fails, as in Consul.
+KVVerbName = Annotated[str, documented(enum=sorted(verb.value for verb in KVVerb))]
+CatalogVerbName = Annotated[str, documented(enum=sorted(verb.value for verb in CatalogVerb))]
 
 
 @also_accepts("LockIndex")
 class KVOperationBody(TypedDict, total=False):
-    """Operation on a key. `TTL` and the verb `renew` are not in Consul."""
+    """Operation on a key. `TTL` and the verb `renew` are not in Consul.
 
-    Verb: Required[
-        Literal[
-            "set",
-            "cas",
-            "lock",
-            "unlock",
-            "get",
-            "get-or-empty",
-            "get-tree",
-            "check-index",
-            "check-session",
-            "check-not-exists",
-            "delete",
-            "delete-tree",
-            "delete-cas",
-            "renew",
-        ]
-    ]
-    Key: Required[Annotated[str, Limit(min_length=1, max_length=1024)]]
+    All verbs need a `Key`. For `get-tree` and `delete-tree` it may be empty, which means all keys.
+    """
+
+    Verb: Required[KVVerbName]
+    Key: Annotated[str, documented(minLength=1, maxLength=1024)]
     Value: Base64
-    Flags: Unsigned
-    Index: Unsigned
+    Flags: Uint64
+    Index: Uint64
     Session: str
     TTL: Duration
 
 
-CatalogVerbName = Literal["set", "cas", "get", "delete", "delete-cas"]
+class TxnNodeBody(NodeRowBody, total=False):
+    """A node in an operation. `ModifyIndex` is the condition of `cas` and `delete-cas`."""
+
+    Node: Name
+    Address: Host
+    Meta: MetaMap
+    ModifyIndex: Uint64
 
 
-@also_accepts("Locality")
-class NodeBody(NodeJson):
-    """A node in an operation."""
+@also_accepts("ContentHash Datacenter")
+class TxnServiceBody(InstanceBody, total=False):
+    """An instance in an operation. `ModifyIndex` is the condition of `cas` and `delete-cas`."""
+
+    Service: Name
+    ModifyIndex: Uint64
+
+
+@also_accepts("ExposedPort")
+class TxnCheckBody(CheckRowBody, total=False):
+    """A check in an operation. `ModifyIndex` is the condition of `cas` and `delete-cas`."""
+
+    Name: Name
+    ModifyIndex: Uint64
 
 
 class NodeOperationBody(TypedDict):
     """Operation on a node."""
 
     Verb: CatalogVerbName
-    Node: Annotated[dict[str, Any], fields_of(NodeBody)]
+    Node: TxnNodeBody
 
 
 class ServiceOperationBody(TypedDict):
@@ -63,15 +80,15 @@ class ServiceOperationBody(TypedDict):
 
     Verb: CatalogVerbName
     Node: Name
-    Service: Annotated[dict[str, Any], fields_of(CatalogServiceBody)]
+    Service: TxnServiceBody
 
 
-@also_accepts("Node")
 class CheckOperationBody(TypedDict):
     """Operation on a check."""
 
     Verb: CatalogVerbName
-    Check: Annotated[dict[str, Any], fields_of(CatalogCheckBody)]
+    Check: TxnCheckBody
+    Node: NotRequired[Unlisted[str]]
 
 
 class TxnOperationBody(TypedDict, total=False):

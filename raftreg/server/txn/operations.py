@@ -16,9 +16,17 @@ from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest, RaftregError, TooLarge
 from raftreg.http.operation import Unsigned
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, Node
+from raftreg.schema.bodies import convert
 from raftreg.schema.catalog.checks import check_service_id
-from raftreg.schema.fields import Fields, key_ttl_ms_of
+from raftreg.schema.fields import key_ttl_ms_of, seconds
 from raftreg.server.catalog.json import check_row, node_row, service_row
+from raftreg.server.txn.json import (
+    CheckOperationBody,
+    KVOperationBody,
+    NodeOperationBody,
+    ServiceOperationBody,
+    TxnOperationBody,
+)
 
 _READ_VERBS = frozenset(
     {
@@ -120,7 +128,7 @@ def operations_of(
         body: The JSON body.
         datacenter: This datacenter.
         count_max: Largest number of operations.
-        rights: Rights of the caller. Of an instance that they refuse, only the names are read.
+        rights: Rights of the caller. Of an instance that they refuse, only the names are kept.
 
     Raises:
         InvalidRequest: An operation is malformed; the text gives its number.
@@ -142,40 +150,35 @@ def operations_of(
 
 def _operation(item: object, number: int, datacenter: str, rights: Rights) -> Operation:
     """Parse one operation."""
-    fields = Fields(item, f"operation {number}")
-    kinds = [kind for kind in ("KV", "Node", "Service", "Check") if kind in fields]
-    if len(kinds) != 1:
+    body = convert(TxnOperationBody, item, where=f"operation {number}")
+    if len(body) != 1:
         raise InvalidRequest(
             f"Failed to parse body: operation {number} must hold exactly one of KV, Node, "
             "Service, Check"
         )
-    inner = Fields(fields.get(kinds[0]), f"operation {number}.{kinds[0]}")
-    match kinds[0]:
-        case "KV":
-            return _kv_operation(inner, number)
-        case "Node":
-            return _node_operation(inner, number, datacenter)
-        case "Service":
-            return _service_operation(inner, number, rights)
-        case _:
-            return _check_operation(inner, number)
+    if "KV" in body:
+        return _kv_operation(body["KV"], number)
+    if "Node" in body:
+        return _node_operation(body["Node"], datacenter)
+    if "Service" in body:
+        return _service_operation(body["Service"], rights)
+    return _check_operation(body["Check"])
 
 
-def _kv_operation(fields: Fields, number: int) -> KVOp:
+def _kv_operation(body: KVOperationBody, number: int) -> KVOp:
     """Parse an operation on a key."""
-    verb = _verb(KVVerb, fields, "KV")
-    key = fields.text("Key")
-    if verb in _KEYLESS_VERBS and "Key" not in fields:
+    verb, key = _verb(KVVerb, body["Verb"], "KV"), body.get("Key", "")
+    if verb in _KEYLESS_VERBS and "Key" not in body:
         raise InvalidRequest(f'operation {number}: {verb.value} needs a Key; "" means all keys')
     _check_key(verb, key, number)
     operation = KVOp(
         verb=verb,
         key=key,
-        value=_value(fields, key, number),
-        flags=fields.integer("Flags", low=0),
-        index=fields.integer("Index", low=0),
-        session=fields.text("Session"),
-        ttl_ms=_ttl_ms(fields, number),
+        value=_value(body.get("Value", ""), key, number),
+        flags=body.get("Flags", 0),
+        index=body.get("Index", 0),
+        session=body.get("Session", ""),
+        ttl_ms=_ttl_ms(body["TTL"], number) if "TTL" in body else 0,
     )
     _refuse_unused(operation, number)
     return operation
@@ -201,24 +204,18 @@ def _check_key(verb: KVVerb, key: str, number: int) -> None:
         raise TooLarge(f"operation {number}: Key name too long, max size: {KV_KEY_BYTES_MAX} bytes")
 
 
-def _ttl_ms(fields: Fields, number: int) -> int:
-    """Return the `TTL` of a key in milliseconds; 0 without it.
-
-    An error gives the operation's number.
-    """
-    if "TTL" not in fields:
-        return 0
-    seconds = fields.duration_s("TTL")
+def _ttl_ms(ttl: str, number: int) -> int:
+    """Return the `TTL` of a key in milliseconds. An error gives the operation's number."""
     try:
-        return key_ttl_ms_of(seconds, str(fields.get("TTL")))
+        return key_ttl_ms_of(seconds(ttl), ttl)
     except InvalidRequest as error:
         raise InvalidRequest(f"operation {number}: {error.message}") from None
 
 
-def _value(fields: Fields, key: str, number: int) -> bytes:
-    """Decode the value of a key, which is base64; b"" without it."""
+def _value(text: str, key: str, number: int) -> bytes:
+    """Decode the value of a key, which is base64."""
     try:
-        value = b64decode(fields.text("Value"), validate=True)
+        value = b64decode(text, validate=True)
     except Base64Error, ValueError:
         raise InvalidRequest(f"operation {number}: Value must be base64") from None
     return _checked_value(value, key)
@@ -233,66 +230,52 @@ def _checked_value(value: bytes, key: str) -> bytes:
     return value
 
 
-def _node_operation(fields: Fields, number: int, datacenter: str) -> NodeOp:
+def _node_operation(body: NodeOperationBody, datacenter: str) -> NodeOp:
     """Parse an operation on a node.
 
     With `ID` and without `Node` the id names it: the name stays "".
     """
-    row = fields.fields("Node")
-    if row is None:
-        raise InvalidRequest(f"operation {number}: Missing Node")
-    verb = _verb(CatalogVerb, fields, "Node")
-    index = row.integer("ModifyIndex", low=0)
+    row, verb = body["Node"], _verb(CatalogVerb, body["Verb"], "Node")
+    index = row.get("ModifyIndex", 0)
     if "ID" in row and "Node" not in row:
-        return NodeOp(verb=verb, node=Node(name="", id=row.text("ID"), address=""), index=index)
-    if not row.text("Node"):
+        return NodeOp(verb=verb, node=Node(name="", id=row["ID"], address=""), index=index)
+    if not row.get("Node"):
         raise _Unfit("Must provide node")
-    return NodeOp(
-        verb=verb, node=node_row(row, datacenter=datacenter, meta_field="Meta"), index=index
-    )
+    node = node_row(row, row["Node"], row.get("Address", ""), row.get("Meta", {}), datacenter)
+    return NodeOp(verb=verb, node=node, index=index)
 
 
-def _service_operation(fields: Fields, number: int, rights: Rights) -> ServiceOp:
+def _service_operation(body: ServiceOperationBody, rights: Rights) -> ServiceOp:
     """Parse an operation on a service instance."""
-    row = fields.fields("Service")
-    if row is None:
-        raise InvalidRequest(f"operation {number}: Missing Service")
-    node = fields.text("Node")
-    if not node:
+    if not body["Node"]:
         raise _Unfit(MISSING_NODE.message)
-    verb = _verb(CatalogVerb, fields, "Service")
-    named = row
+    row, verb = body["Service"], _verb(CatalogVerb, body["Verb"], "Service")
+    name, service_id, index = row.get("Service", ""), row.get("ID", ""), row.get("ModifyIndex", 0)
     if verb in {CatalogVerb.GET, CatalogVerb.DELETE, CatalogVerb.DELETE_CAS}:
         # These operations need only the id.
-        service_id = row.text("ID", "Service")
-        named = Fields({"ID": service_id, "Service": row.text("Service") or service_id})
-    elif not rights.allows(Resource.SERVICE, row.text("Service"), Level.WRITE):
-        named = Fields({"ID": row.text("ID"), "Service": row.text("Service")})
-    if not named.text("Service"):
+        row, name = {"ID": service_id}, name or service_id
+    elif not rights.allows(Resource.SERVICE, name, Level.WRITE):
+        row = {"ID": service_id}
+    if not name:
         raise _Unfit("Must provide service name with ID")
-    index = row.integer("ModifyIndex", low=0)
-    return ServiceOp(verb=verb, service=service_row(named, node), index=index)
+    return ServiceOp(verb=verb, service=service_row(row, name, body["Node"]), index=index)
 
 
-def _check_operation(fields: Fields, number: int) -> CheckOp:
+def _check_operation(body: CheckOperationBody) -> CheckOp:
     """Parse an operation on a check. Its node is named in the check, or else beside it."""
-    row = fields.fields("Check")
-    if row is None:
-        raise InvalidRequest(f"operation {number}: Missing Check")
-    verb = _verb(CatalogVerb, fields, "Check")
-    if not (row.text("Node") or fields.text("Node")):
+    row, verb = body["Check"], _verb(CatalogVerb, body["Verb"], "Check")
+    if not (row.get("Node") or body.get("Node")):
         raise _Unfit(MISSING_NODE.message)
-    if not row.text("Name", "CheckID", "ID"):
+    if not (row.get("Name") or row.get("CheckID") or row.get("ID")):
         raise _Unfit("Must provide a name or a CheckID with a check")
-    check = check_row(row, fields.text("Node"))
+    check = check_row(row, row.get("Name", ""), body.get("Node", ""))
     if verb in {CatalogVerb.SET, CatalogVerb.CAS}:
         check_service_id(check.service_name, check.service_id)
-    return CheckOp(verb=verb, check=check, index=row.integer("ModifyIndex", low=0))
+    return CheckOp(verb=verb, check=check, index=row.get("ModifyIndex", 0))
 
 
-def _verb[Verb: (KVVerb, CatalogVerb)](kind: type[Verb], fields: Fields, what: str) -> Verb:
+def _verb[Verb: (KVVerb, CatalogVerb)](kind: type[Verb], text: str, what: str) -> Verb:
     """Return the verb; an unknown one is `_Unfit`, not an InvalidRequest, as in Consul."""
-    text = fields.text("Verb")
     try:
         return kind(text)
     except ValueError:

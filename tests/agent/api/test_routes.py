@@ -134,7 +134,7 @@ async def test_registering_again_replaces_checks_only_when_asked(agent: Agent) -
             'ServiceID "no" does not exist',
         ),
         ("check/pass/no", None, 500, 'CheckID "no" does not have associated TTL'),
-        ("check/update/c", {"Status": "fine"}, 400, "Invalid check status: 'fine'"),
+        ("check/update/c", {"Status": "fine"}, 400, "Status must be one of critical, passing"),
         ("maintenance", None, 400, "Missing value for enable"),
         ("maintenance?enable=perhaps", None, 400, "enable"),
         ("service/maintenance/no?enable=true", None, 404, 'Unknown service ID "no"'),

@@ -172,7 +172,7 @@ _TO_WEB = {"DestinationServiceName": "web"}
             },
             "upstreams cannot contain duplicates",
         ),
-        ({**_PROXY, "Proxy": {**_TO_WEB, "Color": 1}}, 'config key "Color" in Proxy'),
+        ({**_PROXY, "Proxy": {**_TO_WEB, "Color": 1}}, 'unknown field "Color" in Proxy'),
         ({**_PROXY, "Proxy": {**_TO_WEB, "Mode": "odd"}}, "Proxy.Mode"),
         ({"Name": "w", "Connect": {"SidecarService": {"ID": "x"}}}, "cannot specify an ID"),
         (

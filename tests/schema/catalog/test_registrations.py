@@ -8,9 +8,8 @@ from raftreg.errors import InvalidRequest
 from raftreg.model import Node, Weights
 from raftreg.schema.catalog import json as catalog_json
 from raftreg.schema.catalog.checks import CheckBody, CheckKind, check_definition
-from raftreg.schema.catalog.service_definition import ServiceBody, service_definition
-from raftreg.schema.fields import Fields
-from raftreg.server.catalog.json import catalog_registration, check_row, service_row
+from raftreg.schema.catalog.service_definition import InstanceBody, ServiceBody, service_definition
+from raftreg.server.catalog.json import catalog_registration
 
 ZEROS: tuple[Any, ...] = (None, "", 0, False, [], {})
 
@@ -18,6 +17,18 @@ ZEROS: tuple[Any, ...] = (None, "", 0, False, [], {})
 def catalog_service(**fields: Any) -> dict[str, Any]:
     """Return the body of a catalog registration with a service."""
     return {"Node": "n", "Address": "10.0.0.1", "Service": {"Service": "web", **fields}}
+
+
+def catalog_instance(sent: Any) -> Any:
+    """Return the instance that a registration in the catalog stores."""
+    body = {"Node": "n", "Address": "10.0.0.1", "Service": sent}
+    return catalog_registration(body, datacenter="dc1").service
+
+
+def catalog_check(sent: Any) -> Any:
+    """Return the check that a registration in the catalog stores."""
+    body = {"Node": "n", "Address": "10.0.0.1", "Check": sent}
+    return catalog_registration(body, datacenter="dc1").checks[0]
 
 
 @pytest.mark.parametrize(
@@ -34,17 +45,14 @@ def catalog_service(**fields: Any) -> dict[str, Any]:
 def test_weights_of_zero_are_not_set(given: Any, stored: tuple[int, int]) -> None:
     """Clients in Go send both weights as 0 when their caller has set none."""
     expected = Weights(*stored)
-    registered = catalog_registration(catalog_service(Weights=given), datacenter="dc1").service
-    assert registered is not None
-    assert registered.weights == expected
-    assert service_row(Fields({"Service": "web", "Weights": given}), "n").weights == expected
+    assert catalog_instance({"Service": "web", "Weights": given}).weights == expected
     assert service_definition({"Name": "web", "Weights": given}).service.weights == expected
 
 
 def test_a_passing_weight_of_zero_beside_a_warning() -> None:
     """Consul's catalog stores 1 and 1, its agent refuses it."""
     given = {"Service": "web", "Weights": {"Passing": 0, "Warning": 5}}
-    assert service_row(Fields(given), "n").weights == Weights()
+    assert catalog_instance(given).weights == Weights()
     with pytest.raises(InvalidRequest, match="Passing must be greater than 0"):
         service_definition(given)
 
@@ -61,7 +69,7 @@ def test_zero_values_are_not_set(zero: Any) -> None:
     ):  # true if unset
         assert check_definition({**check, field: zero}) == check_definition(check), field
     row = catalog_service()
-    for field in ServiceBody.__annotations__.keys() - {"Name", "Check", "Checks", "Token"}:
+    for field in InstanceBody.__annotations__:
         given = catalog_service(**{field: zero})
         assert catalog_registration(given, datacenter="") == catalog_registration(
             row, datacenter=""
@@ -141,9 +149,8 @@ def test_a_definition_in_the_catalog_is_written_as_consul_shows_it() -> None:
         "Method": "",
         "tls_skip_verify": True,
         "TTL": "15s",
-        "Unknown": 1,
     }
-    row = check_row(Fields({"Name": "c", "Definition": sent}), "n")
+    row = catalog_check({"Name": "c", "Definition": sent})
     assert row.definition == {
         "HTTP": "http://x/",
         "Interval": "1m30s",
@@ -155,7 +162,7 @@ def test_a_definition_in_the_catalog_is_written_as_consul_shows_it() -> None:
     assert row.type == "http"
     for wrong in ({"HTTP": 5}, {"Interval": "often"}, {"Header": {"a": 1}}, "http", [1]):
         with pytest.raises(InvalidRequest):
-            check_row(Fields({"Name": "c", "Definition": wrong}), "n")
+            catalog_check({"Name": "c", "Definition": wrong})
 
 
 def test_responses_can_be_registered_again() -> None:
@@ -177,11 +184,11 @@ def test_responses_can_be_registered_again() -> None:
     row = service_definition(body, node="n").service
     answered: dict[str, Any] = {**catalog_json.agent_service_json(row, datacenter="dc1")}
     assert service_definition({**answered, "ContentHash": "0"}, node="n").service == row
-    assert service_row(Fields(catalog_json.node_service_json(row)), "n") == row
+    assert catalog_instance(catalog_json.node_service_json(row)) == row
 
     node = Node(name="n", address="10.0.0.1", datacenter="dc1", meta={"k": "v"})
     sent = {"Name": "c", "Definition": {"HTTP": "http://x/", "Interval": "10s"}}
-    check = check_row(Fields(sent), "n")
+    check = catalog_check(sent)
     again = {
         **catalog_json.node_json(node),
         "Meta": None,
@@ -195,7 +202,7 @@ def test_responses_can_be_registered_again() -> None:
 def test_an_agents_check_can_be_registered_again_in_the_catalog() -> None:
     """`Interval` and `Timeout` stand beside its empty `Definition`."""
     sent = {"Name": "c", "Type": "http", "Interval": "10s", "Timeout": "1s", "Definition": {}}
-    shown = catalog_json.check_json(check_row(Fields(sent), "n"))
+    shown = catalog_json.check_json(catalog_check(sent))
     assert {name: shown[name] for name in sent} == sent  # type: ignore[literal-required]
 
 
@@ -251,4 +258,12 @@ def test_only_agents_fill_in_the_type_of_an_upstream() -> None:
     proxy = {"DestinationServiceName": "web", "Upstreams": [upstream]}
     body = {"Service": "p", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
     assert service_definition(body).service.proxy["Upstreams"][0]["DestinationType"] == "service"
-    assert "DestinationType" not in service_row(Fields(body), "n").proxy["Upstreams"][0]
+    assert "DestinationType" not in catalog_instance(body).proxy["Upstreams"][0]
+
+
+@pytest.mark.parametrize("check", [{"TTL": ""}, {"TTL": None}, {"Definition": {"TCP": "a:1"}}])
+def test_a_check_without_a_field_that_is_set_is_refused(check: dict[str, Any]) -> None:
+    """Without it the instance would count as healthy."""
+    for fields in ({"Check": check}, {"Checks": [check]}):
+        with pytest.raises(InvalidRequest, match="TTL must be > 0"):
+            service_definition({"Name": "web", **fields})

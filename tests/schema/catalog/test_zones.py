@@ -3,6 +3,7 @@
 import pytest
 
 from raftreg.config.files import decoded_file
+from raftreg.errors import InvalidRequest
 from raftreg.model import META_PAIRS_MAX
 from raftreg.schema.catalog.service_definition import service_definition
 from raftreg.server.catalog.json import catalog_registration
@@ -17,11 +18,17 @@ FULL = {f"k{number}": "" for number in range(META_PAIRS_MAX)}
         (A, {"zone": "a"}),
         (A | {"Meta": {"zone": "b"}}, {"zone": "b"}),
         (A | {"Meta": FULL}, FULL),
-        *(({"Locality": wrong}, {}) for wrong in ("a", {"Zone": 1}, {"Zone": "a" * 513})),
+        ({"Locality": {"Zone": "a" * 513}}, {}),
     ],
 )
-def test_locality_never_makes_a_registration_invalid(fields, meta):
+def test_a_zone_becomes_metadata_where_it_fits(fields, meta):
     assert service_definition({"Name": "api", **fields}).service.meta == meta
+
+
+@pytest.mark.parametrize("wrong", ["a", {"Zone": 1}, {"Zoen": "a"}])
+def test_a_malformed_locality_is_refused(wrong):
+    with pytest.raises(InvalidRequest, match="Locality"):
+        service_definition({"Name": "api", "Locality": wrong})
 
 
 def test_a_block_in_a_file(tmp_path):

@@ -56,10 +56,10 @@ def test_a_body_is_read_or_refused(kind: str, body: dict[str, Any]) -> None:
     [
         ({"Kind": "service-default"}, 'did you mean "service-defaults"?'),
         ({"Kind": "pods"}, "known kinds: service-defaults, proxy-defaults"),
-        ({"Protocl": "http"}, 'unknown field; did you mean "Protocol"?'),
+        ({"Protocl": "http"}, 'unknown field "Protocl"; did you mean "Protocol"?'),
         ({"Protocol": "htpp"}, 'Protocol: "htpp" is none of tcp, udp, http, http2, grpc'),
         ({"Raftreg": {"Timeouts": {"Request": 3}}}, "Request: 3 counts nanoseconds"),
-        ({"Raftreg": {"Retry": {"Conditions": ["5x"]}}}, "`: it is one of 5xx, gateway"),
+        ({"Raftreg": {"Retry": {"Conditions": ["5x"]}}}, "Conditions[0] must be one of 5xx, "),
         ({"Kind": "proxy-defaults", "Config": {"protocol": "web"}}, 'Config.protocol: "web"'),
     ],
 )

@@ -7,7 +7,6 @@ from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.core.access.rules import parse_rules
 from raftreg.core.access.rules_text import rules_text
 from raftreg.errors import InvalidRequest
-from raftreg.schema.fields import Fields
 from raftreg.server.access.bodies import policy_of
 from tests.server.access.test_routes import Acl, acl
 
@@ -39,7 +38,7 @@ def test_lenient_rules_are_accepted(text: str, expected: str) -> None:
     rules = parse_rules(text).rules
     assert allowed(Rights(rules, Level.DENY)) == expected
     assert set(parse_rules(rules_text(rules)).rules) == set(rules)
-    assert policy_of(Fields({"Name": "p", "Rules": text}), "id").rules == text
+    assert policy_of({"Name": "p", "Rules": text}, "id").rules == text
 
 
 @pytest.mark.parametrize(

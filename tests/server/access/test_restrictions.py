@@ -174,8 +174,7 @@ def test_fields_without_effect_restrict_nothing():
     """A new entry of `also_accepts` needs its reason here."""
     of_responses = "AuthMethod AuthMethodNamespace CreateTime Subject"
     of_old_versions = "ID Legacy Syntax Type"
-    refused_if_set = "NamespaceRules Rules"
     labels = "Name TokenNameFormat"
-    reasons = set(f"{of_responses} {of_old_versions} {refused_if_set} {labels}".split())
+    reasons = set(f"{of_responses} {of_old_versions} {labels}".lower().split())
     for kind in (TokenBody, PolicyBody, RoleBody, AuthMethodJson, BindingRuleJson, LoginBody):
         assert set(getattr(kind, "__raftreg_also__", ())) <= reasons

@@ -232,7 +232,7 @@ async def test_bad_reads(api: Running, path: str, status: int, text: str) -> Non
         (b'{"Node": "n", "Address": "a", "Service": {"ID": "x"}}', "Must provide service name"),
         (b'{"Node": "n", "Address": "a", "Service": {"Service": "x", "Port": 99999}}', "Port"),
         (b'{"Node": "n", "Address": "a", "Service": {"Service": "x", "Tags": [1]}}', "Tags"),
-        (b'{"Node": "n", "Address": "a", "Check": {"Name": "c", "Status": "so-so"}}', "status"),
+        (b'{"Node": "n", "Address": "a", "Check": {"Name": "c", "Status": "so-so"}}', "Status"),
         (b'{"Node": "n", "Address": "a", "NodeMeta": {"a b": "c"}}', "Meta"),
         (b"[" * 60_000, "Request decode failed"),
     ],

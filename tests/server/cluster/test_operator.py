@@ -52,7 +52,7 @@ async def test_autopilot_settings_have_a_cas_condition(api: Running) -> None:
     [
         ("", [], "must be a JSON object"),
         ("", {"MaxTrailingLogs": -1}, "must be a whole number"),
-        ("", {"MaxTrailingLogs": 1 << 40}, "out of range"),
+        ("", {"MaxTrailingLogs": 1 << 40}, "MaxTrailingLogs must be a whole number <= "),
         ("", {"LastContactThreshold": "-1s"}, "must not be negative"),
         ("", {"LastContactThreshold": "soon"}, "invalid duration"),
         ("?cas=x", {}, "Error parsing cas value"),

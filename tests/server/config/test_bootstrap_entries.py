@@ -48,7 +48,7 @@ async def test_contradictory_entries_are_not_written(api: Running, tmp_path: Pat
 @pytest.mark.parametrize(
     ("content", "text"),
     [
-        ({**HTTP, "Protokoll": "x"}, 'a.json: service-defaults "web": Request decoding failed'),
+        ({**HTTP, "Protokoll": "x"}, 'a.json: service-defaults "web": Request decode failed'),
         ({**SPLIT, "Splits": []}, 'a.json: service-splitter "web": Splits: no splits configured'),
         ([HTTP, HTTP], "a.json[1]: service-defaults 'web' is defined more than once"),
         ([], "a.json must hold an entry or a list of entries"),

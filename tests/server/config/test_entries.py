@@ -137,10 +137,10 @@ async def test_deletes(api: Running) -> None:
         ({"Name": "x"}, "does not contain a Kind"),
         ({"Kind": "nonsense", "Name": "x"}, "invalid config entry kind: 'nonsense'"),
         ({"Kind": "service-defaults"}, "Name is required"),
-        ({"Kind": "service-defaults", "Name": "x", "Protokoll": "h"}, 'config key "Protokoll"'),
+        ({"Kind": "service-defaults", "Name": "x", "Protokoll": "h"}, 'unknown field "Protokoll"'),
         (
             {"Kind": "service-router", "Name": "x", "Routes": [{"Match": {"Grpc": {}}}]},
-            'config key "Grpc" in Routes[0].Match',
+            'unknown field "Grpc" in Routes[0].Match',
         ),
         (
             {"Kind": "service-splitter", "Name": "x", "Splits": [{"Weight": "much"}]},

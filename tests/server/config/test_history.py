@@ -268,7 +268,7 @@ BAD_SPLIT = {"Write": split(10, Splits=[{"Weight": 50}])}
         ),
         ({"Write": SUBSETS, "Delete": {"Kind": "k", "Name": "n"}}, 400, "Operations[1]: give one"),
         ({}, 400, "Operations[1]: give one of Write, Delete and Restore"),
-        ({"Rite": {}}, 400, 'config key "Rite" in Operations[1]'),
+        ({"Rite": {}}, 400, 'unknown field "Rite" in Operations[1]'),
     ],
 )
 async def test_an_invalid_operation_stops_the_batch(

@@ -78,7 +78,7 @@ async def test_segments_are_kept_apart(api: Running) -> None:
     ("body", "reason"),
     [
         ({"Coord": coord(0)}, "Must provide node"),
-        ({"Node": "n1"}, "incompatible coordinate"),
+        ({"Node": "n1"}, "Coord is missing"),
         ({"Node": "n1", "Coord": {"Vec": [0.0] * 7}}, "it has 7 dimensions"),
         ({"Node": "n1", "Coord": coord(1e9)}, "invalid coordinate"),
         ({"Node": "n1", "Coord": coord(10**400)}, "number"),

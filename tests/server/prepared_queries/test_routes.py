@@ -101,7 +101,8 @@ async def test_unknown_queries_are_errors(api: Running) -> None:
 @pytest.mark.parametrize(
     ("body", "reason"),
     [
-        ({"Name": "q"}, "Must provide a Service name to query"),
+        ({"Name": "q"}, "Service is missing"),
+        ({"Service": {}}, "Must provide a Service name to query"),
         ({"Service": {"Service": "a"}}, "Must be bound to a session"),
         ({"ID": "x", "Name": "q", "Service": {"Service": "a"}}, "ID must be empty"),
         ({"Name": "q", "Token": REDACTED, "Service": {"Service": "a"}}, "redacted token"),

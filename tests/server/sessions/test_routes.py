@@ -82,7 +82,7 @@ async def test_a_session_without_checks_shows_an_empty_list(api: Running) -> Non
         ({"TTL": "9s"}, 500, "must be between [10s=24h0m0s]"),
         ({"TTL": "25h"}, 500, "must be between [10s=24h0m0s]"),
         ({"TTL": "soon"}, 400, "Session TTL 'soon' invalid"),
-        ({"Behavior": "explode"}, 400, "Invalid Behavior"),
+        ({"Behavior": "explode"}, 400, "Behavior must be one of delete, release"),
         ({"LockDelay": "-1s"}, 400, "Invalid LockDelay"),
         ({"Node": "nobody"}, 500, "Missing node registration"),
         ({"Checks": ["nope"]}, 500, "Missing check 'nope' registration"),

@@ -28,8 +28,8 @@ from raftreg.core.login.records import AuthMethod, AuthMethodSet, BindingRule, B
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.model import ConfigEntry, PreparedQuery
+from raftreg.schema.bodies import Rules, convert
 from raftreg.schema.config.body import config_entry
-from raftreg.schema.fields import Fields
 from raftreg.server.access.bodies import (
     expires_ms_of,
     is_uuid,
@@ -38,9 +38,15 @@ from raftreg.server.access.bodies import (
     time_ms_of,
     token_of,
 )
-from raftreg.server.access.json import HIDDEN
-from raftreg.server.login.json import checked_rule, method_of, rule_of
-from raftreg.server.prepared_queries.json import query_of
+from raftreg.server.access.json import HIDDEN, PolicyBody, RoleBody, TokenBody
+from raftreg.server.login.json import (
+    AuthMethodJson,
+    BindingRuleJson,
+    checked_rule,
+    method_of,
+    rule_of,
+)
+from raftreg.server.prepared_queries.json import QueryBody, query_of
 
 Row = dict[str, Any]
 Record = AclPolicy | AclRole | AclToken | AuthMethod | BindingRule | ConfigEntry | PreparedQuery
@@ -90,7 +96,7 @@ def stored(kind: Kind, row: Row, state: State) -> Record:
     if kind is Kind.TOKEN:
         accessor = row["AccessorID"]
         secret = hash_secret(row.get("SecretID") or accessor)
-        token = token_of(Fields(linked_by_name(row)), state.acl, accessor, secret)
+        token = token_of(_read(TokenBody, linked_by_name(row)), state.acl, accessor, secret)
         time = row.get("ExpirationTime")
         return msgspec.structs.replace(token, expires_ms=time_ms_of(time) if time else 0, **index)
     if kind is Kind.ENTRY:
@@ -98,9 +104,9 @@ def stored(kind: Kind, row: Row, state: State) -> Record:
         return normalised(ConfigEntry(kind=row["Kind"], name=row["Name"], body=body, **index))
     if kind is Kind.QUERY:
         row = {**row, "Token": _SOME_TOKEN if row["Token"] else ""}
-        return msgspec.structs.replace(query_of(Fields(row), row["ID"]), **index)
+        return msgspec.structs.replace(query_of(_read(QueryBody, row), row["ID"]), **index)
     if kind is Kind.RULE:  # its method may no longer map its claims
-        return msgspec.structs.replace(rule_of(Fields(row), row["ID"]), **index)
+        return msgspec.structs.replace(rule_of(_read(BindingRuleJson, row), row["ID"]), **index)
     if kind is Kind.POLICY:  # stored rules may be invalid for a new policy
         policy = _policy({**row, "Rules": ""}, state)
         return msgspec.structs.replace(policy, rules=row.get("Rules", ""), **index)
@@ -247,13 +253,18 @@ def linked_by_name(row: Row) -> Row:
 _OF_RESPONSES: Final = frozenset({"Kind", "Name", "CreateIndex", "ModifyIndex"})
 
 
+def _read[Body](kind: type[Body], row: Row) -> Body:
+    """Convert an object of a response, which has more fields than a request."""
+    return convert(kind, row, Rules.PARTIAL)
+
+
 def _policy(row: Row, state: State) -> AclPolicy:
     del state
-    return policy_of(Fields(row), id_of(Kind.POLICY, row))
+    return policy_of(_read(PolicyBody, row), id_of(Kind.POLICY, row))
 
 
 def _role(row: Row, state: State) -> AclRole:
-    return role_of(Fields(linked_by_name(row)), state.acl, id_of(Kind.ROLE, row))
+    return role_of(_read(RoleBody, linked_by_name(row)), state.acl, id_of(Kind.ROLE, row))
 
 
 def _token(row: Row, state: State) -> AclToken:
@@ -270,9 +281,9 @@ def _token(row: Row, state: State) -> AclToken:
     if accessor != ANONYMOUS_ID and not is_uuid(secret):
         known = "Consul does not show its secret" if secret == HIDDEN else "its secret is no UUID"
         raise InvalidRequest(f"{known}: create a new token for its programs")
-    token = token_of(Fields(linked_by_name(row)), state.acl, accessor, hash_secret(secret))
-    expires_ms = expires_ms_of(Fields(row), state.time_ms)
-    return msgspec.structs.replace(token, expires_ms=expires_ms)
+    body = _read(TokenBody, linked_by_name(row))
+    token = token_of(body, state.acl, accessor, hash_secret(secret))
+    return msgspec.structs.replace(token, expires_ms=expires_ms_of(body, state.time_ms))
 
 
 def _entry(row: Row, state: State) -> ConfigEntry:
@@ -286,14 +297,16 @@ def _query(row: Row, state: State) -> PreparedQuery:
     del state
     if row.get("Session"):
         raise InvalidRequest("it ends with its session in Consul: its program creates it again")
-    return query_of(Fields(row), id_of(Kind.QUERY, row))
+    return query_of(_read(QueryBody, row), id_of(Kind.QUERY, row))
 
 
 _READERS: Final[Mapping[Kind, Callable[[Row, State], Record]]] = {
     Kind.POLICY: _policy,
     Kind.ROLE: _role,
-    Kind.METHOD: lambda row, _: method_of(Fields(row)),
-    Kind.RULE: lambda row, state: checked_rule(rule_of(Fields(row), row["ID"]), state.logins),
+    Kind.METHOD: lambda row, _: method_of(_read(AuthMethodJson, row)),
+    Kind.RULE: lambda row, state: checked_rule(
+        rule_of(_read(BindingRuleJson, row), row["ID"]), state.logins
+    ),
     Kind.TOKEN: _token,
     Kind.ENTRY: _entry,
     Kind.QUERY: _query,

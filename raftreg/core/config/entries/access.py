@@ -5,12 +5,14 @@ from typing import Annotated, Literal, Required, TypedDict
 from msgspec import Meta as Limits
 
 from raftreg.core.config.entries.common import (
+    AnyMethod,
     Count,
     Duration,
     Entry,
     HeaderMatch,
     Opaque,
     Pairs,
+    Pattern,
     TLSVersions,
 )
 
@@ -42,9 +44,9 @@ class HTTPPermission(TypedDict, total=False):
 
     PathExact: str
     PathPrefix: str
-    PathRegex: str
+    PathRegex: Pattern
     Header: Annotated[list[HeaderMatch], Limits(max_length=256)]
-    Methods: list[str]
+    Methods: list[AnyMethod]
 
 
 class Permission(TypedDict, total=False):

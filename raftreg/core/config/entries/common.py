@@ -4,10 +4,26 @@ from typing import Annotated, Any, Literal, TypedDict
 
 from msgspec import Meta as Limits
 
+from raftreg.core.patterns import check_pattern
+
 #: Marks a duration: any Go format is accepted and stored in Go's canonical format (`1m30s`).
 DURATION = "duration"
 #: Marks a block in which an empty list or object is kept, instead of being dropped as unset.
 EXACT = "exact"
+#: Marks a type with a function that checks or rewrites a value of any type before it is converted.
+#: These marks are for `raftreg.schema.bodies`; `apply` ignores them.
+PREPARE = "prepare"
+
+
+def _checked_pattern(value: object) -> object:
+    if isinstance(value, str):
+        check_pattern(value)
+    return value
+
+
+def _upper_case(value: object) -> object:
+    return value.upper() if isinstance(value, str) else value
+
 
 Duration = Annotated[
     str,
@@ -26,9 +42,13 @@ Count = Annotated[int, Limits(ge=0, le=2**32 - 1)]
 Port = Annotated[int, Limits(ge=0, le=65_535)]
 HttpStatus = Annotated[int, Limits(ge=100, le=599)]
 Percent = Annotated[float, Limits(ge=0, le=100)]
-Method = Literal[
-    "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE"
-]  # fmt: skip
+#: A regular expression in the syntax of RE2.
+Pattern = Annotated[str, Limits(extra={PREPARE: _checked_pattern})]
+AnyMethod = Annotated[str, Limits(extra={PREPARE: _upper_case})]
+Method = Annotated[
+    Literal["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE"],
+    Limits(extra={PREPARE: _upper_case}),
+]
 
 
 class Entry(TypedDict, total=False):
@@ -100,7 +120,7 @@ class HeaderMatch(TypedDict, total=False):
     Prefix: str
     Suffix: str
     Contains: str
-    Regex: str
+    Regex: Pattern
     Invert: bool
     IgnoreCase: bool
 
@@ -111,7 +131,7 @@ class QueryMatch(TypedDict, total=False):
     Name: str
     Present: bool
     Exact: str
-    Regex: str
+    Regex: Pattern
 
 
 class PassiveHealthCheck(TypedDict, total=False):

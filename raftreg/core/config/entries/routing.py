@@ -6,6 +6,7 @@ from msgspec import Meta as Limits
 
 from raftreg.core.config.entries.common import (
     EXACT,
+    AnyMethod,
     Count,
     Duration,
     Entry,
@@ -18,6 +19,7 @@ from raftreg.core.config.entries.common import (
     Name,
     Opaque,
     PassiveHealthCheck,
+    Pattern,
     Percent,
     Port,
     QueryMatch,
@@ -149,11 +151,11 @@ class RouteHTTPMatch(TypedDict, total=False):
 
     PathExact: str
     PathPrefix: str
-    PathRegex: str
+    PathRegex: Pattern
     CaseInsensitive: bool
     Header: Annotated[list[HeaderMatch], Limits(max_length=256)]
     QueryParam: Annotated[list[QueryMatch], Limits(max_length=256)]
-    Methods: list[str]
+    Methods: list[AnyMethod]
 
 
 class OwnRouteMatch(TypedDict, total=False):

@@ -1,19 +1,42 @@
 """Conversion of values by the types of their fields, for all forms in files and requests."""
 
+import copy
 from collections.abc import Iterator
-from typing import Annotated, Any, get_args, get_origin, get_type_hints, is_typeddict
+from typing import (
+    Annotated,
+    Any,
+    Literal,
+    NotRequired,
+    Required,
+    TypedDict,
+    get_args,
+    get_origin,
+    get_type_hints,
+    is_typeddict,
+)
 
+import msgspec
 import pytest
 
 from raftreg.config import hcl
 from raftreg.core.config.entries import KINDS
 from raftreg.core.config.entries.common import DURATION
-from raftreg.errors import InvalidRequest
-from raftreg.schema.coerce import typed, unwrapped
+from raftreg.core.limits.rules import WRITTEN_ROWS_MAX
+from raftreg.errors import InvalidRequest, TooLarge
+from raftreg.schema.bodies import Rules, also_accepts, convert
 from raftreg.schema.config.body import config_entry
+from raftreg.schema.fields import Count, Duration, Name, Uint64, Unlisted, counted
 
 EMPTY: tuple[Any, ...] = (None, "", 0, [], {})
 Path = tuple[str, ...]
+
+
+def typed(kind: Any, value: object) -> Any:
+    return convert(kind, value, Rules.WEAK)
+
+
+def unwrapped(hint: Any) -> Any:
+    return get_args(hint)[0] if get_origin(hint) in {Required, NotRequired} else hint
 
 
 def fields(shape: Any, above: Path = ()) -> Iterator[tuple[Path, Any]]:
@@ -142,7 +165,7 @@ def test_a_name_that_is_there_twice_is_refused() -> None:
 def test_several_blocks_where_one_is_meant_are_refused() -> None:
     """Consul refuses them as well."""
     text = 'Kind = "service-resolver" LoadBalancer { Policy = "random" } LoadBalancer {}'
-    with pytest.raises(InvalidRequest, match=r"Expected `object`, got `array` - at `LoadBalancer`"):
+    with pytest.raises(InvalidRequest, match=r"LoadBalancer must be a JSON object, got a list"):
         typed(KINDS["service-resolver"], hcl.loads(text))
 
 
@@ -150,3 +173,100 @@ def test_texts_are_written_as_go_writes_values() -> None:
     """So do metadata and tags come out of Consul."""
     given = {"Kind": "mesh", "Meta": {"a": 1, "b": True, "c": 1.5, "d": 2.0}}
     assert typed(KINDS["mesh"], given)["Meta"] == {"a": "1", "b": "1", "c": "1.5", "d": "2"}
+
+
+class Part(TypedDict, total=False):
+    """An object within a body."""
+
+    Name: Required[Name]
+    Size: Count
+    Former: Unlisted[str]
+
+
+@also_accepts("ContentHash")
+class Whole(TypedDict, total=False):
+    """A body with each kind of field."""
+
+    OneTime: Duration
+    Flags: Uint64
+    Mode: Literal["on", "off"]
+    Parts: Annotated[list[Part], counted("parts")]
+    ByName: dict[str, Part]
+    Main: Part | None
+
+
+class Own(msgspec.Struct, rename="pascal"):
+    """A body that is a struct."""
+
+    node: str | None
+    names: tuple[str, ...] | None = None
+
+
+@pytest.mark.parametrize(
+    ("sent", "read"),
+    [
+        ({"one_time": 90 * 10**9, "FLAGS": 2.0}, {"OneTime": "1m30s", "Flags": 2}),
+        ({"Flags": 2**64 - 1}, {"Flags": 2**64 - 1}),
+        ({"OneTime": "", "Flags": [], "Mode": "", "Parts": {}, "Main": None}, {}),
+        ({"Flags": 0, "Parts": [], "Main": {}}, {"Flags": 0, "Parts": [], "Main": {"Name": ""}}),
+        ({"byname": {"a_B": {"name": "a b"}}}, {"ByName": {"a_B": {"Name": "a b"}}}),
+        (
+            {"New": {"Wait": "0s"}, "content_hash": "a", "ModifyIndex": 7, "Namespace": "default"},
+            {},
+        ),
+    ],
+)
+def test_a_request_is_read_as_go_writes_it(sent: dict[str, Any], read: Whole) -> None:
+    """The decoded body stays unchanged, as handlers may read it twice."""
+    before = copy.deepcopy(sent)
+    assert (convert(Whole, sent), sent) == (read, before)
+
+
+@pytest.mark.parametrize(
+    ("sent", "told"),
+    [
+        ([], "the body must be a JSON object, got a list"),
+        ({"Flags": "1"}, "Flags must be a whole number, got a string"),
+        ({"Flags": 2**64}, "Flags must be a whole number of at most 64 bits"),
+        ({"Mode": "of"}, 'Mode must be one of off, on, got "of"'),
+        ({"OneTime": 10}, 'OneTime: 10 counts nanoseconds; write "10s"'),
+        ({"Parts": {"Name": "a"}}, "Parts must be a list, got an object"),
+        ({"Parts": [{}, {"Size": -1}]}, "Parts[1].Size must be a whole number >= 0"),
+        ({"Main": {"Name": 5}}, "Main.Name must be a string, got a number"),
+        ({"Parts": [{"Sise": 1}]}, 'unknown field "Sise" in Parts[0]; did you mean "Size"?'),
+        ({"Main": {"Formre": "a"}}, 'unknown field "Formre" in Main'),
+        ({"Main": {"Namespace": "ops"}}, 'only the namespace and partition "default"'),
+    ],
+)
+def test_an_error_names_the_path_and_the_cause(sent: object, told: str) -> None:
+    """Hints name only the fields that the reference lists."""
+    with pytest.raises(InvalidRequest) as refused:
+        convert(Whole, sent)
+    assert refused.value.message.endswith(told)
+
+
+def test_each_kind_of_input_has_its_rules() -> None:
+    """Files add the shapes of HCL, and only entries take a string for a number."""
+    blocks = {"parts": {"name": "a"}, "main": [{"name": "b"}]}
+    assert convert(Whole, blocks, Rules.FILE) == {"Parts": [{"Name": "a"}], "Main": {"Name": "b"}}
+    with pytest.raises(InvalidRequest, match="Flags must be a whole number"):
+        convert(Whole, {"Flags": "1"}, Rules.FILE)
+    assert convert(Whole, {"Flags": "1", "Main": {"Name": ""}}, Rules.WEAK) == {"Flags": 1}
+    with pytest.raises(InvalidRequest, match='unknown field "New"'):
+        convert(Whole, {"New": 0}, Rules.WEAK)
+    assert convert(Whole, {"New": 1, "OneTime": 10}, Rules.PARTIAL) == {"OneTime": "10ns"}
+
+
+def test_a_struct_takes_no_zero_values_of_other_types() -> None:
+    """Structs are raftreg's own bodies, which no client of Consul sends."""
+    assert convert(Own, {"node": None, "names": []}) == Own(None, ())
+    with pytest.raises(InvalidRequest, match="Names must be a list, got a string"):
+        convert(Own, {"Node": "a", "Names": ""})
+    with pytest.raises(InvalidRequest, match="Node is missing"):
+        convert(Own, {})
+
+
+def test_a_long_list_is_refused_before_its_items_are_read() -> None:
+    """The items here are invalid too."""
+    with pytest.raises(TooLarge, match="parts"):
+        convert(Whole, {"Parts": [{"Sise": 1}] * (WRITTEN_ROWS_MAX + 1)})
