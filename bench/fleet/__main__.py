@@ -28,7 +28,7 @@ from raftreg.errors import RaftregError
     type=click.FloatRange(0, 1),
     default=0.0,
     metavar="SHARE",
-    help="Share of the agents that open separate connections, as earlier versions do.",
+    help="Share of the agents that open separate connections instead of links.",
 )
 @click.option(
     "--core-speed",

@@ -109,8 +109,7 @@ class Fleet:
         urls = set(map(https_url, self.servers.layout.servers))
         async with asyncio.timeout(WHOLE_S_MAX):
             await self.observer.ready.wait()
-            # Earlier versions list no servers.
-            while not self.shape.servers and {s.https for s in self.observer.servers} != urls:  # noqa: ASYNC110
+            while {s.https for s in self.observer.servers} != urls:  # noqa: ASYNC110
                 await asyncio.sleep(_LOOK_S)
         for first in range(self.shape.workers):
             worker = await asyncio.create_subprocess_exec(

@@ -20,7 +20,7 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         hosts: Size of the whole fleet.
         numbers: The hosts of this worker.
-        without_links: Hosts with a lower number use no links, like agents of earlier versions.
+        without_links: Hosts with a lower number use no links.
         servers: URLs of the servers, by their ids.
         secret: Management token, from which the tokens of agents are derived.
         cert_file, key_file: Client certificate and its key.

@@ -25,7 +25,7 @@ from raftreg.runtime.clock import new_id
 
 COMMANDS = ("lookup consul", "kv put key value", "kv get key", "services list", "status")
 _DEV = "raftreg dev until it is ready"
-#: Version 0.2 needs 11 times the import of click to start; the goal is half of that.
+#: Times of a start, as multiples of the import of click.
 _DEV_GOAL, _COMMAND_GOAL = Goal(5.5), Goal(3.0)
 _TURNS = 9
 #: What the console script does.
@@ -105,14 +105,7 @@ class _Host:
         clicks = []
         found: dict[str, float] = {}
         plain = {"RAFTREG_HTTP_ADDR": self._address, "RAFTREG_DIR": os.devnull}
-        secure = {
-            "RAFTREG_DIR": ".",
-            # The same as `client.toml`, which version 0.2 does not read.
-            "RAFTREG_HTTP_ADDR": f"https://{self._address}:8501",
-            "RAFTREG_CACERT": "consul-agent-ca.pem",
-            "RAFTREG_HTTP_TOKEN_FILE": "token",
-            "RAFTREG_TLS_SERVER_NAME": "server.dc1.consul",
-        }
+        secure = {"RAFTREG_DIR": "."}
         for kind, options, env in (
             ("", (), plain),
             (", TLS and token", ("--config", "secure.toml"), secure),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftreg.errors import NotFound
+from raftreg.errors import InvalidRequest
 from raftreg.problems import Problem
 from tests.server.access_rig import token, turn_on
 from tests.server.conftest import Running
@@ -54,13 +54,13 @@ async def _claims_no_health(browser: Browser, reason: str) -> None:
 async def test_without_a_list_no_health_is_claimed(
     api: Running, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def older(*_: object, **__: object) -> None:
-        raise NotFound("no such route")
+    async def refuse(*_: object, **__: object) -> None:
+        raise InvalidRequest("it was refused")
 
-    monkeypatch.setattr(api.server.problems, "listing", older)
+    monkeypatch.setattr(api.server.problems, "listing", refuse)
     await register(api, "api", "n1", "passing")
     await browser.open(f"{api.url}/ui/")
-    await _claims_no_health(browser, "not available: a server is too old")
+    await _claims_no_health(browser, "not available: it was refused")
 
 
 async def test_a_narrow_token_is_told_of_hidden_problems(api: Running, browser: Browser) -> None:

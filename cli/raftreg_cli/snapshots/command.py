@@ -132,7 +132,7 @@ async def _own_cluster(call: Call) -> ClusterJson | None:
     """Return the cluster that the command calls; None if it does not tell."""
     try:
         own: ClusterJson = (await call.client.request("GET", CLUSTER_PATH)).json(ClusterJson)
-    except NotFound, Forbidden:
+    except NotFound, Forbidden:  # an agent has no such route
         return None
     return own
 

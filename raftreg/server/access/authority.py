@@ -38,7 +38,7 @@ from raftreg.tls.authority import certificates_only, loaded
 from raftreg.tls.fingerprints import fingerprints
 from raftreg.tls.rotation import pairs, rotation_of
 
-_log = structlog.get_logger("raftreg.server.api.authority")
+_log = structlog.get_logger(__name__)
 
 
 class AuthorityRoutes(AclEndpoints):

@@ -38,7 +38,7 @@ from raftreg.server.datacenters.protocol import Polled, reason_of, tls_for
 POLL_EVERY_S = 1.0
 POLL_DEADLINE_S: Final = 5.0
 
-_log = structlog.get_logger("raftreg.server.datacenters")
+_log = structlog.get_logger(__name__)
 
 
 class Remote:

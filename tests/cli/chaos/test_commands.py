@@ -65,6 +65,7 @@ def test_a_report_tells_who_noticed_the_fault() -> None:
         "State": "done",
         "Reason": "",
         "Began": "2026-01-01T00:00:00.000Z",
+        "StepSeconds": 5,
         "Before": [point],
         "During": [point],
         "After": [point],

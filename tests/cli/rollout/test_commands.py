@@ -51,6 +51,7 @@ def test_status_shows_both_versions_and_the_calls_that_are_needed():
     comparison = {
         "Verdict": "unclear",
         "CallsNeeded": 170,
+        "UnjudgedShare": 0.0,
         "Waiting": False,
         "Old": calls(6840, 0.0011),
         "New": calls(360, 0.0028),
@@ -66,12 +67,15 @@ def test_status_shows_both_versions_and_the_calls_that_are_needed():
 
 def test_forecasts_say_when_there_is_too_little_traffic():
     step = {"Share": 1.0, "Alike": 180.0, "Errors": 240.0, "Latency": 300.0}
-    forecast = {"Traffic": {"PerSecond": 240.0}, "Steps": [step]}
+    forecast = {"Traffic": {"PerSecond": 240.0, "UnjudgedShare": 0.0}, "Steps": [step]}
     assert "At 240 calls a second this step takes about 180 s." in started(shown(), forecast)
     assert forecast_lines("api", "v2", forecast)[1].startswith("v2 at 1 %: alike after 180 s")
     forecast["Traffic"]["PerSecond"] = 20.0
     assert "a larger first step is quicker" in started(shown(), forecast)
-    nothing = {"Traffic": {"PerSecond": 0.0}, "Steps": [step | {"Alike": None}]}
+    nothing = {
+        "Traffic": {"PerSecond": 0.0, "UnjudgedShare": 0.0},
+        "Steps": [step | {"Alike": None}],
+    }
     assert "There are no calls" in started(shown(), nothing)
     assert "gets no calls" in forecast_lines("api", "v2", nothing)[0]
 

@@ -261,18 +261,6 @@ async def test_the_agent_of_a_server_lists_its_problems(tmp_path: Path) -> None:
         await eventually(has_only_the_warning)
 
 
-async def test_an_agent_without_the_route_still_gets_its_page(
-    found: Registry, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    """Its statistics tell that something is refused."""
-    monkeypatch.delattr("raftreg_agent.api.problems.ProblemRoutes.problems")
-    (tmp_path / "web.json").write_text('{"service": {"name": "web"}}')
-    own = await token(found, NODE_N1, "n1")
-    async with host(found, own, config_dir=str(tmp_path)) as (app, shell):
-        await until_codes(app, "registration_refused")
-        await shown(shell, "The registry refuses 1 of the services", "Its log tells why.")
-
-
 async def test_a_hold_and_an_overloaded_server_are_shown(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

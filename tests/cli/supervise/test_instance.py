@@ -12,7 +12,6 @@ from raftreg.config.acl import AclTokens
 from raftreg.model import Status
 from raftreg.problems.installation import Installation
 from raftreg.runtime.clock import ManualClock
-from raftreg_agent.checks.routes import CheckRoutes
 from raftreg_agent.registration import persistence
 from raftreg_cli.commands.definition import ServiceOptions
 from raftreg_cli.supervise.instance import Instance
@@ -30,15 +29,6 @@ async def settings(tmp_path):
     async with servers() as (server,):
         yield settings_for(
             server, data_dir=str(tmp_path), http_port=free_port(), renew_s=5.0, lease_ttl_s=60.0
-        )
-
-
-@pytest.fixture(params=["present", "without holds"])
-def any_agent(request, monkeypatch):
-    if request.param != "present":
-        monkeypatch.delattr(CheckRoutes, "hold")
-        monkeypatch.setattr(
-            "raftreg_agent.registration.programs.Programs.make_room", lambda *_: None
         )
 
 
@@ -71,7 +61,6 @@ def passing(app):
     return {row.id: row.port for row in rows if state.health_of(row.id)[0] is Status.PASSING}
 
 
-@pytest.mark.usefixtures("any_agent")
 @pytest.mark.parametrize("ports", [(81, 82), (0, 0)])
 @pytest.mark.parametrize("later_s", [0, 12])
 async def test_overlapping_programs_are_two_instances(settings, ports, later_s):
@@ -84,7 +73,6 @@ async def test_overlapping_programs_are_two_instances(settings, ports, later_s):
             assert passing(app) == {new.id: ports[1]}
 
 
-@pytest.mark.usefixtures("any_agent")
 async def test_a_restart_after_a_kill_keeps_the_id_and_nothing_stays(settings):
     async with running(settings) as app:
         for _ in range(2):

@@ -34,5 +34,5 @@ def test_an_address_that_a_client_has_written_holds_no_name():
     assert renewals(watch, ("a", 2), registered="written") == [None]
 
 
-def test_an_agent_of_an_earlier_version_holds_its_name():
+def test_a_renewal_without_an_address_holds_the_name():
     assert renewals(CloneWatch(0.0), ("", 10), ("b", 11)) == [None, Clones("a", "b", False)]

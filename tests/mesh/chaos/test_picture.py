@@ -16,7 +16,9 @@ def test_a_column_has_the_worst_of_its_windows():
 def test_the_text_shows_where_callers_noticed_the_fault():
     """One bad window during the fault."""
     during = [_point(), _point(errors=2, p99=300.0), _point()]
-    text = list(lines({"Before": [_point()] * 12, "During": during, "After": [_point()]}))
+    text = list(
+        lines({"StepSeconds": 5, "Before": [_point()] * 12, "During": during, "After": [_point()]})
+    )
     assert text == [
         "                 before       during       after",
         "errors      2 % |............|.#.         |.           |",
@@ -32,13 +34,13 @@ def test_the_text_shows_where_callers_noticed_the_fault():
 
 def test_a_value_that_never_changed_has_one_row():
     """As errors have in a good experiment."""
-    same = {"Before": [_point()], "During": [_point()] * 2, "After": []}
+    same = {"StepSeconds": 5, "Before": [_point()], "During": [_point()] * 2, "After": []}
     errors = list(lines(same))[1]
     assert errors == "errors      0 % |#           |##          |            |"
 
 
 def test_an_empty_report_has_a_picture_too():
     """An experiment that ended before its first window."""
-    empty = {"Before": [], "During": [], "After": []}
+    empty = {"StepSeconds": 5, "Before": [], "During": [], "After": []}
     assert len(list(lines(empty))) == 5
     assert svg(empty).startswith("<svg")

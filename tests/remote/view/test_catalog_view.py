@@ -1,6 +1,7 @@
 """The view of the catalog, and what is answered from it while servers are away."""
 
 import asyncio
+from random import Random
 from typing import Any
 
 import dns.asyncquery
@@ -8,8 +9,11 @@ import dns.message
 import dns.rcode
 import pytest
 
+from raftreg.client.api import RegistryClient
 from raftreg.core.commands import ConfigDelete, ConfigSet, Deregister, NodeSync, Register
 from raftreg.model import ConfigEntry, Node, ServiceInstance
+from raftreg.remote.view.catalog_view import CatalogView
+from raftreg.runtime.clock import SystemClock
 from raftreg.schema import view_frames
 from tests.agent.servers_rig import Server, running, servers, settings_for
 from tests.dns.test_server import serving
@@ -84,6 +88,21 @@ async def test_configuration_is_not_missed_over_a_break(
         async with running(settings_for(second, node="n2")) as late:
             await late.view.ready.wait()
             assert set(late.view.config) == set(app.view.config)
+
+
+@pytest.mark.parametrize("is_complete", [True, False])
+async def test_only_a_complete_saved_view_is_resumed(is_complete: bool, eventually: Any) -> None:
+    """A view that a version before 0.5 has saved lacks the entries of gateways."""
+    async with servers() as (server,), RegistryClient([server.address]) as client:
+        configure(server, "terminating-gateway", "external")
+        feed, view = server.history.feed, CatalogView(client, SystemClock(), Random(1))
+        head = view_frames.reset_frame(feed.index, feed.epoch(), is_complete=is_complete)
+        await view.restore_in_slices([head[4:]], 0.0)
+        async with asyncio.TaskGroup() as tasks:
+            following = tasks.create_task(view.run())
+            await eventually(lambda: view.address and view.is_complete)
+            following.cancel()
+        assert len(view.config) == (0 if is_complete else 1)
 
 
 async def test_the_view_resumes_at_another_server(eventually: Any) -> None:

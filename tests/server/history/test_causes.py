@@ -127,13 +127,13 @@ async def test_an_id_that_is_registered_again_names_the_replaced_addresses(api):
     assert (await register(3))["Replaced"] == []
 
 
-def test_records_of_release_0_4_and_present_ones_are_read_by_both():
+def test_stored_records_of_release_0_4_are_read():
     fields = [(each.name, each.type) for each in msgspec.structs.fields(Record)][:13]
     assert fields[-1][0] == "fails"
     released = msgspec.defstruct("Released", fields, array_like=True)
     actor = Actor(reported=Actor(cause="timeout", node="n1"))
     old = released(5, 0, 1, actor, "instance", "deleted", "web", 2, "", None, "web", "n1", False)
     new = msgspec.msgpack.decode(msgspec.msgpack.encode(old), type=Record)
-    new.cause, new.former_address = of_actor(new.actor, new.kind, new.action), "10.0.0.1:80"
-    assert new.cause.text == "DeregisterCriticalServiceAfter passed"
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode(new), type=released) == old
+    assert (new.name, new.former_address) == ("web", "")
+    cause = of_actor(new.actor, new.kind, new.action)
+    assert cause.text == "DeregisterCriticalServiceAfter passed"

@@ -24,9 +24,9 @@ export function useProblems({ subject = "", holds = () => true } = {}) {
   return { rows: answer?.data?.Problems.filter(holds) ?? [], doubt, isWhole: doubt === "" };
 }
 
-function doubtOf({ data, status, message }) {
+function doubtOf({ data, message }) {
   if (REMOTE) return "The list of problems is not available for another datacenter.";
-  if (!data) return `The list of problems is not available: ${status === 404 ? "a server is too old" : message}.`;
+  if (!data) return `The list of problems is not available: ${message}.`;
   if (!data.Complete) return "Problems may be hidden: the whole list needs a token with operator:read that reads all services and nodes.";
   return data.Omitted ? `The list leaves out ${count(data.Omitted, "more problem")}.` : "";
 }

@@ -10,7 +10,7 @@ const ATTEMPTS_MAX = 5;
 const PARTS = { keys: "keys", catalog: "the catalog", other: "configuration and access" };
 
 /** Return whether an answer of /v1/history says that the history is turned off, or that the server has none. */
-export const isOff = (answer) => [404, 410].includes(answer?.status);
+export const isOff = (answer) => answer?.status === 410;
 
 /** Read a target that has a query. Retries while the history is busy, and with `stale` if there is no leader. */
 export async function read(target, options) {

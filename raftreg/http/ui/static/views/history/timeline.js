@@ -14,7 +14,7 @@ export function Timeline({ params, Fallback }) {
   const live = useLive(`history?${query}`);
   const [first] = live.answers ?? [];
   const { page, more, resume } = useOlder(query, first?.data);
-  if (isOff(first)) return html`<${Fallback} note=${first.status === 404 ? "the server is too old" : first.message} />`;
+  if (isOff(first)) return html`<${Fallback} note=${first.message} />`;
   const title = html`<div><h1 tabindex="-1">Recent changes</h1><a href="#/changes?config">Only configuration and intentions</a></div>`;
   return html`<${Page} what="Changes" live=${{ ...live, still: resume && "Paused" }} title=${title}>
     ${() => html`<section>
