@@ -71,7 +71,7 @@ class AgentApp:
         self.forwarder = forwarder = router.here
         meter, self._metrics = metrics.setup(context, parts, connections, local, forwarder, proxies)
         source = catalog.setup(context, parts, view, local, forwarder, meter)
-        fast = fastpath.setup(parts, connections, local, access, forwarder, source, meter)
+        fast = fastpath.setup(context, parts, connections, local, access, forwarder, source, meter)
         self.dns = dns.setup(context, parts, connections, local, access)
         self._consul = migration.setup(context, local)
         self.application, self._http = listener.setup(

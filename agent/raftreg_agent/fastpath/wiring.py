@@ -12,7 +12,7 @@ from raftreg_agent.cluster.connections import Connections
 from raftreg_agent.fastpath.admission import AgentAdmission
 from raftreg_agent.fastpath.router import agent_router
 from raftreg_agent.local import LocalAgent
-from raftreg_agent.parts import AppParts
+from raftreg_agent.parts import AppParts, Context
 
 
 @dataclass(frozen=True)
@@ -25,6 +25,7 @@ class FastPath:
 
 
 def setup(
+    context: Context,
     parts: AppParts,
     connections: Connections,
     local: LocalAgent,
@@ -34,7 +35,7 @@ def setup(
     meter: HttpMeter,
 ) -> FastPath:
     """Let the programs of this host take turns, and answer their frequent requests from bytes."""
-    admission = AgentAdmission(source.now, meter, connections.requests.count_requests)
+    admission = AgentAdmission(context.clock.monotonic, meter, connections.requests.count_requests)
     router = agent_router(
         local,
         connections.view,
