@@ -73,8 +73,8 @@ def snapshot_without_keys() -> None:
     small_snapshots()
     real = snapshot._encode_tables
 
-    def encode(tables: list[tuple[Table, list[Any]]], level: int) -> Any:
-        return real([(table, [] if table is Table.KV else rows) for table, rows in tables], level)
+    def encode(tables: list[tuple[Table, list[Any]]]) -> Any:
+        return real([(table, [] if table is Table.KV else rows) for table, rows in tables])
 
     replace(snapshot, "_encode_tables", encode)
 

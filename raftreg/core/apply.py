@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftreg.core import events, levels
+from raftreg.core import events
 from raftreg.core.access.declarations import COMMANDS as ACCESS
 from raftreg.core.catalog.declarations import COMMANDS as CATALOG
 from raftreg.core.changes import ALL, Changes, Replaced, Topic
@@ -73,8 +73,8 @@ def apply(state: State, command: Command, time_ms: int) -> Applied:
     kind = type(command)
     changes = Changes(reversible=kind is Txn)
     declared = DECLARATIONS[kind]
-    refused = declared.refusal(state, command) if state.level >= levels.LIMITS else None
-    if declared.flaw is not None and state.level >= levels.FLAWS:
+    refused = None if state.former.unlimited_rows else declared.refusal(state, command)
+    if declared.flaw is not None and not state.former.applies_flaws:
         refused = refused or declared.flaw_refusal(state, command)
     if SHARED_KEYS in state.config:
         refused = refused or owners.refusal(state, command)
@@ -126,7 +126,7 @@ _DECLARED: Final[tuple[Declaration[Any], ...]] = (
     *PREPARED_QUERIES,
     *SESSIONS,
     *SNAPSHOTS,
-    Declaration(EventFire, _event_fire, level=levels.FIRST),
+    Declaration(EventFire, _event_fire),
 )
 #: The declaration of each member of `Command`.
 DECLARATIONS: Final[Mapping[type, Declaration[Any]]] = {each.kind: each for each in _DECLARED}

@@ -146,7 +146,7 @@ class CheckOp(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag
 
 
 class Txn(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="txn"):
-    """Applies all operations, or none. `core.txn.operations_max` limits their number."""
+    """Applies all operations, or none. `core.txn.OPERATIONS_MAX` limits their number."""
 
     operations: tuple[KVOp | NodeOp | ServiceOp | CheckOp, ...]
 

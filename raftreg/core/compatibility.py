@@ -6,59 +6,19 @@ from typing import Any, Final
 
 import msgspec
 
-from raftreg.core.access.invitations import HostAdmit, Invitation
-from raftreg.core.access.records import AclToken
-from raftreg.core.commands import IntentionDelete, IntentionSet, KVOp, RestoreChunk
-from raftreg.core.datacenters.records import Terms
-from raftreg.core.levels import (
-    ABSENCES,
-    DATACENTERS,
-    GRANTS,
-    INVITATION_ADDRESSES,
-    LASTING_REVOCATIONS,
-    NAMED_REPLACEMENTS,
-    OWN_IDENTITY,
-    READABLE_TREES,
-    ROOT_DEADLINES,
-    SESSION_OWNERS,
-    SOURCE_PEERS,
-)
-from raftreg.core.mesh.connect_ca import AuthoritySet, Root
-from raftreg.model import Session
+from raftreg.core.commands import RestoreChunk
+from raftreg.core.former_rules import FORMER_FIELDS
+from raftreg.core.levels import FIRST, LASTING_REVOCATIONS
 
 _NESTED = (tuple, msgspec.Struct)
 
 #: New fields of commands and of replicated rows, by type and name, each with its level.
-FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
-    AclToken: {"origin": GRANTS, "dormant": ABSENCES},
-    AuthoritySet: {
-        "passive": 1,
-        "now_s": ROOT_DEADLINES,
-        "replaced_s": ROOT_DEADLINES,
-        "new_domain": OWN_IDENTITY,
-    },
-    HostAdmit: {"keys_policy": GRANTS},
-    IntentionDelete: {"peer": SOURCE_PEERS},
-    IntentionSet: {"peer": SOURCE_PEERS},
-    Invitation: {
-        "keys": GRANTS,
-        "user": GRANTS,
-        "read_only": GRANTS,
-        "datacenter": DATACENTERS,
-        "addresses": INVITATION_ADDRESSES,
-    },
-    KVOp: {"ranges": READABLE_TREES},
-    RestoreChunk: {
-        "keep_acl": 1,
-        "keep_entries": LASTING_REVOCATIONS,
-        **dict.fromkeys(("take_mesh_ca", "is_copy", "caller", "caller_until_ms"), OWN_IDENTITY),
-    },
-    Root: {"trusted_until": ROOT_DEADLINES},
-    Session: {"owner": SESSION_OWNERS},
-    Terms: dict.fromkeys(("replaced", "keeps_services", "keeps_policies"), NAMED_REPLACEMENTS),
+FIELDS: Final[Mapping[tuple[type, str], int]] = {
+    **FORMER_FIELDS,
+    (RestoreChunk, "keep_entries"): LASTING_REVOCATIONS,
 }
 #: From this level on, `at_level` changes nothing.
-ALL_FIELDS: Final = max(level for fields in FIELDS.values() for level in fields.values())
+ALL_FIELDS: Final = max(FIELDS.values())
 
 
 def at_level[T](value: T, level: int) -> T:
@@ -73,11 +33,10 @@ def at_level[T](value: T, level: int) -> T:
         return value if same else items  # type: ignore[return-value]
     if not isinstance(value, msgspec.Struct):
         return value
-    levels = FIELDS.get(type(value), {})
     changes: dict[str, Any] = {}
     for name in value.__struct_fields__:
         old = new = getattr(value, name)
-        if name in levels and levels[name] > level:
+        if FIELDS.get((type(value), name), FIRST) > level:
             new = _default(type(value), name)
         elif isinstance(old, _NESTED):
             new = at_level(old, level)

@@ -5,6 +5,7 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 from raftreg.core.changes import Changes
+from raftreg.core.levels import OLDEST
 from raftreg.core.limits.growth import Growth, Purpose, RowGrowth
 from raftreg.core.results import Refused, Result
 from raftreg.core.state import State
@@ -22,11 +23,10 @@ class Declaration[C]:
         kind: A member of `raftreg.core.commands.Command`.
         handler: Changes the state, and returns the result.
         level: First feature level at which every server can decode the command. Below it the
-            command is refused before it is proposed.
-        content_level: Returns a higher level for a command that older servers would misread.
+            command is refused before it is proposed. A new command needs the level of its release.
         flaw: Returns why a command would stop `apply`, or leave a state that no snapshot restores;
-            "" if it would not. No server proposes it, and `apply` refuses it from `levels.FLAWS`
-            on. A later check of a released command must test a level of its own.
+            "" if it would not. No server proposes it, and `apply` refuses it. A later check of
+            a released command must test a level of its own.
         refusal: Refuses a command that would exceed a limit (`raftreg.core.limits.rules`).
         effort: Estimates the work of the handler; at least 1 (`raftreg.core.limits.effort`).
         stores: Returns the rows that count for the quota (`raftreg.core.limits.growth`).
@@ -36,17 +36,12 @@ class Declaration[C]:
     kind: type[C]
     handler: Callable[[State, C, Changes], Result]
     _: KW_ONLY
-    level: int
-    content_level: Callable[[C], int] = lambda _command: 0
+    level: int = OLDEST
     flaw: Callable[[State, C], str] | None = None
     refusal: Callable[[State, C], Refused | None] = lambda _state, _command: None
     effort: Callable[[State, C], int] = lambda _state, _command: 1
     stores: Callable[[State, C], Iterable[RowGrowth]] = lambda _state, _command: ()
     purpose: Callable[[C], Purpose] = lambda _command: Purpose.DATA
-
-    def level_of(self, command: C) -> int:
-        """Return the lowest feature level at which a command may be proposed."""
-        return max(self.level, self.content_level(command))
 
     def flaw_refusal(self, state: State, command: C) -> Refused | None:
         """Refuse a command with a flaw; None if it has none."""

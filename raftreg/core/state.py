@@ -15,9 +15,10 @@ from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.coordinates.distances import Coordinates
 from raftreg.core.datacenters.records import Datacenter
 from raftreg.core.events import EventRing
+from raftreg.core.former_rules import FormerRules
 from raftreg.core.history.rules import HistoryRules
 from raftreg.core.kv.table import KVStore
-from raftreg.core.levels import ENTRIES_IN_ANY_CASE, FIRST
+from raftreg.core.levels import FIRST
 from raftreg.core.login.table import LoginTable
 from raftreg.core.mesh.connect_ca import Authority
 from raftreg.core.prepared_queries.table import PreparedQueryTable
@@ -55,6 +56,7 @@ PARTS: Final = {
     "critical_since": Part.OWN,
     "datacenters": Part.OWN,  # a copy must not pose as the original
     "events": Part.OWN,  # none is hidden, and none is fired again
+    "former": Part.OWN,
     "history": Part.OWN,  # its rules are about the files of these servers
     "index": Part.OWN,
     "invitations": Part.OWN,  # an ended one must not become valid
@@ -72,6 +74,7 @@ class State:
             more with each command. A restore may raise it further, so that it stays above all rows.
         level: Feature level of the cluster (`raftreg.core.levels`), which selects the rules of
             `apply`.
+        former: The former rules of that level. They are in force only while an old log is replayed.
         time_ms: Cluster time in milliseconds, taken from log entries; never decreases.
         kv: Keys and values, locks, tombstones.
         lock_delays: Cluster time in milliseconds before which a key can't be locked.
@@ -102,7 +105,6 @@ class State:
 
     def __init__(self) -> None:
         self.index = 1
-        self._level = FIRST
         self.time_ms = 0
         self.kv = KVStore()
         self.lock_delays: dict[str, int] = {}
@@ -114,7 +116,7 @@ class State:
         self.kv.on_hold = self.sessions.count_locks
         self.sessions_changed = 0
         self.sessions_ended = 0
-        self.config = ConfigTable(folds=False)
+        self.config = ConfigTable()
         self.config_deleted = 0
         self.config_history = History()
         self.connect = Authority()
@@ -127,6 +129,7 @@ class State:
         self.history = HistoryRules()
         self.datacenters: dict[str, Datacenter] = {}
         self.staging: Staging | None = None
+        self.level = FIRST
 
     @property
     def size_bytes(self) -> int:
@@ -161,7 +164,8 @@ class State:
     @level.setter
     def level(self, level: int) -> None:
         self._level = level
-        self.config.folds = level >= ENTRIES_IN_ANY_CASE
+        self.former = FormerRules(level)
+        self.config.folds = not self.former.exact_entry_names
 
     def replace_content(
         self, other: State, *, keep_acl: bool = False, take_mesh_ca: bool = True

@@ -5,15 +5,14 @@ As in Consul, a failed transaction reports every failed operation, not only the 
 
 from collections.abc import Callable, Iterable
 from itertools import chain
-from operator import attrgetter
 from typing import assert_never
 
 import msgspec
 
-from raftreg.core import levels
 from raftreg.core.catalog import registration
 from raftreg.core.changes import Changes
 from raftreg.core.commands import CatalogVerb, CheckOp, KVOp, KVVerb, NodeOp, ServiceOp, Txn
+from raftreg.core.former_rules import FormerRules
 from raftreg.core.kv import writes as kv
 from raftreg.core.kv.sorted_entries import Selection
 from raftreg.core.results import Refused, TxnItem, TxnResult, quoted
@@ -32,25 +31,13 @@ _Rows = tuple[TxnItem, ...] | Selection
 Answer = _Rows | str
 
 
-def operations_max(state: State) -> int:
-    """Return the limit of operations in a transaction at the present feature level."""
-    if state.level < levels.LONG_TRANSACTIONS:
-        return TXN_OPERATIONS_MAX
-    return OPERATIONS_MAX
-
-
-def content_level(command: Txn) -> int:
-    """Return the first feature level at which all servers know the verbs of a transaction."""
-    is_new = KVVerb.GET_OR_EMPTY in map(attrgetter("verb"), command.operations)
-    return levels.GET_OR_EMPTY if is_new else levels.FIRST
-
-
 def run(state: State, command: Txn, changes: Changes) -> TxnResult | Refused:
     """Run a transaction. `changes` must be reversible: a failed operation reverts all of them.
 
     Refused if there are too many operations.
     """
-    count, count_max = len(command.operations), operations_max(state)
+    count = len(command.operations)
+    count_max = TXN_OPERATIONS_MAX if state.former.short_transactions else OPERATIONS_MAX
     if count > count_max:
         message = f"Transaction contains too many operations ({count} > {count_max})"
         return Refused("too_large", message, 413)
@@ -60,7 +47,7 @@ def run(state: State, command: Txn, changes: Changes) -> TxnResult | Refused:
     for number, operation in enumerate(command.operations):
         answer = _run(state, operation, changes)
         if not isinstance(answer, str):
-            left_bytes -= _size_bytes(answer, state.level) if left_bytes >= 0 else 0
+            left_bytes -= _size_bytes(answer, state.former) if left_bytes >= 0 else 0
             if left_bytes < 0:
                 answer = f"the rows read hold more than {ANSWER_BYTES_MAX} bytes"
         if isinstance(answer, str):
@@ -73,7 +60,7 @@ def run(state: State, command: Txn, changes: Changes) -> TxnResult | Refused:
     return TxnResult(ok=True, results=tuple(chain.from_iterable(map(_items, answers))))
 
 
-def _size_bytes(rows: _Rows, level: int) -> int:
+def _size_bytes(rows: _Rows, former: FormerRules) -> int:
     """Return the approximate size of rows in the response. Those of a tree are not read for it."""
     size = _ROW_BYTES * len(rows)
     if isinstance(rows, Selection):
@@ -81,7 +68,7 @@ def _size_bytes(rows: _Rows, level: int) -> int:
     for item in rows:
         if item.kv is not None:
             size += len(item.kv.key) + len(item.kv.value)
-        elif level >= levels.LIMITS:
+        elif not former.unlimited_catalog_reads:
             size += len(msgspec.msgpack.encode(item))
     return size
 

@@ -104,11 +104,13 @@ class RegistryMachine:
         Only a new cluster keeps former values by itself: the users of an upgraded cluster believe
         that a deleted secret is gone.
         """
-        if self.state.level == levels.FIRST and level >= levels.HISTORY and is_new(self.state):
-            self.state.history = HistoryRules(keeps_values=True)
-        before, self.state.level = self.state.level, level
-        if before < levels.ABSENCES:
-            absences.restart(self.state)
+        state = self.state
+        is_first, had_no_absences = state.level == levels.FIRST, state.former.no_absences
+        state.level = level
+        if is_first and is_new(state) and not state.former.no_history:
+            state.history = HistoryRules(keeps_values=True)
+        if had_no_absences:
+            absences.restart(state)
         self.on_level()
 
     def apply(self, command: bytes, time_ms: int) -> Outcome:
@@ -182,7 +184,7 @@ class RegistryMachine:
     def has_ended(self, owner: str) -> bool:
         """Return whether an owner of request ids is a deleted token. Other owners are no UUIDs."""
         state = self.state
-        is_unknown = state.level >= levels.ENDED_OWNERS and owner not in state.acl.tokens
+        is_unknown = owner not in state.acl.tokens and not state.former.keeps_ended_owners
         return is_unknown and is_uuid(owner)
 
     def has_data(self, result: Outcome) -> bool:

@@ -183,7 +183,7 @@ class Writes:
         """
         declared = DECLARATIONS[type(command)]
         if self._machine.state.level < levels.NEWEST:
-            await self._require_level(declared.level_of(command))
+            await self._require_level(declared.level)
         state = self._machine.state
         refused = declared.refusal(state, command) or declared.flaw_refusal(state, command)
         if refused is not None:

@@ -147,7 +147,7 @@ STARTS = (*_STARTS, "rows")
 
 def proposed(commands: Iterable[c.Command], level: int) -> list[c.Command]:
     """Return the commands that exist at a feature level, without newer fields."""
-    known = (each for each in commands if DECLARATIONS[type(each)].level_of(each) <= level)
+    known = (each for each in commands if DECLARATIONS[type(each)].level <= level)
     return [at_level(each, level) for each in known]
 
 
@@ -171,7 +171,7 @@ def prepared(start: str, level: int) -> bytes:
 @functools.cache
 def _models() -> dict[type, list[Any]]:
     """Return values that chance would not find, by type. Generated ones copy some of the fields."""
-    image = prepared("rows", levels.LIMITS)
+    image = prepared("rows", levels.OLDEST)
     own_entries = (IDENTITY, LINEAGE, directory.ENTRY, shared_keys.ENTRY)
     entries = (*own_entries, *((kind, "a") for kind in KINDS))
     pending: list[Any] = [

@@ -31,8 +31,7 @@ class Failed(Exception):
 class PlainModel:
     """All rows by key."""
 
-    def __init__(self, level: int = 0) -> None:
-        self.level = level
+    def __init__(self) -> None:
         self.index = 1
         self.now = 0
         self.kv: dict[str, KVEntry] = {}
@@ -153,7 +152,7 @@ class PlainModel:
             ttl_ms=op.ttl_ms,
         )
         is_same = old is not None and replace(new, modify_index=old.modify_index) == old
-        self.kv[op.key] = old if self.level and is_same else new
+        self.kv[op.key] = old if is_same else new
         self.deadlines.pop(op.key, None)
         if op.ttl_ms:
             self.deadlines[op.key] = self.now + op.ttl_ms
@@ -268,8 +267,7 @@ class PlainModel:
 
     def _do_nodesync(self, command: c.NodeSync) -> bool:
         name = command.node.name
-        if self.level:
-            self._need_name(command.node)
+        self._need_name(command.node)
         known = self.nodes.get(name)
         if known and known.id and command.node.id and known.id != command.node.id:
             for session in [s for s in self.sessions.values() if s.node == name]:
@@ -458,7 +456,7 @@ class PlainModel:
         old = self.config.get(key)
         if command.cas is not None and command.cas != (old.modify_index if old else 0):
             return False
-        if self.level and old and old.body == command.entry.body:
+        if old and old.body == command.entry.body:
             return True
         created = old.create_index if old else self.index
         self.config[key] = replace(command.entry, create_index=created, modify_index=self.index)

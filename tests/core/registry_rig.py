@@ -11,9 +11,9 @@ from raftreg.model import Check, Node, ServiceInstance, Session, Status
 
 
 class Registry:
-    """A state with its own cluster time. The default is the feature level of the first release."""
+    """A state with its own cluster time."""
 
-    def __init__(self, level: int = levels.FIRST) -> None:
+    def __init__(self, level: int = levels.NEWEST) -> None:
         self.state = State()
         self.state.level = level
         self.now_ms = 1_000

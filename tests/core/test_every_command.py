@@ -82,7 +82,7 @@ class Servers:
         self._restarted = restore(frames)
         assert_equal(self.state, self._restarted)
         before, self._rows = self._rows, _rows(frames)
-        if isinstance(result, Refused) and self.state.level >= levels.FLAWS:
+        if isinstance(result, Refused):
             assert self._rows == before
             assert not applied.topics
         return self._rows != before or isinstance(result, str)
@@ -101,8 +101,6 @@ def walk(kind: type, seed: int) -> bool:
     servers, took_effect = Servers(generated.prepared(rng.choice(generated.STARTS), level)), False
     for command in generated.proposed(generated.script(rng, kind, STEPS), level):
         declared = DECLARATIONS[type(command)]
-        if level < levels.FLAWS and declared.flaw_refusal(servers.state, command):
-            continue  # no server proposes it
         print(f"seed {seed}, level {level}: {command}")  # noqa: T201 - shown after a failure
         declared.growth(servers.state, command)
         declared.purpose(command)

@@ -18,14 +18,13 @@ from raftreg.core.login.records import ANY_TOKEN, Login
 from raftreg.core.mesh.connect_ca import AuthoritySet
 from raftreg.core.migration import shared_keys
 from raftreg.core.migration.shared_keys import KeyCopies, KeyCopy, SharedKeys
-from raftreg.core.snapshots.decoding import SnapshotError, restore
+from raftreg.core.snapshots.decoding import restore
 from raftreg.core.snapshots.encoding import snapshot
 from raftreg.model import ConfigEntry
 from tests.core.generated import ROOT, prepared, token
 from tests.core.registry_rig import Registry
 from tests.core.test_every_command import Servers
 
-BEFORE = levels.FLAWS - 1
 _TOKEN = token("new", method="a", parent="a")
 WITH_METHOD = [
     AclTokenSet(token=_TOKEN),
@@ -38,9 +37,9 @@ WITH_METHOD = [
 _LARGEST = 2**64 - 1
 
 
-def registry_at(level):
+def with_rows():
     registry = Registry()
-    registry.state = restore([prepared("rows", level)])
+    registry.state = restore([prepared("rows", levels.NEWEST)])
     return registry
 
 
@@ -71,24 +70,23 @@ def entry_set(kind, name):
     ],
 )
 def test_a_command_with_a_flaw_is_refused(command, text):
-    assert text in registry_at(levels.FLAWS).refusal(command)
+    assert text in with_rows().refusal(command)
 
 
 @pytest.mark.parametrize("command", WITH_METHOD)
 def test_an_older_snapshot_with_such_a_token_opens(command):
-    """But not in a restore through a log that older servers share: they refuse it."""
-    servers = Servers(prepared("rows", BEFORE))
+    """Level 3 applied such a command."""
+    state = with_rows().state
+    state.level = 3
+    servers = Servers(b"".join(snapshot(state)))
     assert servers.apply(command)
     assert "new" in restore(snapshot(servers.state)).acl.tokens
-    with pytest.raises(SnapshotError, match="contradict each other: 'new'"):
-        restore(snapshot(servers.state), BEFORE)
     assert servers.apply(AclTokenDelete(accessors=("new",)))
 
 
-@pytest.mark.parametrize("level", [BEFORE, levels.FLAWS])
 @pytest.mark.parametrize("taken_name", ["A", "First"])
-def test_a_refused_host_leaves_no_policy(level, taken_name):
-    registry = registry_at(level)
+def test_a_refused_host_leaves_no_policy(taken_name):
+    registry = with_rows()
     command = HostAdmit(
         secret_hash=b"a",
         node="new",
@@ -98,7 +96,7 @@ def test_a_refused_host_leaves_no_policy(level, taken_name):
         keys_policy=AclPolicy(id="second", name=taken_name),
     )
     assert "already exists" in registry.run(command).message
-    assert ("first" in registry.state.acl.policies) is (level == BEFORE)
+    assert "first" not in registry.state.acl.policies
 
 
 def test_a_restarted_server_records_the_same_change_of_owners():

@@ -9,7 +9,7 @@ from itertools import product
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 from raftreg.core import levels, reads
@@ -36,7 +36,7 @@ from tests.support.views import encode_deltas
 
 scripts = world.scripts
 #: Feature levels of a cluster that is being upgraded, and of one that has been.
-feature_levels = st.sampled_from((levels.FIRST, levels.NEWEST))
+feature_levels = st.sampled_from((levels.OLDEST, levels.NEWEST))
 #: The state space is large and an example is cheap: more of them than the profile says.
 often = settings(max_examples=examples(300))
 
@@ -106,7 +106,7 @@ def test_every_command_does_what_plain_dicts_do(
     script: list[tuple[int, Command]], level: int
 ) -> None:
     """Results and all visible rows, with their indexes, are those of the plain model."""
-    state, model, now = fresh(level), PlainModel(level), 0
+    state, model, now = fresh(level), PlainModel(), 0
     for passed_ms, command in script:
         now += passed_ms
         applied = apply(state, command, now)
@@ -322,11 +322,13 @@ def test_a_restore_sets_content_back_but_no_index(
     parts: int,
 ) -> None:
     """Also into a cluster with a lower index than the snapshot's; watches work on after it."""
-    source = State()
+    source = fresh(levels.NEWEST)
     run(source, saved)
     image = b"".join(snapshot(source))
-    state = State()
+    state = fresh(levels.NEWEST)
     run(state, more)
+    # A present holder's lock delay would take the key from a restored one.
+    assume(not (source.kv.held and (state.kv.held or state.lock_delays)))
     seen = answers(catalog_watches(state.catalog) | state_watches(state))
     topics: tuple[Topic, ...] = ()
     for chunk in restore_chunks(image, parts):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftreg.core import levels, txn
+from raftreg.core import txn
 from raftreg.core.commands import (
     CatalogVerb,
     CheckOp,
@@ -303,14 +303,11 @@ def test_a_failure_brings_back_tombstones_and_lock_delays(monkeypatch: pytest.Mo
     assert registry.state.lock_delays == delays
 
 
-@pytest.mark.parametrize(("level", "count_max"), [(levels.FIRST, 64), (levels.NEWEST, 128)])
-def test_too_many_operations_are_refused(level: int, count_max: int) -> None:
-    """With both numbers in the text; servers of the first release take 64."""
-    registry = Registry(level)
-    assert run(registry, *(kv(KVVerb.SET),) * count_max).ok
-    command = Txn(operations=(kv(KVVerb.SET),) * (count_max + 1))
-    text = f"Transaction contains too many operations ({count_max + 1} > {count_max})"
-    assert registry.refusal(command) == text
+def test_too_many_operations_are_refused() -> None:
+    registry = Registry()
+    assert run(registry, *(kv(KVVerb.SET),) * 128).ok
+    command = Txn(operations=(kv(KVVerb.SET),) * 129)
+    assert registry.refusal(command) == "Transaction contains too many operations (129 > 128)"
 
 
 def test_an_answer_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

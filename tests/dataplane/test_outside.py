@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
+from raftreg.core import levels
 from raftreg.core.commands import ConfigDelete, Register, RestoreChunk
 from raftreg.core.snapshots.encoding import snapshot
 from raftreg.dataplane.http.pools import OUTSIDE_AGE_S
@@ -28,6 +29,7 @@ class Shop(Mesh):
 
     def __init__(self, authority: Authority) -> None:
         super().__init__()
+        self.state.level = levels.OLDEST  # at which an entry may drop the TLS of instances
         self.authority = authority
         self.requests: list[bytes] = []
         self.leaked = bytearray()

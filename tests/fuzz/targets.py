@@ -155,7 +155,7 @@ def prepared_query(data: bytes) -> None:
 
 def acl_rules(data: bytes) -> None:
     """Rules of policies. They are written as text and read again with the same result."""
-    rules = parse_rules(data.decode("utf-8", "replace")).rules
+    rules = parse_rules(data.decode("utf-8", "replace"))
     parse_rules(rules_text(rules))
     parse_rules(translated(rules_text(rules)))
 

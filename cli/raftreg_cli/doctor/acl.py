@@ -47,7 +47,7 @@ async def _anonymous_writes(client: RegistryClient) -> tuple[str, ...]:
     found |= {"node" for each in grants if each.get("NodeIdentities")}
     for link in [link for each in grants for link in each.get("Policies") or ()]:
         policy = await _get(client, f"policy/{segment(link['ID'])}")
-        rules = parse_rules(policy["Rules"]).rules
+        rules = parse_rules(policy["Rules"])
         found |= {rule.resource.value for rule in rules if rule.level is Level.WRITE}
     return tuple(sorted(found))
 

@@ -25,7 +25,6 @@ from raftreg.core.access.invitations import (
 from raftreg.core.access.records import AclToken
 from raftreg.core.access.rule_limits import rules_refusal
 from raftreg.core.declaration import COUNTER_MAX, Declaration
-from raftreg.core.levels import ABSENCES, DATACENTERS, GRANTS, INVITATIONS
 from raftreg.core.limits import effort
 from raftreg.core.results import Refused
 from raftreg.core.state import State
@@ -50,49 +49,33 @@ def _invitation_flaw(_: State, command: InvitationCreate) -> str:
     return "the invitation has too many uses" if command.invitation.uses > COUNTER_MAX else ""
 
 
-def _invitation_level(command: InvitationCreate) -> int:
-    """Return the level of the kind of an invitation. Older servers would admit a host by it."""
-    if command.invitation.user:
-        return GRANTS
-    return DATACENTERS if command.invitation.datacenter else INVITATIONS
-
-
 COMMANDS: Final = (
-    Declaration(AclConfigure, writes.configure, level=1),
-    Declaration(AclBootstrap, writes.bootstrap, level=1, flaw=lambda _, c: _method_flaw(c.token)),
+    Declaration(AclConfigure, writes.configure),
+    Declaration(AclBootstrap, writes.bootstrap, flaw=lambda _, c: _method_flaw(c.token)),
     Declaration(
         AclTokenSet,
         writes.write_token,
-        level=1,
         flaw=lambda _, c: "" if c.update else _method_flaw(c.token),
         refusal=_refusal,
     ),
-    Declaration(AclTokenDelete, writes.delete_tokens, level=1),
-    Declaration(AclPolicySet, writes.write_policy, level=1, refusal=_refusal),
-    Declaration(AclPolicyDelete, writes.delete_policy, level=1),
-    Declaration(AclRoleSet, writes.write_role, level=1, refusal=_refusal),
-    Declaration(AclRoleDelete, writes.delete_role, level=1),
-    Declaration(
-        InvitationCreate,
-        invitation_writes.create,
-        level=INVITATIONS,
-        content_level=_invitation_level,
-        flaw=_invitation_flaw,
-    ),
-    Declaration(InvitationRevoke, invitation_writes.revoke, level=INVITATIONS),
+    Declaration(AclTokenDelete, writes.delete_tokens),
+    Declaration(AclPolicySet, writes.write_policy, refusal=_refusal),
+    Declaration(AclPolicyDelete, writes.delete_policy),
+    Declaration(AclRoleSet, writes.write_role, refusal=_refusal),
+    Declaration(AclRoleDelete, writes.delete_role),
+    Declaration(InvitationCreate, invitation_writes.create, flaw=_invitation_flaw),
+    Declaration(InvitationRevoke, invitation_writes.revoke),
     Declaration(
         HostAdmit,
         invitation_writes.admit,
-        level=INVITATIONS,
         flaw=lambda _, c: _method_flaw(c.token, c.lookup_token),
     ),
     Declaration(
         PersonAdmit,
         invitation_writes.admit_person,
-        level=GRANTS,
         flaw=lambda _, c: _method_flaw(c.token),
     ),
-    Declaration(GrantSet, host_writes.grant, level=GRANTS, flaw=_grant_flaw),
-    Declaration(HostForget, host_writes.forget, level=GRANTS),
-    Declaration(AbsentSuspend, host_writes.suspend, level=ABSENCES, effort=effort.of_absent),
+    Declaration(GrantSet, host_writes.grant, flaw=_grant_flaw),
+    Declaration(HostForget, host_writes.forget),
+    Declaration(AbsentSuspend, host_writes.suspend, effort=effort.of_absent),
 )

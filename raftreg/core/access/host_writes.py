@@ -5,7 +5,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from raftreg.core import levels
 from raftreg.core.access import writes
 from raftreg.core.access.commands import AclTokenDelete, AclTokenSet
 from raftreg.core.access.host_tokens import accessors_of, host_of
@@ -80,7 +79,7 @@ def forget(state: State, command: HostForget, changes: Changes) -> bool | Refuse
 def follow_presence(state: State, name: str, changes: Changes) -> None:
     """Note when the absence of a joined host begins. At its end, wake the host's tokens."""
     token, catalog = state.acl.tokens.get(accessors_of(name)[0]), state.catalog
-    if token is None or state.level < levels.ABSENCES:
+    if token is None:
         return
     leases = (catalog.check(each, SERF_HEALTH) for each in catalog.spellings(name))
     if any(lease and lease.status is not Status.CRITICAL for lease in leases):

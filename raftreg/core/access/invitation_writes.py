@@ -4,7 +4,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from raftreg.core import levels
 from raftreg.core.access import host_writes, writes
 from raftreg.core.access.commands import AclPolicySet, AclTokenDelete, AclTokenSet
 from raftreg.core.access.host_tokens import person_accessor
@@ -87,7 +86,8 @@ def admit(state: State, command: HostAdmit, changes: Changes) -> bool | Refused:
         return refused
     policies = [each for each in (command.policy, command.keys_policy) if each is not None]
     new = (each for each in policies if each.id not in state.acl.policies)
-    if state.level >= levels.FLAWS and (refused := writes.policies_refusal(state, new)):
+    refused = writes.policies_refusal(state, new)
+    if refused and not state.former.refused_host_leaves_policy:
         return refused
     for policy in policies:
         if policy.id not in state.acl.policies:
@@ -110,7 +110,7 @@ def admit_person(state: State, command: PersonAdmit, changes: Changes) -> bool |
     own = state.acl.tokens.get(command.token.accessor)
     if own is not None and own.secret_hash == command.token.secret_hash:
         return True
-    is_limited = state.level < levels.OPERATORS_ALWAYS_JOIN
+    is_limited = state.former.full_table_refuses_people
     written = admit_refusal(state, command) or writes.write_token(
         state, AclTokenSet(token=command.token), changes, is_limited=is_limited
     )
@@ -137,7 +137,7 @@ def admit_refusal(state: State, command: HostAdmit | PersonAdmit) -> Refused | N
     if row.datacenter is not None:
         return Refused("forbidden", f"invitation {row.id} is for `raftreg datacenter join`", 403)
     if bool(row.user) != isinstance(command, PersonAdmit):
-        kind = "a person, who needs raftreg 0.4 or newer" if row.user else "hosts"
+        kind = "a person" if row.user else "hosts"
         return Refused("forbidden", f"invitation {row.id} is for {kind}", 403)
     return _host_refusal(state, command, row) if isinstance(command, HostAdmit) else None
 
@@ -150,7 +150,7 @@ def _host_refusal(state: State, command: HostAdmit, invitation: Invitation) -> R
         if table.token_with(token.secret_hash) not in (None, table.tokens.get(token.accessor)):
             text = "this host has joined under another name: use that one, or `sudo raftreg leave`"
             return Refused("conflict", text, 409)
-    if invitation.server and state.level >= levels.OPERATORS_ALWAYS_JOIN:
+    if invitation.server and not state.former.full_table_refuses_servers:
         return None
     if command.token.accessor not in table.tokens and writes.token_room(state) < 2:
         text = f"there are {writes.TOKENS_MAX} tokens: `raftreg forget` hosts that are gone"

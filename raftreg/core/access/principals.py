@@ -248,7 +248,7 @@ class Principals:
         if text == policy.rules:
             return rules
         try:
-            rules = frozenset(parse_rules(policy.rules).rules)
+            rules = frozenset(parse_rules(policy.rules))
         except InvalidRequest:
             rules = NOTHING_RULES  # fail closed: the text may have denied something
         size_bytes = len(policy.rules) + _RULE_BYTES * (1 + len(rules))

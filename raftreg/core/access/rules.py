@@ -17,8 +17,6 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NoReturn
 
-import msgspec
-
 from raftreg.config import hcl
 from raftreg.core.access.rights import UNNAMED, Level, Resource, Rule
 from raftreg.errors import InvalidRequest
@@ -47,19 +45,7 @@ _PLAIN: Final = re.compile(
 _KNOWN: Final = f"{', '.join(_NAMED)} (each also with _prefix), {', '.join(sorted(_WHOLE))}"
 
 
-class ParsedRules(msgspec.Struct, frozen=True):
-    """The rules of a text.
-
-    Attributes:
-        rules: The rules, in the order of the text.
-        is_strict: Servers of every version read the text. Older ones deny everything otherwise.
-    """
-
-    rules: tuple[Rule, ...]
-    is_strict: bool = True
-
-
-def parse_rules(text: str, *, is_new: bool = False) -> ParsedRules:
+def parse_rules(text: str, *, is_new: bool = False) -> tuple[Rule, ...]:
     """Read rules in HCL or JSON. Blocks may repeat; an empty text has no rules.
 
     Args:
@@ -72,7 +58,7 @@ def parse_rules(text: str, *, is_new: bool = False) -> ParsedRules:
     if len(text) > RULES_BYTES_MAX or len(text.encode()) > RULES_BYTES_MAX:
         raise InvalidRequest(f"Invalid rules: longer than {RULES_BYTES_MAX} bytes")
     if (plain := _plain_rules(text, is_new=is_new)) is not None:
-        return ParsedRules(plain)
+        return plain
     is_json = text.lstrip("\ufeff \t\r\n").startswith("{")
     try:
         fields = (hcl.loads_json if is_json else hcl.loads)(text, once=is_new)
@@ -80,10 +66,9 @@ def parse_rules(text: str, *, is_new: bool = False) -> ParsedRules:
         line, colon, why = str(error).partition(": ")
         raise InvalidRequest(f"Invalid rules, {line}{colon}{why}") from error
     reader = _Reader(text, is_new=is_new)
-    rules = tuple(
+    return tuple(
         rule for name, value in reader.folded(fields) for rule in reader.rules(name, value)
     )
-    return ParsedRules(rules, reader.is_strict)
 
 
 def _plain_rules(text: str, *, is_new: bool) -> tuple[Rule, ...] | None:
@@ -114,16 +99,11 @@ def _plain_rules(text: str, *, is_new: bool) -> tuple[Rule, ...] | None:
 
 
 class _Reader:
-    """Converts decoded fields into rules.
-
-    Attributes:
-        is_strict: See `ParsedRules`.
-    """
+    """Converts decoded fields into rules."""
 
     def __init__(self, text: str, *, is_new: bool) -> None:
         self._text = text
         self._is_new = is_new
-        self.is_strict = True
         self._spellings: dict[str, str] = {}
 
     def folded(self, fields: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
@@ -135,7 +115,6 @@ class _Reader:
         levels: set[str] = set()
         for given, value in fields.items():
             name = given.lower()
-            self.is_strict &= name == given
             self._spellings[name] = given
             if name in levels:
                 self._fail(given, f'"{name}" is set twice')
@@ -164,7 +143,6 @@ class _Reader:
     def _whole(self, kind: str, value: Any) -> Iterator[Rule]:
         """Return the rules for a resource without names."""
         if value == "":
-            self.is_strict = False
             return
         for word in value if isinstance(value, list) else [value]:
             level, is_weak = self._level(kind, word, _LEVELS)
@@ -230,7 +208,6 @@ class _Reader:
             shown = "missing policy" if value is None else f"unknown policy {str(value)[:64]!r}"
             near = value if isinstance(value, str) else near
             self._fail(near, f"{shown}: {', '.join(levels)}")
-        self.is_strict &= value in levels
         return found, value not in levels and found is not Level.DENY
 
     def _fail(self, near: str, why: str) -> NoReturn:

@@ -43,5 +43,5 @@ def translated(text: str) -> str:
     """
     return rules_text(
         rule if rule.resource in UNNAMED else msgspec.structs.replace(rule, is_prefix=True)
-        for rule in parse_rules(text).rules
+        for rule in parse_rules(text)
     )

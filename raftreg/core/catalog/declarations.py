@@ -6,7 +6,6 @@ from raftreg.core.access.invitations import AbsentForget
 from raftreg.core.catalog import registration
 from raftreg.core.commands import Deregister, NodeSync, Register, SetLiveness
 from raftreg.core.declaration import Declaration
-from raftreg.core.levels import ABSENCES, FIRST
 from raftreg.core.limits import effort, growth
 from raftreg.core.limits import rules as limits
 
@@ -14,7 +13,6 @@ COMMANDS: Final = (
     Declaration(
         Register,
         registration.register,
-        level=FIRST,
         refusal=limits.register_refusal,
         effort=effort.of_register,
         stores=growth.of_register,
@@ -23,13 +21,12 @@ COMMANDS: Final = (
     Declaration(
         NodeSync,
         registration.node_sync,
-        level=FIRST,
         refusal=limits.register_refusal,
         effort=effort.of_sync,
         stores=growth.of_sync,
         purpose=lambda _: growth.Purpose.DISCOVERY,
     ),
-    Declaration(Deregister, registration.deregister, level=FIRST, effort=effort.of_deregister),
-    Declaration(AbsentForget, registration.forget_absent, level=ABSENCES, effort=effort.of_absent),
-    Declaration(SetLiveness, registration.set_liveness, level=FIRST, effort=effort.of_liveness),
+    Declaration(Deregister, registration.deregister, effort=effort.of_deregister),
+    Declaration(AbsentForget, registration.forget_absent, effort=effort.of_absent),
+    Declaration(SetLiveness, registration.set_liveness, effort=effort.of_liveness),
 )

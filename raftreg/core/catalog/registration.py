@@ -8,7 +8,6 @@ from typing import Any
 
 import msgspec
 
-from raftreg.core import levels
 from raftreg.core.access import host_writes
 from raftreg.core.access import writes as access
 from raftreg.core.access.commands import AclTokenDelete
@@ -69,7 +68,7 @@ def deregister(state: State, command: Deregister, changes: Changes) -> bool:
     elif command.check_id:
         catalog.delete_check(command.node, command.check_id, state.index, changes)
     else:
-        if state.level >= levels.GRANTS:
+        if not state.former.tokens_outlast_hosts:
             host_writes.before_removal(state, command.node, changes)
         catalog.delete_node(command.node, state.index, changes)
     sessions.end_orphaned(state, changes)
@@ -129,7 +128,7 @@ def _name_refusal(state: State, reported: Node) -> Refused | None:
 
     A reinstalled host has a new id. It can take over its old name once the old lease has ended.
     """
-    if state.level < levels.ONE_AGENT_A_NAME:
+    if state.former.shared_node_names:
         return None
     known = state.catalog.node_named(reported.name)
     if known is None or not _is_another_host(known, reported):

@@ -12,9 +12,7 @@ from raftreg.core.commands import (
 )
 from raftreg.core.config import entry_writes, intention_writes
 from raftreg.core.config.entries import DATACENTERS, SHARED_KEYS
-from raftreg.core.config.peer_sources import names_peer
 from raftreg.core.declaration import Declaration
-from raftreg.core.levels import FIRST, SOURCE_PEERS, TRIMMED_VERSIONS
 from raftreg.core.limits import effort, growth
 from raftreg.core.limits import rules as limits
 from raftreg.core.state import State
@@ -31,15 +29,6 @@ def _entries_flaw(*operations: ConfigSet | ConfigDelete) -> str:
     return ""
 
 
-def _entries_level(*operations: ConfigSet | ConfigDelete) -> int:
-    has_peer = any(isinstance(op, ConfigSet) and names_peer(op.entry) for op in operations)
-    return SOURCE_PEERS if has_peer else FIRST
-
-
-def _intention_level(command: IntentionSet | IntentionDelete) -> int:
-    return SOURCE_PEERS if command.peer else FIRST
-
-
 def _intention_flaw(_: State, command: IntentionSet) -> str:
     is_date = abs(command.written_ms) <= _WRITTEN_MS_MAX
     return "" if is_date else "the time of the intention is out of range: check the server's clock"
@@ -49,19 +38,15 @@ COMMANDS: Final = (
     Declaration(
         ConfigSet,
         entry_writes.write,
-        level=FIRST,
-        content_level=_entries_level,
         flaw=lambda _, command: _entries_flaw(command),
         refusal=limits.entry_refusal,
         effort=effort.unknown,
         stores=lambda state, command: growth.of_entries(state, (command,)),
     ),
-    Declaration(ConfigDelete, entry_writes.write, level=FIRST, effort=effort.unknown),
+    Declaration(ConfigDelete, entry_writes.write, effort=effort.unknown),
     Declaration(
         ConfigBatch,
         entry_writes.run_batch,
-        level=FIRST,
-        content_level=lambda batch: _entries_level(*batch.operations),
         flaw=lambda _, batch: _entries_flaw(*batch.operations),
         refusal=limits.batch_refusal,
         effort=effort.unknown,
@@ -70,24 +55,15 @@ COMMANDS: Final = (
     Declaration(
         IntentionSet,
         intention_writes.write,
-        level=FIRST,
-        content_level=_intention_level,
         flaw=_intention_flaw,
         refusal=limits.intention_refusal,
         effort=effort.unknown,
         stores=growth.of_intention,
     ),
-    Declaration(
-        IntentionDelete,
-        intention_writes.delete,
-        level=FIRST,
-        content_level=_intention_level,
-        effort=effort.unknown,
-    ),
+    Declaration(IntentionDelete, intention_writes.delete, effort=effort.unknown),
     Declaration(
         VersionsTrim,
         lambda state, command, _: state.config_history.trim(command.bytes_max),
-        level=TRIMMED_VERSIONS,
         effort=effort.unknown,
     ),
 )

@@ -10,11 +10,11 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
-from raftreg.core import levels
 from raftreg.core.config import access_rules, gateway_rules, routing_rules
 from raftreg.core.config.common_rules import BadEntry, require
 from raftreg.core.config.entries import SERVICE_INTENTIONS, SERVICE_RESOLVER, SERVICE_ROUTER
 from raftreg.core.config.entry_table import GLOBAL, schema_error
+from raftreg.core.former_rules import NO_FORMER_RULES, FormerRules
 from raftreg.core.results import quoted
 from raftreg.model import META_KEY_CHARS_MAX, META_PAIRS_MAX, META_VALUE_CHARS_MAX, ConfigEntry
 
@@ -24,12 +24,12 @@ ONLY_NAMES: Final = {"proxy-defaults": GLOBAL, "mesh": "mesh", "exported-service
 _TIMEOUTS: Final = frozenset({"RequestTimeout", "IdleTimeout"})
 
 
-def entry_refusal(entry: ConfigEntry, level: int = levels.NEWEST) -> str | None:
+def entry_refusal(entry: ConfigEntry, former: FormerRules = NO_FORMER_RULES) -> str | None:
     """Check an entry of a known kind.
 
     Args:
         entry: The entry.
-        level: Feature level of the cluster (`raftreg.core.levels`).
+        former: The rules of the log that is replayed.
 
     Returns:
         The reason why the entry is invalid; None if it is valid.
@@ -40,11 +40,11 @@ def entry_refusal(entry: ConfigEntry, level: int = levels.NEWEST) -> str | None:
     try:
         _check_common_fields(entry)
         rule = _RULES.get(entry.kind)
-        if entry.kind == SERVICE_INTENTIONS and level < levels.SOURCE_PEERS:
+        if entry.kind == SERVICE_INTENTIONS and former.no_source_peers:
             rule = partial(access_rules.check_intentions, peers=False)
         if rule is not None:
             body = entry.body
-            if level >= levels.NO_TIMEOUT:
+            if not former.no_negative_timeouts:
                 body = _without_unlimited(entry.kind, body)
             rule(entry.name, body)
     except BadEntry as error:

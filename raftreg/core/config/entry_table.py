@@ -47,8 +47,8 @@ class ConfigTable(dict[Key, ConfigEntry]):
         folds: See the attribute.
 
     Attributes:
-        folds: Find the entries of a service in any letter case of its name. On servers this depends
-            on the feature level (`levels.ENTRIES_IN_ANY_CASE`).
+        folds: Find the entries of a service in any letter case of its name. False only in the
+            replay of an old log (`FormerRules.exact_entry_names`).
         writes: Number of changes so far. Readers compare it to see if results that they derived are
             still valid.
         size_bytes: Size of all entries (`raftreg.core.limits.sizes`).

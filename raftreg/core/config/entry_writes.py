@@ -20,6 +20,7 @@ from raftreg.core.config.entry_history import Stamp
 from raftreg.core.config.entry_rules import entry_refusal
 from raftreg.core.config.entry_table import Key
 from raftreg.core.config.outside_services import lost_tls
+from raftreg.core.former_rules import NO_FORMER_RULES, FormerRules
 from raftreg.core.results import Refused, quoted
 from raftreg.core.state import State
 from raftreg.model import ConfigEntry
@@ -95,8 +96,8 @@ def dry_run(state: State, command: ConfigBatch) -> tuple[State, bool | Refused]:
     return trial, run_batch(trial, command, Changes())
 
 
-def entry_form_refusal(entry: ConfigEntry, level: int = levels.NEWEST) -> Refused | None:
-    """Validate an entry by itself, by the rules of a feature level.
+def entry_form_refusal(entry: ConfigEntry, former: FormerRules = NO_FORMER_RULES) -> Refused | None:
+    """Validate an entry by itself.
 
     Unknown kinds are accepted: a server of a newer version wrote them, and all servers must store
     the same. The HTTP API refuses them.
@@ -105,7 +106,7 @@ def entry_form_refusal(entry: ConfigEntry, level: int = levels.NEWEST) -> Refuse
     if not entry.kind or not entry.name:
         refused = Refused("invalid_request", "Must provide kind and name of the entry", 400)
     if refused is None and entry.kind in KINDS:
-        text = entry_refusal(entry, level)
+        text = entry_refusal(entry, former)
         if text is not None:
             refused = Refused("invalid_entry", f"{entry.kind} {quoted(entry.name)}: {text}", 400)
     return refused
@@ -131,7 +132,7 @@ def _planned(state: State, operation: ConfigSet | ConfigDelete) -> Change | bool
     """
     key = _key(operation)
     entry = _entry(operation)
-    refused = None if entry is None else entry_form_refusal(entry, state.level)
+    refused = None if entry is None else entry_form_refusal(entry, state.former)
     if refused is not None:
         return refused
     old = state.config.get(key)
@@ -141,7 +142,7 @@ def _planned(state: State, operation: ConfigSet | ConfigDelete) -> Change | bool
         return False
     # An inactive entry (`ConfigTable.deactivate`) must be written again to become active.
     in_force = state.config.body(*key)
-    if state.level >= levels.SAME_ENTRY and entry is not None and entry.body == in_force:
+    if entry is not None and entry.body == in_force and not state.former.rewrites_entries:
         return True
     return Change(key, old, entry, operation.restored)
 
@@ -205,7 +206,7 @@ def _refusal(state: State, rows: Mapping[Key, ConfigEntry | None]) -> Refused | 
 
 
 def _steps_max(state: State) -> float:
-    return STEPS_MAX if state.level >= levels.LIMITS else math.inf
+    return math.inf if state.former.unlimited_chains else STEPS_MAX
 
 
 def _row(planned: Change, index: int) -> ConfigEntry | None:

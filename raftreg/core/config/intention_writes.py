@@ -124,5 +124,5 @@ def _put(
     """Validate and write an entry with these sources."""
     given = ConfigEntry(kind=entry.kind, name=entry.name, body={**entry.body, "Sources": sources})
     written = intentions.normalised(given, keeps_ids=True)
-    refused = entry_writes.entry_form_refusal(written, state.level)
+    refused = entry_writes.entry_form_refusal(written, state.former)
     return refused or entry_writes.put(state, written, stamp, changes)

@@ -5,6 +5,5 @@ from typing import Final
 from raftreg.core.commands import CoordinateUpdate
 from raftreg.core.coordinates import operations
 from raftreg.core.declaration import Declaration
-from raftreg.core.levels import FIRST
 
-COMMANDS: Final = (Declaration(CoordinateUpdate, operations.update, level=FIRST),)
+COMMANDS: Final = (Declaration(CoordinateUpdate, operations.update),)

@@ -10,11 +10,10 @@ from raftreg.core.datacenters.records import (
     DatacenterRemove,
 )
 from raftreg.core.declaration import Declaration
-from raftreg.core.levels import DATACENTERS
 
 COMMANDS: Final = (
-    Declaration(DatacenterAdd, writes.add, level=DATACENTERS),
-    Declaration(DatacenterGrant, writes.grant, level=DATACENTERS),
-    Declaration(DatacenterRefresh, writes.refresh, level=DATACENTERS),
-    Declaration(DatacenterRemove, writes.remove, level=DATACENTERS),
+    Declaration(DatacenterAdd, writes.add),
+    Declaration(DatacenterGrant, writes.grant),
+    Declaration(DatacenterRefresh, writes.refresh),
+    Declaration(DatacenterRemove, writes.remove),
 )

@@ -16,14 +16,8 @@ from raftreg.core.datacenters.records import (
     Profile,
     Terms,
 )
-from raftreg.core.levels import NAMED_REPLACEMENTS, OWN_IDENTITY
 from raftreg.core.results import Refused, quoted
 from raftreg.core.state import State
-
-_NEW_DOMAIN = (
-    ". If one has its mesh CA from the other's snapshot, run "
-    "`raftreg mesh rotate-root --new-trust-domain` in that copy"
-)
 
 
 def add(state: State, command: DatacenterAdd, changes: Changes) -> bool | Refused:
@@ -79,8 +73,7 @@ def add_refusal(state: State, command: DatacenterAdd) -> Refused | None:
     if row.name in (own, fold(command.setting)):
         return _conflict(f"both datacenters are named {row.name}: run both commands with --as NAME")
     if row.name in state.datacenters and not row.terms.replaces:
-        may_name = command.invitation is not None and state.level >= NAMED_REPLACEMENTS
-        how = f", or --replaces {row.name}" if may_name else ""
+        how = f", or --replaces {row.name}" if command.invitation is not None else ""
         return _conflict(f"{own} is joined with {row.name} already: use --replace in {own}{how}")
     if len(state.datacenters.keys() | {own, row.name}) > DATACENTERS_MAX:
         return _conflict(f"{own} knows {DATACENTERS_MAX} datacenters, which is the limit")
@@ -99,10 +92,10 @@ def domain_refusal(state: State, profile: Profile) -> Refused | None:
     """Refuse a trust domain that is in use: it tells sidecars where a caller is."""
     others = (row.profile for row in state.datacenters.values() if row.name != profile.name)
     if profile.trust_domain in (state.connect.trust_domain, *(o.trust_domain for o in others)):
-        more = _NEW_DOMAIN if state.level >= OWN_IDENTITY else ", or with a copy from its snapshot"
         return _conflict(
             f"the mesh of {profile.name} has the trust domain of another datacenter: a cluster "
-            f"can't be joined with itself{more}"
+            "can't be joined with itself. If one has its mesh CA from the other's snapshot, run "
+            "`raftreg mesh rotate-root --new-trust-domain` in that copy"
         )
     return None
 

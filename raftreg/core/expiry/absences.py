@@ -4,7 +4,6 @@
 `State.absent_since` has the joined hosts without a valid lease. Both are in cluster time.
 """
 
-from raftreg.core import levels
 from raftreg.core.access import host_writes
 from raftreg.core.access.host_tokens import host_of
 from raftreg.core.changes import Changes
@@ -14,7 +13,7 @@ from raftreg.model import EXTERNAL_HEALTH, SERF_HEALTH, Check, Status
 
 def follow(state: State, changes: Changes) -> None:
     """Start and end the times of the checks that a command has changed."""
-    for delta in changes.deltas if state.level >= levels.ABSENCES else ():
+    for delta in changes.deltas:
         if delta.kind != "check":
             continue
         if isinstance(delta.row, Check) and _has_deadline(delta.row):
@@ -26,9 +25,7 @@ def follow(state: State, changes: Changes) -> None:
 
 
 def restart(state: State) -> None:
-    """Start all times now: earlier versions have stored none, and those of a backup are old."""
-    if state.level < levels.ABSENCES:
-        return
+    """Start all times now: a snapshot of an old level has none, and those of a backup are old."""
     critical = filter(_has_deadline, state.catalog.checks_by_state(Status.CRITICAL))
     state.critical_since = {(row.node, row.check_id): state.time_ms for row in critical}
     state.absent_since = {}

@@ -11,7 +11,6 @@ from raftreg.core.history.rules import (
     HistoryErase,
     HistoryEraseCatalog,
 )
-from raftreg.core.levels import CATALOG_ERASURES, HISTORY
 from raftreg.core.state import State
 
 
@@ -21,7 +20,7 @@ def _change(state: State, command: HistoryCommand, changes: Changes) -> bool:
 
 
 COMMANDS: Final = (
-    Declaration(HistoryErase, _change, level=HISTORY),
-    Declaration(HistoryEraseCatalog, _change, level=CATALOG_ERASURES),
-    Declaration(HistoryConfigure, _change, level=HISTORY),
+    Declaration(HistoryErase, _change),
+    Declaration(HistoryEraseCatalog, _change),
+    Declaration(HistoryConfigure, _change),
 )

@@ -4,10 +4,9 @@ from typing import Final
 
 from raftreg.core import txn
 from raftreg.core.changes import Changes
-from raftreg.core.commands import KVExpire, KVOp, KVVerb, ReapTombstones, Txn
+from raftreg.core.commands import KVExpire, KVOp, ReapTombstones, Txn
 from raftreg.core.declaration import Declaration
 from raftreg.core.kv import writes
-from raftreg.core.levels import FIRST, GET_OR_EMPTY
 from raftreg.core.limits import effort, growth
 from raftreg.core.limits import rules as limits
 from raftreg.core.state import State
@@ -26,8 +25,6 @@ COMMANDS: Final = (
     Declaration(
         KVOp,
         writes.write,
-        level=FIRST,
-        content_level=lambda op: GET_OR_EMPTY if op.verb is KVVerb.GET_OR_EMPTY else FIRST,
         refusal=limits.kv_refusal,
         effort=effort.of_operation,
         stores=lambda state, op: growth.of_operations(state, (op,)),
@@ -36,8 +33,6 @@ COMMANDS: Final = (
     Declaration(
         Txn,
         txn.run,
-        level=FIRST,
-        content_level=txn.content_level,
         refusal=limits.txn_refusal,
         effort=effort.of_txn,
         stores=lambda state, command: growth.of_operations(state, command.operations),
@@ -45,6 +40,6 @@ COMMANDS: Final = (
             map(growth.purpose_of, command.operations), default=growth.Purpose.DATA
         ),
     ),
-    Declaration(KVExpire, writes.expire, level=FIRST),
-    Declaration(ReapTombstones, _reap, level=FIRST),
+    Declaration(KVExpire, writes.expire),
+    Declaration(ReapTombstones, _reap),
 )

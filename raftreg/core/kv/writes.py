@@ -17,7 +17,6 @@ from collections.abc import Callable
 
 import msgspec
 
-from raftreg.core import levels
 from raftreg.core.changes import Changes
 from raftreg.core.commands import KVExpire, KVOp, KVVerb
 from raftreg.core.kv.table import EXPIRED_TOGETHER_MAX
@@ -64,7 +63,7 @@ def expire(state: State, command: KVExpire, changes: Changes) -> bool:
 
 def is_lock_delayed(state: State, key: str) -> bool:
     """Return True while a lock delay prevents a new lock on the key."""
-    delayed = (key, ALL_KEYS) if state.level >= levels.RECOVERY else (key,)
+    delayed = (key,) if state.former.no_delay_of_all_keys else (key, ALL_KEYS)
     return any(state.lock_delays.get(each, 0) > state.time_ms for each in delayed)
 
 
@@ -81,12 +80,11 @@ def store(
     The result is True. An entry without a change only gets a new deadline.
     """
     index = state.index
-    keeps_unchanged = state.level >= levels.UNCHANGED_KEYS
-    if keeps_unchanged and old is not None and _is_same(old, op, session, lock_index):
+    if old and _is_same(old, op, session, lock_index) and not state.former.rewrites_keys:
         if op.ttl_ms:
             state.kv.renew(op.key, state.time_ms + op.ttl_ms, changes.undo)
         return True
-    if state.kv.tombstones_bytes > TOMBSTONES_BYTES_MAX and state.level >= levels.LIMITS:
+    if state.kv.tombstones_bytes > TOMBSTONES_BYTES_MAX and not state.former.unlimited_tombstones:
         state.kv.forget_tombstones(index, changes.undo)
     entry = KVEntry(
         key=op.key,

@@ -1,8 +1,8 @@
 """Limits of what commands can make grow: the same for all routes, agents and `apply`.
 
-Servers check a command before they propose it. `apply` checks it again from `levels.LIMITS` on,
-since commands that are proposed together may exceed a limit together. Only growth is refused: rows
-and counts above a limit stay valid. `raftreg.core.limits.row_limits` has the limits of single rows.
+Servers check a command before they propose it. `apply` checks it again, since commands that are
+proposed together may exceed a limit together. Only growth is refused: rows and counts above a limit
+stay valid. `raftreg.core.limits.row_limits` has the limits of single rows.
 
 The counts bound the work of one command: a node is removed with all its rows, sessions and locks.
 """

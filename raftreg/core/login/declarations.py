@@ -3,7 +3,6 @@
 from typing import Final
 
 from raftreg.core.declaration import Declaration
-from raftreg.core.levels import LOGIN
 from raftreg.core.limits import effort
 from raftreg.core.login import writes
 from raftreg.core.login.records import (
@@ -26,10 +25,10 @@ def _login_flaw(_: State, command: Login) -> str:
 
 
 COMMANDS: Final = (
-    Declaration(AuthMethodSet, writes.write_method, level=LOGIN),
-    Declaration(AuthMethodDelete, writes.delete_method, level=LOGIN, effort=effort.unknown),
-    Declaration(BindingRuleSet, writes.write_rule, level=LOGIN),
-    Declaration(BindingRuleDelete, writes.delete_rule, level=LOGIN),
-    Declaration(Login, writes.login, level=LOGIN, flaw=_login_flaw, refusal=writes.login_refusal),
-    Declaration(LoginUse, writes.record_use, level=LOGIN),
+    Declaration(AuthMethodSet, writes.write_method),
+    Declaration(AuthMethodDelete, writes.delete_method, effort=effort.unknown),
+    Declaration(BindingRuleSet, writes.write_rule),
+    Declaration(BindingRuleDelete, writes.delete_rule),
+    Declaration(Login, writes.login, flaw=_login_flaw, refusal=writes.login_refusal),
+    Declaration(LoginUse, writes.record_use),
 )

@@ -97,7 +97,7 @@ class LoginTable:
     def load_uses(self, tokens: Iterable[AclToken], uses: dict[str, int]) -> None:
         """Count the tokens of logins in a new table.
 
-        Below `levels.FLAWS`, other commands could write a token with an auth method. It has no use.
+        A token with an auth method has no use if it is from `FormerRules.applies_flaws`.
         """
         self.any_used_ms = uses.get(ANY_TOKEN, 0)
         for token in tokens:

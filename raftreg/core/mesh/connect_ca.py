@@ -50,7 +50,7 @@ class Root(msgspec.Struct, frozen=True, kw_only=True):
         key_type, key_bits: "ec" and the size of its curve.
         rotated_out_ms: Cluster time at which it stopped signing; 0 for the active root.
         trusted_until: Deadline of a replaced root, in seconds since the epoch. It is never
-            extended. Unset, and so not in snapshots, below the level `ROOT_DEADLINES`.
+            extended. Unset for the active root, and for one that was replaced before level 4.
     """
 
     id: str

@@ -4,7 +4,6 @@ from typing import Final
 
 from raftreg.core.changes import Changes
 from raftreg.core.declaration import Declaration
-from raftreg.core.levels import FIRST
 from raftreg.core.mesh import connect_ca
 from raftreg.core.mesh.connect_ca import AuthoritySet
 from raftreg.core.results import Refused
@@ -24,4 +23,4 @@ def _flaw(_: State, command: AuthoritySet) -> str:
     return "the first root needs a cluster id" if is_first and not command.cluster_id else ""
 
 
-COMMANDS: Final = (Declaration(AuthoritySet, _authority_set, level=FIRST, flaw=_flaw),)
+COMMANDS: Final = (Declaration(AuthoritySet, _authority_set, flaw=_flaw),)

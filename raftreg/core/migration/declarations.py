@@ -2,7 +2,6 @@
 
 from typing import Final
 
-from raftreg.core import levels
 from raftreg.core.commands import KeysCopy, RequestClaim, SharedKeysSet
 from raftreg.core.declaration import COUNTER_MAX, Declaration
 from raftreg.core.limits import growth
@@ -22,9 +21,7 @@ def _copies_flaw(state: State, command: KeysCopy) -> str:
 
 
 COMMANDS: Final = (
-    Declaration(SharedKeysSet, writes.change, level=levels.SHARED_KEYS, flaw=_index_flaw),
-    Declaration(
-        KeysCopy, writes.copy, level=levels.SHARED_KEYS, flaw=_copies_flaw, stores=growth.of_copies
-    ),
-    Declaration(RequestClaim, writes.claim, level=levels.SHARED_KEYS),
+    Declaration(SharedKeysSet, writes.change, flaw=_index_flaw),
+    Declaration(KeysCopy, writes.copy, flaw=_copies_flaw, stores=growth.of_copies),
+    Declaration(RequestClaim, writes.claim),
 )

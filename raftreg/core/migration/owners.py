@@ -2,7 +2,6 @@
 
 import msgspec
 
-from raftreg.core import levels
 from raftreg.core.commands import Command, KVOp, KVVerb, SessionCreate, SessionDestroy, Txn
 from raftreg.core.kv.writes import is_write
 from raftreg.core.migration.shared_keys import ENTRY, MOVED, SharedKeys
@@ -13,7 +12,7 @@ from raftreg.core.state import State
 def shared_keys(state: State) -> SharedKeys | None:
     """Return the owners of keys; None if all keys are raftreg's and no bridge copies them."""
     entry = state.config.get(ENTRY)
-    if entry is None or state.level < levels.SHARED_KEYS:
+    if entry is None or state.former.no_shared_keys:
         return None
     return msgspec.convert(entry.body, SharedKeys)
 

@@ -4,7 +4,6 @@ from typing import Final
 
 from raftreg.core.commands import SessionCreate, SessionDestroy
 from raftreg.core.declaration import Declaration
-from raftreg.core.levels import FIRST
 from raftreg.core.limits import effort, growth
 from raftreg.core.limits import rules as limits
 from raftreg.core.sessions import writes
@@ -13,10 +12,9 @@ COMMANDS: Final = (
     Declaration(
         SessionCreate,
         writes.create,
-        level=FIRST,
         refusal=limits.session_refusal,
         stores=growth.of_session,
         purpose=lambda _: growth.Purpose.DISCOVERY,
     ),
-    Declaration(SessionDestroy, writes.destroy, level=FIRST, effort=effort.of_session_end),
+    Declaration(SessionDestroy, writes.destroy, effort=effort.of_session_end),
 )

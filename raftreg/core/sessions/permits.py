@@ -13,7 +13,6 @@ from typing import Final
 
 import msgspec
 
-from raftreg.core import levels
 from raftreg.core.changes import Changes
 from raftreg.core.commands import KVOp, KVVerb
 from raftreg.core.state import State
@@ -37,7 +36,7 @@ _decoder = JsonDecoder[_Permits](_Permits)
 def delay_key(state: State, key: str) -> str | None:
     """Return the key that would delay a contender's permit; None if `key` stands for no permit."""
     entry = state.kv.rows.get(key)
-    if entry is None or entry.flags != SEMAPHORE_FLAGS or state.level < levels.PERMIT_DELAYS:
+    if entry is None or entry.flags != SEMAPHORE_FLAGS or state.former.no_permit_delays:
         return None
     prefix, _, session = key.rpartition("/")
     holders = state.kv.rows.get(prefix + _HOLDERS)
@@ -74,7 +73,7 @@ def takes_delayed(state: State, op: KVOp) -> bool:
         return False
     prefix = op.key.removesuffix(_HOLDERS) + _DELAYS
     delays = state.kv.under(prefix)
-    if not delays or state.level < levels.PERMIT_DELAYS:
+    if not delays or state.former.ignores_permit_delays:
         return False
     old, new = state.kv.rows.get(op.key), _decode(op.value)
     if new.holders.keys() <= _decode(old.value if old else b"").holders.keys():

@@ -4,7 +4,6 @@ from typing import Final
 
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.declaration import Declaration
-from raftreg.core.levels import FIRST
 from raftreg.core.snapshots import restore
 
-COMMANDS: Final = (Declaration(RestoreChunk, restore.stage, level=FIRST),)
+COMMANDS: Final = (Declaration(RestoreChunk, restore.stage),)

@@ -5,7 +5,8 @@ from collections.abc import Generator, Iterable, Iterator
 
 import msgspec
 
-from raftreg.core.levels import FIRST, FLAWS, LIMITS, NEWEST
+from raftreg.core.former_rules import FormerRules
+from raftreg.core.levels import FIRST, NEWEST
 from raftreg.core.limits.sizes import without_tags
 from raftreg.core.snapshots.layout import FORMAT, FRAME, FRAME_BYTES_MAX, MAGIC, Header
 from raftreg.core.snapshots.source import Source
@@ -73,18 +74,20 @@ def restoring(chunks: Iterable[bytes], cluster_level: int) -> Generator[None, No
         tables[table].extend(map(without_tags, rows) if table is Table.CHECKS else rows)
         yield
     _check_header(tables)
-    needed = max(_level(tables[Table.LEVEL]), LIMITS if tables[Table.TAGS_OMITTED] else FIRST)
+    needed, former = _level(tables[Table.LEVEL]), FormerRules(cluster_level)
     if needed > cluster_level:
         raise SnapshotError(
             f"the snapshot needs feature level {needed}, and this cluster works at "
             f"{cluster_level}: upgrade all servers, and remove their feature_level_max"
         )
+    if former.restore_needs_tags and tables[Table.TAGS_OMITTED]:
+        raise SnapshotError("the checks of the snapshot lack the tags of their instances")
     state = State()
     try:
         for table in Table:
             if table.load is not None:
                 yield from table.load(state, tables[table], tables) or ()
-        if cluster_level < FLAWS:
+        if former.restore_needs_uses:
             _require_uses(state)
     except (KeyError, ValueError) as error:
         raise SnapshotError(f"the rows of the snapshot contradict each other: {error}") from error
@@ -92,7 +95,7 @@ def restoring(chunks: Iterable[bytes], cluster_level: int) -> Generator[None, No
 
 
 def _require_uses(state: State) -> None:
-    """Raise `KeyError` for a token of an auth method without a use, as servers of 0.4 do."""
+    """Raise `KeyError` for a token of an auth method without a use."""
     for token in state.acl.tokens.values():
         if token.origin.method and token.accessor not in state.logins.used_ms:
             raise KeyError(token.accessor)

@@ -10,16 +10,12 @@ from typing import Any
 
 import msgspec
 
-from raftreg.core.levels import LIMITS
-from raftreg.core.limits.sizes import encoded_bytes, without_tags
+from raftreg.core.limits.sizes import without_tags
 from raftreg.core.snapshots.layout import CHUNK_BYTES, FRAME, MAGIC, KVRow
 from raftreg.core.snapshots.tables import Table
 from raftreg.core.state import State
-from raftreg.model import Check, KVEntry
+from raftreg.model import KVEntry
 
-#: Below `levels.LIMITS`, each check has the tags of its instance, as older servers need them. Above
-#: this size of all these copies they are omitted there too.
-COPIES_BYTES_MAX = 256 * 1024 * 1024
 _ROW_BYTES = 32
 
 
@@ -29,32 +25,22 @@ _encode = msgspec.msgpack.Encoder().encode
 def snapshot(state: State) -> Iterator[bytes]:
     """Copy all tables now, and return an iterator that encodes them in chunks of about 64 KiB."""
     tables = [(table, list(table.rows(state))) for table in Table if table.rows is not None]
-    return _encode_tables(tables, state.level)
+    return _encode_tables(tables)
 
 
-def _encode_tables(tables: list[tuple[Table, list[Any]]], level: int) -> Iterator[bytes]:
+def _encode_tables(tables: list[tuple[Table, list[Any]]]) -> Iterator[bytes]:
     """Encode the magic line, all tables, and the trailer with their numbers of rows."""
     yield MAGIC
-    omits_tags = level >= LIMITS or _copies_bytes(dict(tables)[Table.CHECKS]) > COPIES_BYTES_MAX
-    if omits_tags:
-        tables.append((Table.TAGS_OMITTED, [True]))
     for table, rows in tables:
         if table is Table.KV:
             yield from _frames(table, map(_sized_kv_row, rows))
         elif table is Table.STAGED:
             yield from _frames(table, ((len(part), part) for part in rows))
-        elif table is Table.CHECKS and omits_tags:
+        elif table is Table.CHECKS:
             yield from _frames(table, map(_sized_row, map(without_tags, rows)))
         else:
             yield from _frames(table, map(_sized_row, rows))
     yield _frame(Table.TRAILER, [{table.name: len(rows) for table, rows in tables}])
-
-
-def _copies_bytes(checks: list[Check]) -> int:
-    """Return the size of the tags of all checks. The checks of an instance share one tuple."""
-    tags = {id(row.service_tags): row.service_tags for row in checks}
-    sizes = {key: encoded_bytes(each) for key, each in tags.items()}
-    return sum(sizes[id(row.service_tags)] for row in checks)
 
 
 def _frames(table: Table, sized_rows: Iterable[tuple[int, object]]) -> Iterator[bytes]:

@@ -17,7 +17,6 @@ from raftreg.core.datacenters.writes import publish
 from raftreg.core.expiry import absences
 from raftreg.core.identity import IDENTITY, identity_entry
 from raftreg.core.kv.writes import ALL_KEYS
-from raftreg.core.levels import ROOT_DEADLINES
 from raftreg.core.mesh.connect_ca import Authority, AuthoritySet, Root, change
 from raftreg.core.snapshots.lineage import lineage_of, put_lineage
 from raftreg.core.state import State
@@ -71,10 +70,9 @@ def replace_mesh_root(state: State, root: Root, *, now_s: int, grace_s: int) -> 
         state: Changed in place. Its mesh has a root.
         root: The new root.
         now_s: Wall time.
-        grace_s: Longest time for which the saved roots stay trusted. Below `ROOT_DEADLINES` their
-            trust ends at once.
+        grace_s: Longest time for which the saved roots stay trusted.
     """
-    is_dated = grace_s > 0 and state.level >= ROOT_DEADLINES
+    is_dated = grace_s > 0
     command = AuthoritySet(previous=state.connect.roots[0].id, root=root, now_s=now_s * is_dated)
     rotated, _ = change(state.connect, command, Changes(), index=state.index, time_ms=state.time_ms)
     former = (

@@ -31,13 +31,7 @@ from raftreg.core.datacenters.directory import directory_of
 from raftreg.core.datacenters.writes import publish
 from raftreg.core.expiry import absences
 from raftreg.core.identity import IDENTITY, identity_entry
-from raftreg.core.levels import (
-    LASTING_REVOCATIONS,
-    OWN_IDENTITY,
-    PERMIT_DELAYS,
-    RECOVERY,
-    RESTORE_DELAYS,
-)
+from raftreg.core.levels import LASTING_REVOCATIONS
 from raftreg.core.migration.owners import shared_keys
 from raftreg.core.migration.shared_keys import ENTRY, entry_of, owners_after_restore
 from raftreg.core.results import Refused
@@ -108,14 +102,15 @@ def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes
     if isinstance(restored, SnapshotError):
         return _refused(f"restore: {restored}")
     owners = owners_after_restore(shared_keys(state), shared_keys(restored))
-    if state.level >= RECOVERY:
+    former = state.former
+    if not former.restore_takes_lineage:
         _keep_lineage(state, restored)
-    delays = _delays_of_holders(state, restored) if state.level >= RESTORE_DELAYS else {}
-    lost_permits = _delays_of_permits(state, restored) if state.level >= PERMIT_DELAYS else {}
+    delays = {} if former.restore_frees_locks else _delays_of_holders(state, restored)
+    lost_permits = {} if former.restore_frees_locks else _delays_of_permits(state, restored)
     public_name = directory_of(state.config).name
     caller = state.acl.tokens.get(last.caller)
     _keep_denials(state, restored, last)
-    takes_ca = last.take_mesh_ca or state.level < OWN_IDENTITY
+    takes_ca = last.take_mesh_ca or former.restore_takes_mesh_ca
     state.replace_content(restored, keep_acl=last.keep_acl, take_mesh_ca=takes_ca)
     if caller is not None:
         _keep_caller(state, caller, last.caller_until_ms)
@@ -137,7 +132,8 @@ def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes
 
 def _keep_lineage(state: State, restored: State) -> None:
     """Give the restored tables the lineage of this cluster: it describes servers, not content."""
-    if state.level >= OWN_IDENTITY and LINEAGE not in state.config and lineage_of(state).id:
+    is_implied = LINEAGE not in state.config and lineage_of(state).id
+    if is_implied and not state.former.restore_changes_cluster_id:
         put_lineage(state, lineage_of(state))
     if LINEAGE in state.config:
         restored.config[LINEAGE] = state.config[LINEAGE]

@@ -260,8 +260,8 @@ class Table(enum.IntEnum):
         return table
 
     HEADER = 1, Header, lambda s: [_header_of(s)], _load_header
-    #: Versions without feature levels refuse a snapshot with this row.
-    LEVEL = 22, int, lambda s: [s.level] if s.level > FIRST else [], _load_level
+    #: Snapshots of format 1 have no row.
+    LEVEL = 22, int, lambda s: [s.level], _load_level
     KV = 2, KVRow, lambda s: s.kv.rows.values(), _load_keys
     TOMBSTONES = 3, tuple[str, int], lambda s: s.kv.tombstones.items(), _load_tombstones
     KV_DEADLINES = 20, tuple[str, int, int], lambda s: s.kv.ttl_rows(), _check_deadlines
@@ -326,7 +326,6 @@ class Table(enum.IntEnum):
     )
     ABSENT_SINCE = 35, tuple[str, int], lambda s: s.absent_since.items(), _load_absences
     STAGED = 11, bytes, lambda s: [] if s.staging is None else s.staging.parts, _load_staged
-    #: Has a row if the checks are stored without the tags of their instances. Versions that would
-    #: not add them again refuse the snapshot.
-    TAGS_OMITTED = 27, bool, None, None
+    #: Says that the checks are stored without the tags of their instances, as from format 3 on.
+    TAGS_OMITTED = 27, bool, lambda _: [True], None
     TRAILER = 12, dict[str, int], None, None

@@ -199,7 +199,7 @@ class WriteKeys(_KeyWrite):
         context = self._context
         if len(caller.body) > context.settings.http.body_bytes_max:
             return False
-        operations = key_operations(caller.body, txn.operations_max(context.machine.state))
+        operations = key_operations(caller.body, txn.OPERATIONS_MAX)
         if not operations or not KEY_LEVELS.keys() >= set(map(_VERB, operations)):
             return False
         command = Txn(operations=operations)

@@ -18,7 +18,6 @@ import msgspec
 import structlog
 
 from raftreg.config.history import HistorySettings
-from raftreg.core import levels
 from raftreg.core.changes import Replaced
 from raftreg.core.history.erasures import Backlog
 from raftreg.core.history.origin import origin_of
@@ -159,7 +158,7 @@ class Recorder:
 
     def _capture(self, before: int, command: bytes, replaced: Sequence[Replaced]) -> None:
         state = self._machine.state
-        if state.level < levels.HISTORY and origin_of(command) is None:
+        if state.former.no_history and origin_of(command) is None:
             self._floor = state.index  # a stored log can begin with commands that have no actor
             return
         with self._lock:

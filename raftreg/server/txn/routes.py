@@ -48,10 +48,9 @@ class Transactions(StoreEndpoints):
         """Runs operations atomically: all take effect, or none."""
         options = options_of(request)
         data = await read_body(request)
-        count_max = txn.operations_max(self._context.machine.state)
         access = authorization_of(request)
-        operations = key_operations(data, count_max) or operations_of(
-            await json_body(request), self._datacenter, count_max, access.rights
+        operations = key_operations(data, txn.OPERATIONS_MAX) or operations_of(
+            await json_body(request), self._datacenter, txn.OPERATIONS_MAX, access.rights
         )
         if isinstance(operations, TxnResult):
             return _answer(request, operations, b"", pretty=options.pretty)

@@ -7,7 +7,6 @@ from typing import Any
 import aiohttp
 import pytest
 
-from raftreg.core import levels
 from raftreg.core.limits import row_limits
 from raftreg.core.limits import rules as limits
 from raftreg.errors import ConfigurationError
@@ -68,7 +67,6 @@ async def test_a_registration_from_before_a_limit_does_not_stop_the_sync_of_its_
     (tmp_path / "all.json").write_text(json.dumps({"services": services}))
     async with registry() as found:
         catalog = found.machine.state.catalog
-        assert found.machine.state.level >= levels.LIMITS
         if stored_bytes:
             with monkeypatch.context() as before_the_limit:
                 before_the_limit.setattr(limits, "row_refusal", lambda *_: None)

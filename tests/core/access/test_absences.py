@@ -59,13 +59,12 @@ def test_a_server_is_never_absent():
 @pytest.mark.parametrize("has_holder", [True, False])
 def test_the_absence_of_an_earlier_version_counts_from_the_upgrade(has_holder):
     machine = RegistryMachine()
-    state = machine.state = joined(levels.ABSENCES - 1).state
+    state = machine.state = joined(3).state
     if not has_holder:
         state.acl.put_token(replace(state.acl.tokens[OWN], origin=NO_ORIGIN))
     apply(state, UP, 0)
     apply(state, DEAD, 10 * DAY_MS)
-    assert state.absent_since == state.critical_since == {}
-    machine.raise_level(levels.ABSENCES)
+    machine.raise_level(levels.OLDEST)
     assert list(state.critical_since.values()) == [10 * DAY_MS]
     assert day_of_forgetting(state, {}) == 40
 
@@ -84,16 +83,15 @@ def test_grants_are_dormant_with_their_host():
     assert not any(principals.find(it, 0).is_dormant for it in ("host", "app", "later"))
 
 
-@pytest.mark.parametrize("level", [levels.OPERATORS_ALWAYS_JOIN - 1, levels.NEWEST])
-def test_a_full_table_admits_servers_and_people(level, monkeypatch):
-    registry = joined(level)
+def test_a_full_table_admits_servers_and_people(monkeypatch):
+    registry = joined()
     monkeypatch.setattr(writes, "TOKENS_MAX", 3)
     commands = (
         host_admit(invited(registry, "s", server=True), "s2", "server", 0),
         person_admit(invited(registry, "p", user="ops"), "person", 0),
     )
     for command in commands:
-        assert (apply(registry.state, command, 0).result is True) == (level == levels.NEWEST)
+        assert apply(registry.state, command, 0).result is True
 
 
 @pytest.mark.parametrize(

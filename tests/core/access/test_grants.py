@@ -136,9 +136,9 @@ def test_a_host_that_is_scaled_away_loses_its_tokens_and_frees_its_name():
     assert registry.run(host_admit(invited(registry, "j"), "n1", "next", 1)) is True
 
 
-@pytest.mark.parametrize("case", ["permanent", "server", "old level", "successor"])
+@pytest.mark.parametrize("case", ["permanent", "server", "successor"])
 def test_other_tokens_outlast_a_dead_node(case):
-    registry = joined(levels.GRANTS - (case == "old level"), server=case == "server")
+    registry = joined(server=case == "server")
     start(registry, "" if case == "permanent" else "10")
     registry.run(SetLiveness(node="n1", alive=False))
     if case == "successor":

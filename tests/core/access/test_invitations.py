@@ -4,7 +4,6 @@ from hashlib import sha256
 
 import pytest
 
-from raftreg.core import levels
 from raftreg.core.access import invitation_writes, writes
 from raftreg.core.access.host_tokens import accessors_of, host_admit, lookup_secret
 from raftreg.core.access.invitation_writes import ARRIVAL_MS
@@ -23,7 +22,7 @@ LATER_MS = 10 * ARRIVAL_MS
 
 @pytest.fixture
 def registry():
-    return Registry(levels.NEWEST)
+    return Registry()
 
 
 def invited(registry, secret="i", **terms):

@@ -27,7 +27,7 @@ READ, WRITE, DENY = Level.READ, Level.WRITE, Level.DENY
 
 
 def rights(text, default=DENY):
-    return Rights(parse_rules(text).rules, default)
+    return Rights(parse_rules(text), default)
 
 
 PARTS = st.sampled_from(
@@ -55,7 +55,7 @@ def test_plain_rules_are_read_as_by_the_complete_reader(parts, space):
     found = []
     for each in (text, f"{text} # complete"):
         try:
-            found.append(set(parse_rules(each, is_new=True).rules))
+            found.append(set(parse_rules(each, is_new=True)))
         except InvalidRequest as error:
             found.append(error.message)
     assert found[0] == found[1]
@@ -132,7 +132,7 @@ def test_invalid_rules_name_the_line(text, message):
 
 def test_rules_of_other_products_have_no_effect():
     found = parse_rules('peering = "read"\nsession "" { policy = "write" }')
-    assert [rule.resource for rule in found.rules] == [Resource.SESSION]
+    assert [rule.resource for rule in found] == [Resource.SESSION]
 
 
 _names = st.text("ab/", max_size=3)
@@ -165,7 +165,7 @@ def test_rules_as_text_are_read_back(rules):
         for rule in rules
         if rule.resource is not Resource.INTENTION or (rule.name, rule.is_prefix) in services
     ]
-    found = parse_rules(rules_text(rules)).rules
+    found = parse_rules(rules_text(rules))
     assert set(rules) <= set(found)
     assert {rule.resource for rule in set(found) - set(rules)} <= {Resource.INTENTION}
 

@@ -22,7 +22,7 @@ wanted = st.builds(
 
 @given(st.lists(wanted, max_size=6))
 def test_the_rules_give_what_is_missing(missing):
-    rights = Rights(parse_rules(rules_for(missing)).rules, Level.DENY)
+    rights = Rights(parse_rules(rules_for(missing)), Level.DENY)
     for each in missing:
         name = "" if each.resource in UNNAMED else each.name
         name += "x" if each.below and name else ""
@@ -37,7 +37,7 @@ def test_a_rule_takes_nothing_from_a_wider_one(resources):
         Wanted(*row) for row in product(resources, names, [False, True], [Level.READ, Level.WRITE])
     ]
     for pair in product(kinds, repeat=2):
-        rights = Rights(parse_rules(rules_for(pair)).rules, Level.DENY)
+        rights = Rights(parse_rules(rules_for(pair)), Level.DENY)
         for each in pair:
             allows = rights.allows_below if each.below else rights.allows
             assert allows(each.resource, each.name, each.level), pair

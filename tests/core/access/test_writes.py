@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.core import levels
 from raftreg.core.access import writes
 from raftreg.core.access.commands import (
     AclBootstrap,
@@ -87,7 +86,7 @@ KINDS = {
     )
 )
 def test_rows_are_written_as_in_a_plain_model(script):
-    registry, model = Registry(levels.NEWEST), {kind: PlainTable() for kind in KINDS}
+    registry, model = Registry(), {kind: PlainTable() for kind in KINDS}
     for kind, id_, name, action in script:
         write, delete = KINDS[kind]
         table = model[kind]
@@ -121,7 +120,7 @@ def test_rows_are_written_as_in_a_plain_model(script):
 
 
 def test_only_one_bootstrap_succeeds_until_a_reset():
-    registry = Registry(levels.NEWEST)
+    registry = Registry()
     assert registry.run(AclBootstrap(token=token())) == "t"
     index = registry.state.acl.settings.bootstrap_index
     assert index == registry.state.index
@@ -142,14 +141,14 @@ def test_only_one_bootstrap_succeeds_until_a_reset():
     ],
 )
 def test_what_is_fixed_stays(command):
-    Registry(levels.NEWEST).refusal(command)
+    Registry().refusal(command)
 
 
 def test_the_number_of_rows_is_limited(monkeypatch):
     """The anonymous token and the fixed policies count, too."""
     for name, most in (("TOKENS_MAX", 2), ("POLICIES_MAX", 3), ("ROLES_MAX", 1)):
         monkeypatch.setattr(writes, name, most)
-    registry = Registry(levels.NEWEST)
+    registry = Registry()
     for make, _ in KINDS.values():
         assert registry.run(make("a", "x", False)) == "a"
         assert "already" in registry.refusal(make("b", "y", False))
@@ -158,14 +157,14 @@ def test_the_number_of_rows_is_limited(monkeypatch):
 
 
 def test_the_anonymous_token_can_get_rights():
-    registry = Registry(levels.NEWEST)
+    registry = Registry()
     row = msgspec.structs.replace(registry.state.acl.tokens[ANONYMOUS_ID], roles=("r",))
     assert registry.run(AclTokenSet(token=row, update=True)) == ANONYMOUS_ID
     assert restore(snapshot(registry.state)).acl.tokens[ANONYMOUS_ID].roles == ("r",)
 
 
 def test_the_mode_changes_only_from_the_expected_one():
-    registry = Registry(levels.NEWEST)
+    registry = Registry()
     on = AclConfigure(mode=Mode.AUDIT, expected_mode=Mode.OFF, allow_by_default=True)
     assert registry.run(on) is True
     assert registry.run(on) is False
@@ -184,12 +183,12 @@ def restored(registry, other, **fields):
 
 
 def test_a_restore_update_tokens_and_never_relaxes_the_mode():
-    here, there = Registry(levels.NEWEST), Registry(levels.NEWEST)
+    here, there = Registry(), Registry()
     here.run(AclConfigure(mode=Mode.ENFORCE, expected_mode=Mode.OFF))
     here.run(AclBootstrap(token=token("here", "h")))
     there.run(AclBootstrap(token=token("there", "t")))
 
-    older, unmanaged = Registry(levels.NEWEST), Registry(levels.NEWEST)
+    older, unmanaged = Registry(), Registry()
     unmanaged.run(AclConfigure(mode=Mode.AUDIT, expected_mode=Mode.OFF))
     for other in (older, unmanaged):  # otherwise everybody could bootstrap this cluster
         found = restored(here, other)
@@ -205,7 +204,7 @@ def test_a_restore_update_tokens_and_never_relaxes_the_mode():
 
 def test_a_restore_does_not_turn_access_control_on():
     """Agents and programs of this cluster have no tokens, so they would all be refused."""
-    here, there = Registry(levels.NEWEST), Registry(levels.NEWEST)
+    here, there = Registry(), Registry()
     there.run(AclConfigure(mode=Mode.ENFORCE, expected_mode=Mode.OFF))
     there.run(AclBootstrap(token=token("there", "t")))
     found = restored(here, there)

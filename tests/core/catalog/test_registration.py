@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from raftreg.core import levels, reads
+from raftreg.core import reads
 from raftreg.core.commands import Deregister, NodeSync, Register, SetLiveness
 from raftreg.model import SERF_HEALTH, Check, Node, ServiceInstance, Status
 from tests.core.registry_rig import Registry, web, web_check
@@ -222,6 +222,7 @@ def test_a_reinstalled_node_takes_its_name_over() -> None:
     """Same name, other id and address: no "name reserved", the id points to the new host."""
     registry = Registry()
     registry.host("n1", web())
+    registry.run(SetLiveness(node="n1", alive=False))
     again = Node(name="n1", id="id-new", address="10.0.0.99")
     assert registry.run(NodeSync(node=again, full=True)) is True
     catalog = registry.state.catalog
@@ -260,7 +261,6 @@ def test_health_tells_passing_from_warning_and_critical() -> None:
 def test_two_agents_cannot_have_one_name() -> None:
     """While the first is alive, whatever the letter case; its entry stays as it is."""
     registry = Registry()
-    registry.state.level = levels.NEWEST
     registry.host("n1", web())
     second = NodeSync(node=Node(name="N1", id="id-second", address="10.0.0.2"), full=True)
     assert registry.refusal(second) == (
@@ -273,7 +273,6 @@ def test_two_agents_cannot_have_one_name() -> None:
 def test_a_host_installed_anew_takes_its_name_over() -> None:
     """With another id and address, once the lease of its former self has ended."""
     registry = Registry()
-    registry.state.level = levels.NEWEST
     registry.host("n1", web())
     anew = NodeSync(node=Node(name="n1", id="id-anew", address="10.0.0.2"), full=True)
     registry.refusal(anew)
@@ -282,12 +281,3 @@ def test_a_host_installed_anew_takes_its_name_over() -> None:
     assert registry.state.catalog.nodes["n1"].id == "id-anew"
     moved = NodeSync(node=Node(name="n1", id="id-anew", address="10.0.0.3"))
     assert registry.run(moved) is True
-
-
-def test_the_released_version_lets_the_second_agent_in() -> None:
-    """Below the level of the rule every server does as that version does."""
-    registry = Registry()
-    registry.host("n1", web())
-    second = Node(name="n1", id="id-second", address="10.0.0.2")
-    assert registry.run(NodeSync(node=second, full=True)) is True
-    assert ids(registry) == ([], [SERF_HEALTH])

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from raftreg.core.commands import (
     Command,
@@ -14,6 +15,7 @@ from raftreg.core.commands import (
     IntentionDelete,
     IntentionSet,
 )
+from raftreg.core.config import entry_writes
 from raftreg.core.config.chain import compile_chain
 from raftreg.core.config.chain_graph import SPLITS_MAX, Chain, ChainError
 from raftreg.core.config.entry_table import ConfigTable
@@ -187,7 +189,8 @@ def test_a_chain_that_is_broken_already_stands_in_nobody_s_way() -> None:
     registry = Registry()
     registry.state.config = ConfigTable([broken])
     put(registry, "service-resolver", "b", ConnectTimeout="1s")
-    assert "does not permit" in registry.refusal(ConfigSet(entry=broken))
+    changed = replace(broken, body={**broken.body, "Meta": {"a": "b"}})
+    assert "does not permit" in registry.refusal(ConfigSet(entry=changed))
     assert registry.run(ConfigDelete(kind="service-splitter", name="a")) is True
 
 
@@ -199,8 +202,9 @@ def test_entries_that_do_not_fit_their_kind_decide_over_nothing() -> None:
     assert compiled(table, "a")["Default"]
 
 
-def test_splitters_with_too_many_splits_are_refused() -> None:
+def test_splitters_with_too_many_splits_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each level doubles the splits of the level above, so few entries produce many splits."""
+    monkeypatch.setattr(entry_writes, "STEPS_MAX", 1 << 30)
     names = [f"s{level}{side}" for level in range(14) for side in "lr"]
     registry = http(*names, "end")
     for level in range(12, -1, -1):

@@ -42,7 +42,7 @@ def calls_of(monkeypatch: pytest.MonkeyPatch, module: object, name: str) -> list
 @pytest.fixture
 def mesh() -> Registry:
     """Return a registry with 200 split services, which all fail over to `hub`."""
-    registry = Registry(levels.LIMITS)
+    registry = Registry()
     registry.run(defaults("http"))
     registry.run(put("resolver", "hub", ConnectTimeout="1s"))
     for number in range(200):
@@ -76,7 +76,7 @@ def test_no_accepted_write_breaks_a_chain(
     stored: list[ConfigEntry], written: list[ConfigEntry], before: str, after: str
 ) -> None:
     """Also among entries that nobody has validated, as after a restore."""
-    registry = Registry(levels.LIMITS)
+    registry = Registry()
     table = registry.state.config = ConfigTable([*stored, defaults(before).entry])
     valid = [name for name in SERVICES if refusal_of(table, name) is None]
     registry.run(ConfigBatch(operations=(defaults(after), *(ConfigSet(entry=e) for e in written))))
@@ -86,18 +86,18 @@ def test_no_accepted_write_breaks_a_chain(
 def test_the_chains_of_one_write_have_a_budget() -> None:
     """Each chain in a row of redirects follows all later ones: the work is quadratic."""
     row = [put("resolver", f"s{n}", Redirect={"Service": f"s{n + 1}"}) for n in range(200)]
-    registry = Registry(levels.LIMITS)
+    registry = Registry()
     assert "too many references" in registry.refusal(ConfigBatch(operations=tuple(row)))
     assert (len(registry.state.config), registry.state.size_bytes) == (0, 0)
-    registry.state.level = levels.LIMITS - 1
+    registry.state.level = levels.FIRST
     assert registry.run(ConfigBatch(operations=tuple(row))) is True
-    registry.state.level = levels.LIMITS
+    registry.state.level = levels.NEWEST
     for write in row:
         assert registry.run(ConfigDelete(kind=write.entry.kind, name=write.entry.name)) is True
 
 
 def test_intentions_are_found_without_reading_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    registry = Registry(levels.LIMITS)
+    registry = Registry()
     for number in range(50):
         for source, destination in ((f"s{number}", "db"), ("Web", f"d{number}")):
             write = IntentionSet(source=source, destination=destination, action="allow")
@@ -117,7 +117,7 @@ def test_intentions_are_found_without_reading_others(monkeypatch: pytest.MonkeyP
 
 
 def test_the_intentions_of_a_service_are_limited_at_both_routes() -> None:
-    registry = Registry(levels.LIMITS)
+    registry = Registry()
     sources = [{"Name": f"s{number}", "Action": "allow"} for number in range(4097)]
     many = put("intentions", "db", Sources=sources)
     for command in (many, ConfigBatch(operations=(many,))):

@@ -15,7 +15,7 @@ from raftreg.core.state import State
 from raftreg.model import Check, Node, ServiceInstance
 
 RULES = 'service "vault" { policy = "deny" }\nnode "safe" { policy = "deny" }'
-RIGHTS = granted_lookups((frozenset(parse_rules(RULES).rules),))
+RIGHTS = granted_lookups((frozenset(parse_rules(RULES)),))
 
 
 def command(rng):

@@ -4,7 +4,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.core import levels
 from raftreg.core.access.rights import Level, Resource, Rights, Rule
 from raftreg.core.commands import KVOp, KVVerb, Txn
 from raftreg.core.kv import sorted_entries
@@ -107,7 +106,7 @@ def test_a_large_tree_takes_its_size_and_deadlines_with_it(monkeypatch, fails):
 
 def test_tombstones_of_long_keys_are_bounded_in_bytes(monkeypatch):
     monkeypatch.setattr(kv, "TOMBSTONES_BYTES_MAX", 10_000)
-    registry = Registry(levels.LIMITS)
+    registry = Registry()
     for number in range(50):
         for verb in (KVVerb.SET, KVVerb.DELETE):
             registry.kv(verb, f"{number:01000}")

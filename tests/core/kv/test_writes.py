@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.core import levels, reads
+from raftreg.core import reads
 from raftreg.core.changes import Changes
 from raftreg.core.commands import KVOp, KVVerb, ReapTombstones, SessionDestroy, Txn
 from raftreg.core.kv import table as kv_table
@@ -26,20 +26,9 @@ def test_cas_with_index_0_creates_only() -> None:
     assert registry.kv(KVVerb.CAS, "k", b"two", index=entry.modify_index) is True
 
 
-def test_a_write_that_changes_nothing_gets_a_new_index_from_the_first_release() -> None:
-    """CreateIndex stays, ModifyIndex moves, as on servers of that release."""
-    registry = Registry(levels.FIRST)
-    registry.kv(KVVerb.SET, "k", b"v", flags=7)
-    first = registry.state.kv.rows["k"]
-    registry.kv(KVVerb.SET, "k", b"v", flags=7)
-    second = registry.state.kv.rows["k"]
-    assert second.create_index == first.create_index
-    assert second.modify_index == first.modify_index + 1
-
-
 def test_a_write_that_changes_nothing_wakes_nobody() -> None:
     """The key keeps its ModifyIndex, and the answer tells it: a client can go on from there."""
-    registry = Registry(levels.NEWEST)
+    registry = Registry()
     registry.host()
     registry.session("s1")
     for verb, more in (
@@ -63,7 +52,7 @@ def test_a_write_that_changes_nothing_wakes_nobody() -> None:
 
 def test_a_write_that_changes_nothing_gives_another_term() -> None:
     """The TTL of a key counts from its last write."""
-    registry = Registry(levels.NEWEST)
+    registry = Registry()
     for _ in range(3):
         registry.kv(KVVerb.SET, "k", b"v", ttl_ms=5_000)
         assert registry.state.kv.deadlines["k"] == registry.now_ms + 5_000

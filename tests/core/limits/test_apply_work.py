@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from raftreg.core import levels
 from raftreg.core.apply import DECLARATIONS
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.commands import (
@@ -120,7 +119,7 @@ CASES: list[Case] = [
 @pytest.mark.parametrize("case", CASES)
 def test_four_times_the_rows_take_four_times_the_work(case: Case) -> None:
     def lines(size: int) -> int:
-        registry = Registry(levels.LIMITS)
+        registry = Registry()
         command, results = case(registry, size), []
         assert DECLARATIONS[type(command)].effort(registry.state, command) >= size
         count = lines_run(lambda: results.append(registry.run(command)))
@@ -132,7 +131,7 @@ def test_four_times_the_rows_take_four_times_the_work(case: Case) -> None:
 
 def test_a_view_loads_checks_of_a_node_with_many_instances_in_linear_time() -> None:
     def lines(size: int) -> int:
-        registry = Registry(levels.LIMITS)
+        registry = Registry()
         registry.host("n1", *services(size))
         for check in node_checks(size):
             registry.run(Register(node=NODE, checks=(check,)))
@@ -143,7 +142,7 @@ def test_a_view_loads_checks_of_a_node_with_many_instances_in_linear_time() -> N
 
 
 def test_lock_delays_that_have_passed_are_removed() -> None:
-    registry = Registry(levels.LIMITS)
+    registry = Registry()
     registry.host()
     for number in range(3000):
         registry.session(lock_delay_s=1.0)
@@ -154,7 +153,7 @@ def test_lock_delays_that_have_passed_are_removed() -> None:
 
 
 def test_usual_writes_on_a_large_host_have_a_small_effort() -> None:
-    registry = Registry(levels.LIMITS)
+    registry = Registry()
     registry.host("n1", *services(1000))
     assert DECLARATIONS[KVOp].effort(registry.state, KVOp(verb=KVVerb.SET, key="a")) == 1
     effort = DECLARATIONS[Register].effort

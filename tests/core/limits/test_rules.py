@@ -82,7 +82,7 @@ def checks(count: int, service_id: str = "web-1", prefix: str = "c") -> tuple[Ch
     return tuple(Check(node="n1", check_id=each, service_id=service_id) for each in ids)
 
 
-def with_web(level: int = levels.LIMITS, **fields: Any) -> Registry:
+def with_web(level: int = levels.NEWEST, **fields: Any) -> Registry:
     """Return a registry with one instance."""
     registry = Registry(level)
     registry.host("n1", web(), **fields)
@@ -98,18 +98,18 @@ def lock(key: str, session: str) -> KVOp:
 def test_a_large_row_is_refused_by_every_command_unless_it_is_stored(row: Row, text: str) -> None:
     for command in writes_of(row):
         assert text in with_web().refusal(command)
-        older = with_web(levels.LIMITS - 1)
+        older = with_web(levels.FIRST)
         refused = DECLARATIONS[type(command)].refusal(older.state, command)
         assert refused is not None
         assert refused.http_status == 413
         assert older.apply(command).deltas
-        older.state.level = levels.LIMITS
+        older.state.level = levels.NEWEST
         assert not isinstance(older.run(command), Refused)
 
 
 def test_a_stored_large_row_changes_its_health_and_shrinks_but_does_not_grow() -> None:
-    registry = with_web(levels.LIMITS - 1, checks=(web_check(notes=LARGE), *checks(3000)))
-    registry.state.level = levels.LIMITS
+    registry = with_web(levels.FIRST, checks=(web_check(notes=LARGE), *checks(3000)))
+    registry.state.level = levels.NEWEST
     failed = web_check(Status.CRITICAL, notes=LARGE, output="down")
     assert registry.apply(Register(node=NODE, checks=(failed,))).deltas
     assert "notes" in registry.refusal(Register(node=NODE, checks=(web_check(notes=LARGE + "x"),)))
@@ -207,7 +207,7 @@ def test_the_locks_of_all_sessions_of_a_node_are_counted(monkeypatch: pytest.Mon
 
 
 def test_ten_times_the_usual_sizes_are_allowed() -> None:
-    registry = Registry(levels.LIMITS)
+    registry = Registry()
     services = [web(service_id=f"web-{number}") for number in range(1000)]
     rows = tuple(check for row in services for check in checks(2, row.id, f"{row.id}:"))
     registry.host("n1", *services, checks=rows)

@@ -5,7 +5,6 @@ from hashlib import sha256
 import pytest
 from msgspec.structs import replace
 
-from raftreg.core import levels
 from raftreg.core.access.commands import AclBootstrap, AclTokenDelete
 from raftreg.core.access.records import AclToken, Origin
 from raftreg.core.commands import RestoreChunk
@@ -39,7 +38,7 @@ def login(registry):
 
 @pytest.fixture
 def registry():
-    return Registry(levels.NEWEST)
+    return Registry()
 
 
 @pytest.mark.parametrize(

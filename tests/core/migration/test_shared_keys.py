@@ -151,7 +151,7 @@ def test_sharing_ends_when_one_registry_has_all_keys(
 
 def test_sharing_begins_without_keys() -> None:
     """Raftreg's keys would disappear behind those of Consul."""
-    registry = Registry(levels.NEWEST)
+    registry = Registry()
     registry.kv(KVVerb.SET, "raftreg/x")
     registry.kv(KVVerb.SET, "mine")
     assert 'such as "mine"' in registry.refusal(SharedKeysSet(shared=ALL_CONSULS, cas=0))
@@ -186,9 +186,7 @@ def test_a_restore_leaves_keys_to_consul(
     expected: tuple[str, ...] | None,
 ) -> None:
     """The backup lacks keys that were Consul's then, and two programs could hold one lock."""
-    registry, source = (
-        Registry(levels.NEWEST) if own is None else Sharing() for own in (present, backup)
-    )
+    registry, source = (Registry() if own is None else Sharing() for own in (present, backup))
     for each, own in ((registry, present), (source, backup)):
         if isinstance(each, Sharing) and own is not None:
             each.change(replace(ALL_CONSULS, own=own))

@@ -3,7 +3,6 @@
 import pytest
 
 from raftreg.client.semaphore import Permits
-from raftreg.core import levels
 from raftreg.core.commands import KVExpire, KVVerb, SessionDestroy
 from raftreg.core.snapshots.decoding import restore
 from raftreg.core.snapshots.encoding import snapshot
@@ -15,8 +14,8 @@ from tests.core.snapshots.test_restore import restore_of
 class _Contenders(Registry):
     """The sessions a, b, c and d, which contend for two permits."""
 
-    def __init__(self, level=levels.PERMIT_DELAYS):
-        super().__init__(level)
+    def __init__(self):
+        super().__init__()
         self.host()
         for name in "abcd":
             self.session(name, lock_delay_s=15, behavior=SessionBehavior.DELETE)
@@ -83,11 +82,3 @@ def test_a_value_that_is_no_semaphore_is_written(value):
     assert job.hold("ab")
     job.run(SessionDestroy(id="a"))
     assert job.write(value)
-
-
-def test_beside_older_servers_a_permit_is_free_at_once():
-    job = _Contenders(levels.PERMIT_DELAYS - 1)
-    assert job.hold("ab")
-    job.run(SessionDestroy(id="a"))
-    assert not job.state.kv.deadlines
-    assert job.hold("bc")

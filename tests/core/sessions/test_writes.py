@@ -37,9 +37,11 @@ def test_a_host_of_another_id_takes_no_sessions_over() -> None:
     """It was reinstalled, or came with a restored snapshot: who held the locks is gone."""
     registry = Registry()
     registry.host("n1")
-    registry.session("s1", lock_delay_s=0.0)
+    registry.session("s1", lock_delay_s=0.0, node_checks=())
     registry.kv(KVVerb.LOCK, "k", b"v", session="s1")
     registry.host("n1")  # the same host again
+    assert "s1" in registry.state.sessions
+    registry.run(SetLiveness(node="n1", alive=False))
     assert "s1" in registry.state.sessions
     registry.run(NodeSync(node=Node(name="n1", id="another", address="10.0.0.2")))
     assert registry.state.sessions == {}

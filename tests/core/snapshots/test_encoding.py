@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.core import reads
+from raftreg.core import levels, reads
 from raftreg.core.access.commands import AclBootstrap, AclPolicySet, AclRoleSet
 from raftreg.core.access.invitations import Invitation, InvitationCreate
 from raftreg.core.access.records import AclPolicy, AclRole, AclToken, Grants
@@ -289,7 +289,7 @@ def test_chunks_are_small_unless_a_value_is_large() -> None:
 
 def test_rows_as_large_as_a_command_allows_can_be_restored() -> None:
     """However many of them: a frame holds either a chunk of small rows or one large row."""
-    registry = Registry()
+    registry = Registry(levels.FIRST)  # which had no limits of rows
     for number in range(20):
         registry.host(f"n{number}", web(f"n{number}", meta={"large": "x" * 1_400_000}))
     chunks = list(snapshot(registry.state))

@@ -5,7 +5,6 @@ from itertools import count
 
 import pytest
 
-from raftreg.core import levels
 from raftreg.core.access.records import AclSettings
 from raftreg.core.changes import ALL
 from raftreg.core.commands import ConfigSet, KVVerb, ReapTombstones, RestoreChunk, SessionDestroy
@@ -147,7 +146,7 @@ def restore_of(registry: Registry) -> RestoreChunk:
 @pytest.mark.parametrize("in_backup", ["missing", "free", "held by the next"])
 @pytest.mark.parametrize("holder_ended", [False, True])
 def test_a_lock_that_a_restore_takes_has_its_delay(in_backup: str, holder_ended: bool) -> None:
-    registry = Registry(levels.RESTORE_DELAYS)
+    registry = Registry()
     registry.host()
     registry.session("next", lock_delay_s=0)
     if in_backup != "missing":
@@ -169,22 +168,12 @@ def test_a_lock_that_a_restore_takes_has_its_delay(in_backup: str, holder_ended:
 
 
 def test_a_holder_that_the_backup_knows_keeps_its_lock() -> None:
-    registry = Registry(levels.RESTORE_DELAYS)
+    registry = Registry()
     registry.host()
     registry.session("holder")
     registry.kv(KVVerb.LOCK, "k", session="holder")
     assert registry.run(restore_of(registry)) is True
     assert registry.state.kv.rows["k"].session == "holder"
-    assert not registry.state.lock_delays
-
-
-def test_beside_older_servers_a_restore_starts_no_delay() -> None:
-    registry = Registry(levels.RESTORE_DELAYS - 1)
-    registry.host()
-    registry.session("holder")
-    back = restore_of(registry)
-    registry.kv(KVVerb.LOCK, "k", session="holder")
-    assert registry.run(back) is True
     assert not registry.state.lock_delays
 
 

@@ -50,7 +50,7 @@ def generated_logs() -> Iterator[Log]:
 
 def _proposed(commands: Iterable[Command], level: int) -> list[Entry]:
     """Encode the commands that exist at a level. Newer fields stay: `apply` must ignore them."""
-    return [encode(each) for each in commands if DECLARATIONS[type(each)].level_of(each) <= level]
+    return [encode(each) for each in commands if generated.proposed([each], level)]
 
 
 def _checksums(entries: list[Entry]) -> tuple[bytes, bytes] | None:

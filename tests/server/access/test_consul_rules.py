@@ -35,9 +35,9 @@ def allowed(rights: Rights) -> str:
 
 @pytest.mark.parametrize(("text", "expected"), LENIENT.items())
 def test_lenient_rules_are_accepted(text: str, expected: str) -> None:
-    rules = parse_rules(text).rules
+    rules = parse_rules(text)
     assert allowed(Rights(rules, Level.DENY)) == expected
-    assert set(parse_rules(rules_text(rules)).rules) == set(rules)
+    assert set(parse_rules(rules_text(rules))) == set(rules)
     assert policy_of({"Name": "p", "Rules": text}, "id").rules == text
 
 
@@ -54,8 +54,8 @@ def test_rules_that_may_allow_more_than_was_meant_are_refused(text: str, message
 
 
 def test_only_intentions_that_are_written_win_over_a_denied_service() -> None:
-    deny = parse_rules('service_prefix "" { policy = "deny" }').rules
-    written = parse_rules('service_prefix "" { policy = "read" intentions = "write" }').rules
+    deny = parse_rules('service_prefix "" { policy = "deny" }')
+    written = parse_rules('service_prefix "" { policy = "read" intentions = "write" }')
     assert allowed(Rights((*deny, *written), Level.DENY)) == "intention:read intention:write"
     for implied in TEMPLATES.values():
         assert "intention" not in allowed(Rights((*deny, *implied), Level.DENY))

@@ -62,7 +62,7 @@ async def test_an_ignored_rule_is_refused_and_a_stored_one_is_a_problem(acl, rul
     assert (status, message in said) == (400, True), said
     with pytest.raises(InvalidRequest, match=message):
         record_of(Kind.POLICY, {"ID": "a", "Name": "p", "Rules": text}, State())
-    assert Rights(parse_rules(text).rules, Level.DENY).allows(Resource.KEY, "secret/a", Level.WRITE)
+    assert Rights(parse_rules(text), Level.DENY).allows(Resource.KEY, "secret/a", Level.WRITE)
     await put_policy(acl.api, text)
     (found,) = filter(None, find(Moment(state, 0)))
     assert (found.subject, found.warning, message in found.fact) == ("policy test", False, True)
@@ -78,7 +78,7 @@ async def test_rules_that_lose_no_restriction_are_accepted(acl, rule):
 
 @pytest.mark.parametrize("text", ['acl = "deny"\nacl = "write"', '{"acl": "deny", "acl": "write"}'])
 def test_the_last_of_two_values_counts_only_in_a_stored_text(text):
-    assert [rule.level for rule in parse_rules(text).rules] == [Level.WRITE]
+    assert [rule.level for rule in parse_rules(text)] == [Level.WRITE]
     with pytest.raises(InvalidRequest, match="set twice"):
         parse_rules(text, is_new=True)
 

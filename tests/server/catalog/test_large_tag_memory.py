@@ -15,7 +15,6 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.commands import CatalogVerb, CheckOp, Deregister, Register, Txn, encode
 from raftreg.core.results import TxnResult
 from raftreg.core.snapshots import decoding, encoding
-from raftreg.core.snapshots.decoding import SnapshotError
 from raftreg.core.snapshots.tables import Table
 from raftreg.core.view.delta import COPY_CHARS_MAX, decode_deltas
 from raftreg.model import Check, Node, Status
@@ -49,7 +48,7 @@ class Server:
 
     def __init__(self, tags: tuple[str, ...], checks: int) -> None:
         self.machine = RegistryMachine()
-        self.machine.raise_level(levels.LIMITS - 1)
+        self.machine.raise_level(1)
         self.feed = ViewFeed(self.machine, epoch=lambda: "epoch")
         self.checks = tuple(
             Check(node="n1", check_id=f"c{number}", service_id="web-1") for number in range(checks)
@@ -99,7 +98,7 @@ async def test_the_log_is_applied_and_reaches_agents_and_their_disks() -> None:
 @pytest.mark.usefixtures("capped")
 async def test_the_rows_change_their_tags_and_health_and_are_deleted() -> None:
     server, other = Server(LARGE, 3000), ("y" * 900_000,)
-    server.machine.raise_level(levels.LIMITS)
+    server.machine.raise_level(levels.OLDEST)
     assert server.run(Register(node=NODE, service=web(tags=other))) is True
     healthy = msgspec.structs.replace(server.checks[0], status=Status.PASSING)
     result = server.run(Txn(operations=(CheckOp(verb=CatalogVerb.SET, check=healthy),)))
@@ -111,33 +110,29 @@ async def test_the_rows_change_their_tags_and_health_and_are_deleted() -> None:
 
 
 @pytest.mark.usefixtures("capped")
-@pytest.mark.parametrize("level", [levels.LIMITS - 1, levels.LIMITS])
-def test_a_snapshot_has_the_tag_once_and_older_servers_refuse_it(level: int) -> None:
+@pytest.mark.parametrize("level", [1, levels.OLDEST])
+def test_a_snapshot_has_the_tag_once(level: int) -> None:
     machine = Server(LARGE, 3000).machine
     machine.raise_level(level)
     chunks = list(machine.snapshot())
     assert sum(map(len, chunks)) < 2_000_000
     assert tags_of_checks(decoding.restore(chunks).catalog) == {LARGE}
     assert any(chunk[0] == Table.TAGS_OMITTED for chunk in chunks)
-    with pytest.raises(SnapshotError, match="needs feature level 2"):
-        decoding.restore(chunks, levels.LIMITS - 1)
 
 
 @pytest.mark.usefixtures("capped")
 def test_a_snapshot_with_all_copies_opens(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(encoding, "COPIES_BYTES_MAX", 1 << 40)
+    """Formats 1 and 2 have them."""
+    monkeypatch.setattr(encoding, "without_tags", lambda row: row)
     chunks = Server(LARGE, 200).machine.snapshot()
-    assert tags_of_checks(decoding.restore(chunks, levels.LIMITS - 1).catalog) == {LARGE}
+    assert tags_of_checks(decoding.restore(chunks).catalog) == {LARGE}
 
 
-def test_older_servers_and_agents_get_usual_tags_with_each_check() -> None:
+def test_agents_get_usual_tags_with_each_check() -> None:
     tags = ("t" * (COPY_CHARS_MAX - 1),)
     server = Server(tags, 2)
     frame = msgspec.msgpack.decode(server.changes()[-1][4:], type=Frame)
     assert [delta.row.service_tags for delta in decode_deltas(frame.deltas)] == [tags, tags]
-    chunks = list(server.machine.snapshot())
-    assert b"".join(chunks).count(tags[0].encode()) == 3
-    assert b"TAGS_OMITTED" not in b"".join(chunks)
 
 
 async def test_the_feed_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,14 +3,12 @@
 import msgspec
 import pytest
 
-from raftreg.core import levels
 from raftreg.core.access.commands import AclTokenSet
 from raftreg.core.access.host_tokens import accessors_of, grant_accessor, granted_token
 from raftreg.core.access.invitations import GrantSet
 from raftreg.core.access.records import MANAGEMENT_ID, AclToken, Grants, Mode, hash_secret
-from raftreg.core.commands import Register, SessionCreate, encode
-from raftreg.model import Node, Session
-from raftreg.server.machine import RegistryMachine
+from raftreg.core.commands import SessionCreate
+from raftreg.model import Session
 from tests.server.access_rig import by, put_policy, token, turn_on
 
 WRITE = 'session "n1" { policy = "write" }'
@@ -81,14 +79,3 @@ async def test_a_session_of_an_earlier_version_and_audit_mode_refuse_no_grant(ho
     assert await statuses(host, "old", "db") == {200}
     await turn_on(host, Mode.AUDIT)
     assert await statuses(host, await create(host, "web"), "db") == {200}
-
-
-@pytest.mark.parametrize("level", [levels.SESSION_OWNERS - 1, levels.SESSION_OWNERS])
-def test_a_snapshot_has_the_owner_from_its_level_on(level):
-    machine, restored = RegistryMachine(), RegistryMachine()
-    machine.raise_level(level)
-    session = Session(id="s", node="n1", node_checks=(), owner="")
-    for command in (Register(node=Node(name="n1", address="::1")), SessionCreate(session=session)):
-        machine.apply(encode(command), 0)
-    restored.restore(machine.snapshot())
-    assert (restored.state.sessions["s"].owner == "") == (level == levels.SESSION_OWNERS)

@@ -1,4 +1,4 @@
-"""Rules of configuration entries that count only once all servers of a cluster know them."""
+"""Configuration entries: repeated writes, unknown fields, negative timeouts and letter case."""
 
 from typing import Any
 
@@ -22,23 +22,19 @@ def put(kind: str, **body: Any) -> ConfigSet:
 HTTP = put("service-defaults", Protocol="http")
 
 
-@pytest.mark.parametrize("level", [levels.FIRST, levels.SAME_ENTRY])
-def test_an_entry_written_again_as_it_is_keeps_its_index(level: int) -> None:
-    """The released servers raise it, so ours do as long as there is one of those."""
+def test_an_entry_written_again_as_it_is_keeps_its_index() -> None:
     registry = Registry()
-    registry.state.level = level
     assert registry.run(HTTP) is True
     written = registry.state.index
     assert registry.run(HTTP) is True
     entry = registry.state.config["service-defaults", "web"]
-    assert entry.modify_index == (written if level else registry.state.index)
+    assert entry.modify_index == written
     assert len(reads.config_versions(registry.state, "service-defaults", "web").value) == 1
 
 
 def test_an_entry_that_counts_for_nothing_counts_again_once_it_is_written() -> None:
     """A restored snapshot may hold entries that break a chain; their index rises then."""
     registry = Registry()
-    registry.state.level = levels.SAME_ENTRY
     registry.run(HTTP)
     registry.state.config.deactivate(("service-defaults", "web"))
     assert registry.state.config.protocol("web") == "tcp"
@@ -52,13 +48,12 @@ RESOLVER = put("service-resolver", RequestTimeout="-1s")
 
 
 @pytest.mark.parametrize("kind", ["service-defaults", "service-resolver", "proxy-defaults"])
-@pytest.mark.parametrize("level", [levels.FIRST, levels.NEWEST])
-def test_unknown_fields_are_ignored_whatever_they_hold(kind: str, level: int) -> None:
+def test_unknown_fields_are_ignored_whatever_they_hold(kind: str) -> None:
     """Entries of a later version may have any; `apply` must not fail on them."""
     entry = ConfigEntry(
         kind=kind, name="global" if kind == "proxy-defaults" else "web", body={"Routes": [1]}
     )
-    assert Registry(level).run(ConfigSet(entry=entry)) is True
+    assert Registry().run(ConfigSet(entry=entry)) is True
 
 
 @pytest.mark.parametrize("command", [ROUTES, IDLE, RESOLVER])
@@ -66,8 +61,6 @@ def test_a_negative_timeout_is_no_limit(command: ConfigSet) -> None:
     """As Consul reads it; it is kept as it was written."""
     registry = Registry()
     registry.run(HTTP)
-    assert "must be >= 0" in registry.refusal(command)
-    registry.state.level = levels.NO_TIMEOUT
     assert registry.run(command) is True
     assert registry.state.config[command.entry.kind, "web"].body == command.entry.body
 
@@ -75,7 +68,6 @@ def test_a_negative_timeout_is_no_limit(command: ConfigSet) -> None:
 def test_a_negative_connect_timeout_stays_wrong() -> None:
     """A connection that may take for ever is no use to anybody."""
     registry = Registry()
-    registry.state.level = levels.NEWEST
     assert isinstance(registry.run(put("service-resolver", ConnectTimeout="-1s")), Refused)
 
 
@@ -88,11 +80,9 @@ SPLIT = entry("service-splitter", "web", Splits=[{"Weight": 100.0}])
 
 
 def test_a_chain_uses_entries_in_any_letter_case() -> None:
-    """Services are found in any letter case; the released servers compare exactly."""
+    """Services are found in any letter case."""
     registry = Registry()
     assert registry.run(entry("service-defaults", "Web", Protocol="http")) is True
-    assert "does not permit advanced routing" in registry.refusal(SPLIT)
-    registry.state.level = levels.ENTRIES_IN_ANY_CASE
     assert registry.run(SPLIT) is True
     assert registry.state.config.protocol("WEB") == "http"
 
@@ -101,7 +91,6 @@ def test_a_chain_uses_entries_in_any_letter_case() -> None:
 def test_what_a_chain_needs_stays_whatever_its_letter_case(spelled: str) -> None:
     """Also where another service's chain leads there."""
     registry = Registry()
-    registry.state.level = levels.ENTRIES_IN_ANY_CASE
     defaults = entry("service-defaults", "Web", Protocol="http")
     assert registry.run(defaults) is True
     assert registry.run(entry("service-defaults", "shop", Protocol="http")) is True
@@ -115,9 +104,9 @@ def test_what_a_chain_needs_stays_whatever_its_letter_case(spelled: str) -> None
 
 def test_a_restored_state_follows_the_level_of_its_cluster() -> None:
     """Whatever the level of the one that made the snapshot."""
-    registry = Registry()
+    registry = Registry(levels.FIRST)
     registry.run(entry("service-defaults", "Web", Protocol="http"))
     newer = State()
-    newer.level = levels.ENTRIES_IN_ANY_CASE
+    newer.level = levels.NEWEST
     newer.replace_content(restore(snapshot(registry.state)))
     assert newer.config.protocol("web") == "http"
