@@ -42,7 +42,7 @@ async def test_the_check_of_an_outside_service_needs_no_setting(api):
     assert found(api, enabled=False) == []
     await api.register("external-db", "db", NodeMeta=EXTERNAL, Check=CHECK)
     (problem,) = found(api, enabled=False)
-    assert ("a server is too old" in problem.fact, problem.after_s) == (True, 50)
+    assert ("external_checks.checks_max" in problem.fact, problem.after_s) == (True, 50)
 
 
 async def test_a_status_that_a_client_writes_needs_no_runner(api):
