@@ -80,7 +80,7 @@ class FormerRules:
         self.full_table_refuses_people = level < 4
         #: The source of an intention can't name a datacenter.
         self.no_source_peers = level < 4
-        #: The times of `raftreg.core.expiry.absences` don't count: they start when the level rises.
+        #: The state has no times of `raftreg.core.expiry.absences`. They start with level 4.
         self.no_absences = level < 4
         #: The request ids of a deleted token are kept.
         self.keeps_ended_owners = level < 4

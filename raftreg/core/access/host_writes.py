@@ -79,7 +79,7 @@ def forget(state: State, command: HostForget, changes: Changes) -> bool | Refuse
 def follow_presence(state: State, name: str, changes: Changes) -> None:
     """Note when the absence of a joined host begins. At its end, wake the host's tokens."""
     token, catalog = state.acl.tokens.get(accessors_of(name)[0]), state.catalog
-    if token is None:
+    if token is None or state.former.no_absences:
         return
     leases = (catalog.check(each, SERF_HEALTH) for each in catalog.spellings(name))
     if any(lease and lease.status is not Status.CRITICAL for lease in leases):

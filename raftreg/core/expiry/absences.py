@@ -13,7 +13,7 @@ from raftreg.model import EXTERNAL_HEALTH, SERF_HEALTH, Check, Status
 
 def follow(state: State, changes: Changes) -> None:
     """Start and end the times of the checks that a command has changed."""
-    for delta in changes.deltas:
+    for delta in () if state.former.no_absences else changes.deltas:
         if delta.kind != "check":
             continue
         if isinstance(delta.row, Check) and _has_deadline(delta.row):
@@ -26,6 +26,8 @@ def follow(state: State, changes: Changes) -> None:
 
 def restart(state: State) -> None:
     """Start all times now: a snapshot of an old level has none, and those of a backup are old."""
+    if state.former.no_absences:
+        return
     critical = filter(_has_deadline, state.catalog.checks_by_state(Status.CRITICAL))
     state.critical_since = {(row.node, row.check_id): state.time_ms for row in critical}
     state.absent_since = {}

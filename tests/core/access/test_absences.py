@@ -13,6 +13,7 @@ from raftreg.core.access.records import NO_ORIGIN
 from raftreg.core.apply import apply
 from raftreg.core.commands import Deregister, NodeSync, SetLiveness
 from raftreg.core.dates import DAY_MS
+from raftreg.core.expiry import absences
 from raftreg.model import Node
 from raftreg.server.access import problems
 from raftreg.server.machine import RegistryMachine
@@ -64,6 +65,8 @@ def test_the_absence_of_an_earlier_version_counts_from_the_upgrade(has_holder):
         state.acl.put_token(replace(state.acl.tokens[OWN], origin=NO_ORIGIN))
     apply(state, UP, 0)
     apply(state, DEAD, 10 * DAY_MS)
+    absences.restart(state)
+    assert state.absent_since == state.critical_since == {}
     machine.raise_level(levels.OLDEST)
     assert list(state.critical_since.values()) == [10 * DAY_MS]
     assert day_of_forgetting(state, {}) == 40
