@@ -14,12 +14,11 @@ from raftreg.model import ConfigEntry
 IDENTITY = ("raftreg-registry", "identity")
 
 
-def identity_entry(name: str, *, is_first: bool = False, index: int = 0) -> ConfigEntry:
+def identity_entry(name: str, *, index: int = 0) -> ConfigEntry:
     """Return the configuration entry that stores the identity."""
     kind, entry_name = IDENTITY
-    body = {"id": name, "first": True} if is_first else {"id": name}
     return ConfigEntry(
-        kind=kind, name=entry_name, body=body, create_index=index, modify_index=index
+        kind=kind, name=entry_name, body={"id": name}, create_index=index, modify_index=index
     )
 
 
@@ -35,9 +34,10 @@ def identity_in(entries: Mapping[tuple[str, str], ConfigEntry]) -> str:
 
 
 def is_new(state: State) -> bool:
-    """Return whether a cluster at the first feature level was founded by version 0.4 or later.
+    """Return whether a cluster that leaves the first feature level is new, and not upgraded.
 
-    A new cluster may apply a few commands before its leader raises the level.
+    A new cluster has no identity yet. Logs of versions 0.4 and 0.5 may write it before the level
+    rises, and then mark it as the first one.
     """
     entry = state.config.get(IDENTITY)
     return entry is None or "first" in entry.body

@@ -33,7 +33,7 @@ def _item_bytes(item: TxnItem) -> int:
 def encode_result(result: Outcome | Forgotten) -> bytes:
     """Encode a result for a snapshot.
 
-    A forgotten one becomes a refusal with the code of `UnknownOutcome`, which all versions read.
+    A forgotten one becomes a refusal with the code of `UnknownOutcome`.
     """
     if isinstance(result, Forgotten):
         result = Outcome(0, Refused(UnknownOutcome.code, result.reason))

@@ -40,7 +40,7 @@ def host_of(token: AclToken) -> str:
     """Return the joined host whose own token this is; "" for others, and for those of servers."""
     if MANAGEMENT_ID in token.grants.policies:
         return ""
-    # Tokens of version 0.3 have no holder.
+    # Stored tokens from before feature level 3 have no holder.
     names = (each.variable for each in token.grants.templated_policies if each.template == HOST)
     name = token.origin.holder or next(names, "")
     return name if name and accessors_of(name)[0] == token.accessor else ""

@@ -38,7 +38,7 @@ def write(state: State, command: IntentionSet, changes: Changes) -> bool | Refus
     sources = _others(entry, replaced, command.peer)
     if len(sources) >= SOURCES_MAX:
         return Refused("too_many", f"a service may have at most {SOURCES_MAX} intentions", 413)
-    # Commands of earlier versions have no stamp.
+    # Commands in old logs have no stamp.
     stamp = command.stamp if command.stamp.written_ms else Stamp(written_ms=command.written_ms)
     return _put(state, entry, [*sources, _source(command, known)], stamp, changes)
 

@@ -73,7 +73,7 @@ def setup(
 async def _write_identity(context: Context, term: int) -> None:
     """Write the id of a new cluster, or of one whose restored snapshot had none."""
     if not identity_of(context.machine.state):
-        entry = identity_entry(context.new_id(), is_first=True)
+        entry = identity_entry(context.new_id())
         await context.upkeep.propose(ConfigSet(entry=entry, cas=0), term)
 
 

@@ -18,7 +18,7 @@ from raftreg.core.access.records import MANAGEMENT_ID, AclPolicy, AclToken, Gran
 from raftreg.core.access.writes import TOKENS_MAX
 from raftreg.core.apply import apply
 from raftreg.core.datacenters.records import Terms
-from raftreg.core.identity import identity_entry
+from raftreg.core.identity import IDENTITY, identity_entry
 from raftreg.core.kv.writes import TOMBSTONES_BYTES_MAX
 from raftreg.core.mesh.connect_ca import AuthoritySet
 from raftreg.core.migration import shared_keys
@@ -268,7 +268,7 @@ def invitation_for_a_datacenter(level: int) -> Steps:
 
 @changed_at(3)
 def history_of_a_new_cluster(level: int) -> Steps:
-    yield from (c.ConfigSet(entry=identity_entry("own", is_first=True)), level)
+    yield from (entry(*IDENTITY, id="own", first=True), level)
 
 
 @changed_at(3)

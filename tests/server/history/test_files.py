@@ -204,7 +204,8 @@ async def test_an_upgraded_cluster_keeps_values_only_when_told(tmp_path, level):
 
 async def test_a_new_cluster_keeps_values_although_its_level_rises_late(tmp_path):
     async with server(tmp_path / "a", level=levels.FIRST) as new:
-        new.apply(commands.ConfigSet(entry=identity_entry("new", is_first=True)), put("a"))
+        marked = msgspec.structs.replace(identity_entry("new"), body={"id": "new", "first": True})
+        new.apply(commands.ConfigSet(entry=marked), put("a"))
         new.machine.raise_level(levels.NEWEST)
         assert new.machine.state.history.keeps_values
 
