@@ -14,6 +14,7 @@ import msgspec
 #: The integers that msgpack can store, in the log and in snapshots.
 _INTEGERS: Final = range(-(2**63), 2**64)
 _POSITION: Final = re.compile(r"\(byte (\d+)\)$")
+_TRUNCATED: Final = "Input data was truncated"
 
 
 def file_text(data: bytes) -> str:
@@ -70,13 +71,14 @@ def storable(value: Any) -> Any:
 
 
 def _with_line(message: str, data: bytes) -> str:
-    """Replace the byte offset at the end of a message of msgspec by line and column."""
-    found = _POSITION.search(message)
-    if found is None:
+    """Name the place of a syntax error by line and column, instead of msgspec's byte offset."""
+    if found := _POSITION.search(message):
+        message, data = message[: found.start()].rstrip(), data[: int(found[1])]
+    elif message != _TRUNCATED:
         return message
-    before = data[: int(found[1])].decode(errors="replace")
+    before = data.decode(errors="replace")
     line, column = before.count("\n") + 1, len(before) - before.rfind("\n")
-    return f"{message[: found.start()]}at line {line}, column {column}"
+    return f"{message} at line {line}, column {column}"
 
 
 class _Strict[T]:
