@@ -4,7 +4,7 @@ import asyncio
 import dataclasses
 import errno
 import socket
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -19,8 +19,6 @@ from raftreg.client.api import RegistryClient
 from raftreg.config import ServerSettings, join_host_port
 from raftreg.config.processes import ProcessSettings
 from raftreg.core.catalog.table import Catalog
-from raftreg.dns.backends import Backends
-from raftreg.dns.server import DnsServer
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.http.access.exposure import open_api
 from raftreg.http.metrics.metrics_page import MetricsPage
@@ -33,10 +31,8 @@ from raftreg.server.access.start_check import require_no_surprise
 from raftreg.server.app import RegistryServer
 from raftreg.server.context import Process
 from raftreg.server.machine import RegistryMachine
-from raftreg_agent.access.decisions import DnsIdentity
 from raftreg_agent.access.problems import HeldTokens, narrowed_tokens
 from raftreg_agent.api.routes import agent_routes
-from raftreg_agent.catalog.dns_backends import backends_elsewhere
 from raftreg_agent.checks.written_statuses import WrittenStatuses
 from raftreg_agent.cluster.uplink import Uplink
 from raftreg_agent.datacenters.copy_client import OwnServers
@@ -54,12 +50,10 @@ from raftreg_agent.process.ending import RESTART_SIGNAL, Ending, ending_of
 from raftreg_agent.process.notify import READY, RELOADING, STOPPING, keep_sockets, sd_notify
 from raftreg_agent.process.reloading import DNS, SettingsReloader, reloaded_dns
 from raftreg_agent.process.stopping import begin_stop
+from raftreg_cli.processes import server_dns
 from raftreg_cli.processes.adapters import (
     ServerRegistry,
-    StateFreshness,
-    dns_view,
     external_checks,
-    ingress_lookup,
     mesh_registry,
     raft_stats,
     until,
@@ -68,8 +62,6 @@ from raftreg_cli.processes.process import stop_on_signals
 
 #: Stands for the server in the errors of its own agent, which calls it without a port.
 _OWN_ADDRESS = "unix://this-process"
-#: After the start, DNS waits this long for a leader before it answers from an older state.
-_CATCH_UP_S = 1.5
 
 _log = structlog.get_logger(__name__)
 
@@ -246,8 +238,7 @@ async def _start(
     agent.tokens.on_change(server.context.authorizer.default_token_changed)
     server.context.authorizer.held_secrets = agent.host.row_tokens.held
     watch_refused_reports(server.context.authorizer, agent)
-    for collector in (AgentCollector(agent), *parts.collectors):
-        server.parts.registry.register(collector)
+    server.parts.metrics(AgentCollector(agent), *parts.collectors)
     agent.problems.add_source(
         partial(host_problems, agent, why_no_leader=lambda: replica.status().why_no_leader)
     )
@@ -270,48 +261,18 @@ async def _start(
     await agent.start(tasks)
     stack.push_async_callback(_stop_unless_left, agent)
     checks = external_checks(settings, registry, parts.clock, parts.rng)
-    server.parts.registry.register(ExternalCollector(checks))
-    checking = keep_running("external checks", partial(checks.run, tasks))
-    stack.callback(tasks.create_task(checking).cancel)
+    server.parts.metrics(ExternalCollector(checks))
+
+    def spawn(work: Coroutine[Any, Any, None]) -> None:
+        stack.callback(tasks.create_task(work).cancel)
+
+    spawn(keep_running("external checks", partial(checks.run, tasks)))
     if settings.dns_port >= 0:
-        tokens, wall = agent.tokens, parts.clock.wall
-        identity = DnsIdentity(server.context.authorizer, tokens, lambda: int(wall() * 1000))
-        agent.problems.add_source(identity.problems)
-        view = dns_view(machine, tokens, identity)
-        refreshing = keep_running("DNS token", partial(identity.keep_fresh, view))
-        stack.callback(tasks.create_task(refreshing).cancel)
-        server.queries.dns_token = lambda: tokens.dns
-        caught_up = asyncio.Event()
-        stack.callback(tasks.create_task(_catch_up(replica, server, caught_up)).cancel)
         remote = DatacenterClient(
             settings.http, addresses=[_OWN_ADDRESS], token="", dial=own.connect, rng=parts.rng
         )
         stack.push_async_callback(remote.close)
-        dns = DnsServer(
-            view.catalog,
-            settings.dns,
-            host=settings.dns_hosts,
-            port=settings.dns_port,
-            clock=parts.clock,
-            rng=parts.rng,
-            registry=server.parts.registry,
-            backends=Backends(
-                queries=server.queries.answer,
-                ingress=ingress_lookup(machine, view.catalog),
-                freshness=StateFreshness(replica, settings.http.read_timeout_s),
-                ready=caught_up,
-                remote=agent.remote,
-                elsewhere=backends_elsewhere(
-                    remote,
-                    settings.node,
-                    lambda: tokens.dns,
-                    identity.version,
-                    agent.remote.directory,
-                ),
-            ),
-        )
-        agent.problems.add_source(dns.problems)
-        agent.watch.looks.append(dns.look)
+        dns = server_dns.setup(server, agent, remote, spawn)
         await _start_part(stack, dns.start, dns.stop)
         reloader.on(DNS, lambda new: dns.configure(reloaded_dns(settings.dns, new.dns)))
     replica.begin()
@@ -330,14 +291,6 @@ def _add_problems(agent: LocalAgent, server: RegistryServer, parts: ServerParts)
     agent.watch.limits.sources.append(server.usage)
     agent.watch.start_files.checks += parts.start_checks
     agent.watch.start_files.data += parts.data
-
-
-async def _catch_up(replica: ReplicaAPI, server: RegistryServer, done: asyncio.Event) -> None:
-    """Set an event when the state has all committed writes; after `_CATCH_UP_S` old data do."""
-    with suppress(RaftregError):
-        await replica.read_index(_CATCH_UP_S)
-    await until(server.context.reads.has_data)
-    done.set()
 
 
 async def _announce(agent: LocalAgent, ready: Callable[[], None]) -> None:
