@@ -49,7 +49,7 @@ WRITE_S: Final = 0.00003
 
 _VERB: Final = attrgetter("verb")
 
-_log = structlog.get_logger("raftreg.server.fastpath_writes")
+_log = structlog.get_logger(__name__)
 
 
 class WriteContext(NamedTuple):

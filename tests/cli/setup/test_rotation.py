@@ -88,8 +88,10 @@ def members(servers, monkeypatch):
     """Let the command take both servers for members of one cluster."""
     read, urls = rotation._read, dict(zip("ab", map(url_of, servers), strict=True))
 
-    async def as_member(client, name):
-        return replace(await read(client, name), node=name, servers=urls)
+    async def as_member(client):
+        found = await read(client)
+        (name,) = (name for name, url in urls.items() if url == client.last_good)
+        return replace(found, node=name, servers=urls)
 
     monkeypatch.setattr(rotation, "_read", as_member)
     return servers
