@@ -146,8 +146,8 @@ def test_an_incomplete_outside_service_is_a_warning_without_callers(outside):
     outside.declare("api")
     outside.list_db(CAFile="/ca.pem")
     assert "has no SNI" in outside.problems()[0].fact
-    outside.list_db()
     outside.run(Deregister(node=DB.node))
+    outside.list_db()
     assert outside.codes() == [("outside_unusable", True)]
     outside.declare("db")
     cut, symptom = outside.problems()
