@@ -14,14 +14,6 @@ from raftreg.model import ConfigEntry
 _EXACT: Final = "RaftregSources"
 
 
-def names_peer(entry: ConfigEntry) -> bool:
-    """Return whether an entry, valid or not, has an intention that names a datacenter."""
-    sources = entry.body.get("Sources") if entry.kind == SERVICE_INTENTIONS else None
-    return isinstance(sources, list) and any(
-        isinstance(each, dict) and each.get("Peer") for each in sources
-    )
-
-
 def from_view(entry: ConfigEntry) -> ConfigEntry:
     """Return an entry of a view with its real sources."""
     if entry.kind != SERVICE_INTENTIONS or _EXACT not in entry.body:
