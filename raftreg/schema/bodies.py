@@ -108,10 +108,14 @@ def also_accepts[Body](names: str) -> Callable[[type[Body]], type[Body]]:
     return declare
 
 
-def field_in(obj: object, name: str) -> Any:
-    """Return a field of a decoded object as it was sent, in any spelling; None if it has none."""
+def text_in(obj: object, name: str) -> str:
+    """Return a field of a decoded object as text, without reading the rest; "" if it is not set.
+
+    Permissions are checked by it. So of several spellings, it takes the same one as `convert`.
+    """
     pairs, folded = reversed(obj.items()) if isinstance(obj, dict) else (), fold(name)
-    return next((value for key, value in pairs if value and fold(key) == folded), None)
+    found = (value for key, value in pairs if fold(key) == folded and (value or value == ""))
+    return str(next(found, ""))
 
 
 def listed(value: Any) -> list[Any]:

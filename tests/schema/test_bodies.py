@@ -23,7 +23,7 @@ from raftreg.core.config.entries import KINDS
 from raftreg.core.config.entries.common import DURATION
 from raftreg.core.limits.rules import WRITTEN_ROWS_MAX
 from raftreg.errors import InvalidRequest, TooLarge
-from raftreg.schema.bodies import Rules, also_accepts, convert
+from raftreg.schema.bodies import Rules, also_accepts, convert, text_in
 from raftreg.schema.config.body import config_entry
 from raftreg.schema.fields import Count, Duration, Name, Uint64, Unlisted, counted
 
@@ -270,3 +270,10 @@ def test_a_long_list_is_refused_before_its_items_are_read() -> None:
     """The items here are invalid too."""
     with pytest.raises(TooLarge, match="parts"):
         convert(Whole, {"Parts": [{"Sise": 1}] * (WRITTEN_ROWS_MAX + 1)})
+
+
+@pytest.mark.parametrize("second", ["b", *EMPTY, False])
+def test_permissions_are_checked_by_the_spelling_that_is_read(second: object) -> None:
+    """Otherwise a body could name one owner for the check, and another one for the write."""
+    for sent in ({"Name": "a", "name": second}, {"name": second, "Name": "a"}):
+        assert text_in(sent, "Name") == convert(Part, sent)["Name"]

@@ -15,9 +15,9 @@ from raftreg.http.request_options import options_of
 from raftreg.model import Status
 from raftreg.problems import installation
 from raftreg.runtime.slices import finish, listed
-from raftreg.schema.bodies import convert
+from raftreg.schema.bodies import convert, text_in
 from raftreg.schema.catalog import json as catalog_json
-from raftreg.schema.catalog.checks import CheckBody, CheckUpdateBody, check_of
+from raftreg.schema.catalog.checks import CheckBody, CheckUpdateBody, check_definition
 from raftreg.schema.catalog.json import CheckJson
 from raftreg.schema.fields import Duration
 from raftreg.schema.filter import compile_filter, selected
@@ -76,10 +76,10 @@ class CheckRoutes:
     )
     async def register(self, request: web.Request) -> web.Response:
         """Registers a check."""
-        body = convert(CheckBody, await json_body(request))
+        body = await json_body(request)
         access = authorization_of(request)
-        require_check_owner(access, self._local.state, body.get("ServiceID", ""))
-        check = check_of(body)
+        require_check_owner(access, self._local.state, text_in(body, "ServiceID"))
+        check = check_definition(body)
         require_check_content(access, self._local, check)
         await self._local.requests.register_check(
             check, token=token_of(request).secret, by=cause_of(access)

@@ -12,7 +12,7 @@ import msgspec
 from raftreg.config import join_host_port
 from raftreg.errors import InvalidRequest
 from raftreg.model import ServiceAddress, ServiceInstance, Weights
-from raftreg.schema.bodies import Rules, also_accepts, convert, field_in
+from raftreg.schema.bodies import Rules, also_accepts, convert, text_in
 from raftreg.schema.catalog.checks import CheckBody, CheckDefinition, CheckKind, check_of
 from raftreg.schema.catalog.proxies import (
     CONNECT_PROXY,
@@ -118,8 +118,7 @@ class ServiceDefinition(msgspec.Struct, frozen=True):
 
 def service_name_in(obj: object) -> str:
     """Return the service of a decoded registration, without reading the rest; "" if it has none."""
-    name = field_in(obj, "Name") or field_in(obj, "Service")
-    return name if isinstance(name, str) else ""
+    return text_in(obj, "Name") or text_in(obj, "Service")
 
 
 def service_definition(

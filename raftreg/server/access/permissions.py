@@ -28,7 +28,7 @@ from raftreg.http.access.early_refusal import refuse_early
 from raftreg.http.access.permissions import UNCHECKED, Authorization, authorization_of
 from raftreg.http.params import DEFAULT_READ, ReadOptions
 from raftreg.model import ConfigEntry
-from raftreg.schema.bodies import field_in
+from raftreg.schema.bodies import text_in
 from raftreg.server.reads import Reads
 
 READ, WRITE = Level.READ, Level.WRITE
@@ -110,9 +110,9 @@ def require_entry(access: Authorization, kind: str, name: str, level: Level) -> 
 
 def refuse_entry_early(access: Authorization, body: object) -> None:
     """Refuse the write of an entry by kind and name in its body; see `refuse_early`."""
-    kind = field_in(body, "Kind")
-    if isinstance(kind, str) and kind in KINDS:
-        name = str(field_in(body, "Name") or ONLY_NAMES.get(kind, ""))
+    kind = text_in(body, "Kind")
+    if kind in KINDS:
+        name = text_in(body, "Name") or ONLY_NAMES.get(kind, "")
         if name and (needed := entry_permission(kind, name, WRITE)) is not None:
             refuse_early(access, *needed)
 

@@ -17,7 +17,7 @@ from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.model import Status
-from raftreg.schema.bodies import Rules, convert, field_in
+from raftreg.schema.bodies import Rules, convert, text_in
 from raftreg.schema.catalog.checks import OUTPUT_BYTES_MAX
 from raftreg.server.access.catalog_permissions import CatalogPermissions
 from raftreg.server.access.permissions import require_by_state, unwritten_head
@@ -99,7 +99,7 @@ class Catalog(Endpoints):
         """Deregisters an instance, a check, or a node with everything on it."""
         body = await json_body(request)
         command = catalog_deregistration(body)
-        self._context.check_datacenter(field_in(body, "Datacenter") or "")
+        self._context.check_datacenter(text_in(body, "Datacenter"))
         await self._require(request, lambda rows: rows.require_deregistration(command))
         reads = self._context.reads
         if authorization_of(request) is UNCHECKED:

@@ -32,7 +32,7 @@ from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.runtime.slices import finish, listed
-from raftreg.schema.bodies import Rules, convert, field_in
+from raftreg.schema.bodies import Rules, convert, text_in
 from raftreg.schema.config.ignored_limits import in_fields, refuse_ignored
 from raftreg.schema.fields import meta_of, name_of
 from raftreg.schema.filter import compile_filter, selected
@@ -333,10 +333,10 @@ class Intentions(Endpoints):
     ) -> IntentionBody:
         """Read the intention for a destination ("" for that in the body) and the query's peer."""
         body = await json_body(request)
-        named = field_in(body, "DestinationName")
+        named = text_in(body, "DestinationName")
         access = authorization_of(request)
         if destination or named or not access.rights.allows_any(Resource.INTENTION, Level.WRITE):
-            refuse_early(access, Resource.INTENTION, destination or str(named or ""))
+            refuse_early(access, Resource.INTENTION, destination or named)
         found = convert(IntentionBody, body, Rules.WEAK)
         if fold(found.get("SourcePeer", "")) not in ("", peer):
             raise InvalidRequest(f"SourcePeer needs {PREFIX}/exact?source=peer:DATACENTER/NAME")

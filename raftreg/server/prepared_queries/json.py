@@ -125,6 +125,14 @@ class QueryBody(TypedDict):
     Datacenter: NotRequired[Unlisted[str]]
 
 
+class QueryNames(TypedDict, total=False):
+    """The fields of a `QueryBody` by which permissions are checked before the rest is read."""
+
+    Datacenter: str
+    Name: str
+    Template: TemplateBody
+
+
 class ExplainJson(TypedDict):
     """The prepared query that matches a name, rendered for it."""
 

@@ -23,7 +23,7 @@ from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import address_of, agent_of
 from raftreg.model import PreparedQuery
-from raftreg.schema.bodies import convert
+from raftreg.schema.bodies import Rules, convert
 from raftreg.schema.json import dumps
 from raftreg.server.access.base import CREATES, creates
 from raftreg.server.access.permissions import require_by_state
@@ -40,6 +40,7 @@ from raftreg.server.prepared_queries.json import (
     ExplainJson,
     QueryBody,
     QueryJson,
+    QueryNames,
     query_json,
 )
 from raftreg.server.prepared_queries.json import query_of as prepared_query_of
@@ -126,11 +127,12 @@ class PreparedQueries(Endpoints):
 
         The body must not name another datacenter, and the caller must be allowed to write its name.
         """
-        body = convert(QueryBody, await json_body(request, BODY_BYTES_MAX))
-        self._context.check_datacenter(body.get("Datacenter", ""))
-        if body.get("Name", "") or body.get("Template", {}).get("Type"):
-            refuse_early(authorization_of(request), Resource.QUERY, body.get("Name", ""))
-        return body
+        obj = await json_body(request, BODY_BYTES_MAX)
+        names = convert(QueryNames, obj, Rules.PARTIAL)
+        self._context.check_datacenter(names.get("Datacenter", ""))
+        if names.get("Name") or names.get("Template", {}).get("Type"):
+            refuse_early(authorization_of(request), Resource.QUERY, names.get("Name", ""))
+        return convert(QueryBody, obj)
 
     # -- reads -------------------------------------------------------------------------------
 

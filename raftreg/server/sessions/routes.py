@@ -16,7 +16,7 @@ from raftreg.http.params import DEFAULT_READ
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_body import json_body
 from raftreg.model import Session
-from raftreg.schema.bodies import convert
+from raftreg.schema.bodies import convert, text_in
 from raftreg.schema.json import dumps
 from raftreg.server.access.permissions import require_by_state, unwritten_head
 from raftreg.server.catalog.own_node import until_registered
@@ -44,10 +44,11 @@ class Sessions(StoreEndpoints):
         """Creates a session."""
         # The state machine refuses it if its node or a check is not registered, or a check is
         # critical.
-        body = convert(SessionBody, await json_body(request))
-        self._context.check_datacenter(body.get("Datacenter", ""))
-        node = body.get("Node", "") or self._context.settings.node
+        obj = await json_body(request)
+        self._context.check_datacenter(text_in(obj, "Datacenter"))
+        node = text_in(obj, "Node") or self._context.settings.node
         authorization_of(request).require(Resource.SESSION, node, Level.WRITE)
+        body = convert(SessionBody, obj)
         session = session_of(
             body,
             session_id=self._context.new_id(),

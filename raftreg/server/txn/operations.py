@@ -2,6 +2,7 @@
 
 from base64 import b64decode
 from binascii import Error as Base64Error
+from typing import TypedDict
 
 import msgspec
 
@@ -16,7 +17,7 @@ from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest, RaftregError, TooLarge
 from raftreg.http.operation import Unsigned
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, Node
-from raftreg.schema.bodies import convert
+from raftreg.schema.bodies import Rules, convert
 from raftreg.schema.catalog.checks import check_service_id
 from raftreg.schema.fields import key_ttl_ms_of, seconds
 from raftreg.server.catalog.json import check_row, node_row, service_row
@@ -80,6 +81,23 @@ class _UsualOperation(msgspec.Struct, rename="pascal", forbid_unknown_fields=Tru
     check: None = None
 
 
+class _InstanceNames(TypedDict):
+    ID: str
+    Service: str
+
+
+class _ServiceNames(TypedDict):
+    Verb: str
+    Node: str
+    Service: _InstanceNames
+
+
+class _OperationNames(TypedDict, total=False):
+    """The names in an operation on an instance, by which its permission is checked."""
+
+    Service: _ServiceNames
+
+
 _usual_decoder = JsonDecoder[list[_UsualOperation]](list[_UsualOperation])
 
 
@@ -128,7 +146,7 @@ def operations_of(
         body: The JSON body.
         datacenter: This datacenter.
         count_max: Largest number of operations.
-        rights: Rights of the caller. Of an instance that they refuse, only the names are kept.
+        rights: Rights of the caller. Of an instance that they refuse, only the names are read.
 
     Raises:
         InvalidRequest: An operation is malformed; the text gives its number.
@@ -150,7 +168,12 @@ def operations_of(
 
 def _operation(item: object, number: int, datacenter: str, rights: Rights) -> Operation:
     """Parse one operation."""
-    body = convert(TxnOperationBody, item, where=f"operation {number}")
+    where = f"operation {number}"
+    if rights is not EVERYTHING:
+        names = convert(_OperationNames, item, Rules.PARTIAL, where)
+        if "Service" in names and _is_refused_write(names["Service"], rights):
+            item = names
+    body = convert(TxnOperationBody, item, where=where)
     if len(body) != 1:
         raise InvalidRequest(
             f"Failed to parse body: operation {number} must hold exactly one of KV, Node, "
@@ -161,8 +184,16 @@ def _operation(item: object, number: int, datacenter: str, rights: Rights) -> Op
     if "Node" in body:
         return _node_operation(body["Node"], datacenter)
     if "Service" in body:
-        return _service_operation(body["Service"], rights)
+        return _service_operation(body["Service"])
     return _check_operation(body["Check"])
+
+
+def _is_refused_write(names: _ServiceNames, rights: Rights) -> bool:
+    """Return whether an operation would store an instance that the caller may not write."""
+    is_write = names["Verb"] in (CatalogVerb.SET.value, CatalogVerb.CAS.value)
+    return is_write and not rights.allows(
+        Resource.SERVICE, names["Service"]["Service"], Level.WRITE
+    )
 
 
 def _kv_operation(body: KVOperationBody, number: int) -> KVOp:
@@ -245,7 +276,7 @@ def _node_operation(body: NodeOperationBody, datacenter: str) -> NodeOp:
     return NodeOp(verb=verb, node=node, index=index)
 
 
-def _service_operation(body: ServiceOperationBody, rights: Rights) -> ServiceOp:
+def _service_operation(body: ServiceOperationBody) -> ServiceOp:
     """Parse an operation on a service instance."""
     if not body["Node"]:
         raise _Unfit(MISSING_NODE.message)
@@ -254,8 +285,6 @@ def _service_operation(body: ServiceOperationBody, rights: Rights) -> ServiceOp:
     if verb in {CatalogVerb.GET, CatalogVerb.DELETE, CatalogVerb.DELETE_CAS}:
         # These operations need only the id.
         row, name = {"ID": service_id}, name or service_id
-    elif not rights.allows(Resource.SERVICE, name, Level.WRITE):
-        row = {"ID": service_id}
     if not name:
         raise _Unfit("Must provide service name with ID")
     return ServiceOp(verb=verb, service=service_row(row, name, body["Node"]), index=index)
