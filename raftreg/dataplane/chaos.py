@@ -69,7 +69,7 @@ class FaultFollower:
         try:
             self._orders.replace(await self._ask(instance, before), asked_s)
             self._hits = {each.experiment: self._hits.get(each.experiment, 0) for each in before}
-        except Forbidden, NotFound:  # the host has not agreed, or its agent is too old
+        except Forbidden, NotFound:  # the host has not agreed, or this program is not on it
             self._orders.replace((), asked_s)
             wait_s = REFUSED_S
         except RaftregError:  # the present orders hold until their end

@@ -223,21 +223,16 @@ class Writes:
                 async with asyncio.timeout(min(self._timeout_s, _RAISE_WAIT_S)):
                     while machine.state.level < levels.OLDEST:  # noqa: ASYNC110 - once per cluster
                         await asyncio.sleep(_RAISE_POLL_S)
-        _require_oldest_level(level := machine.state.level)
+        if (level := machine.state.level) < levels.OLDEST:
+            raise NotProposed(
+                f"the cluster is at feature level {level}, and this server writes from level "
+                f"{levels.OLDEST} on; try again later. If this lasts, see `raftreg status`"
+            )
         if needed > level:
             raise Rejected(
                 f"this request needs feature level {needed}, but the cluster is at {level}: "
                 "upgrade all servers, and remove feature_level_max from their settings"
             )
-
-
-def _require_oldest_level(level: int) -> None:
-    """Raise `NotProposed` below `levels.OLDEST`: those rules exist only to replay stored logs."""
-    if level < levels.OLDEST:
-        raise NotProposed(
-            f"the cluster is at feature level {level}, and this server writes from level "
-            f"{levels.OLDEST} on; try again later. If this lasts, see `raftreg status`"
-        )
 
 
 async def propose_in_term(
@@ -250,13 +245,12 @@ async def propose_in_term(
 ) -> Outcome:
     """Propose a change that a leader makes by itself. It only takes effect in the leader's term.
 
-    A refusal by the state machine is a result, not an error. `work` is the command's `effort`.
+    `term` comes from `Leadership`, which has waited for `levels.OLDEST`. `work` is the command's
+    `effort`. A refusal by the state machine is a result, not an error.
 
     Raises:
         RaftregError: The command was perhaps not applied.
     """
-    # The leader's log has the entry with this level, so the command comes after it.
-    _require_oldest_level(replica.status().level)
     data = signed(commands.encode(command), origin)
     outcome: Outcome = await replica.propose(
         data, timeout_s=timeout_s, in_term=term, load=work / ENTRY_MAX

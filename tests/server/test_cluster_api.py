@@ -159,7 +159,6 @@ async def test_a_transaction_without_results_has_an_empty_list(api: Running) -> 
 
 
 async def test_get_or_empty_returns_a_missing_key_without_a_value(api: Running) -> None:
-    """Older servers can't decode the verb, so the log takes it only at its feature level."""
     read = _kv("get-or-empty", "a")
     body = [read, {"KV": {"Verb": "set", "Key": "a", "Value": "MQ=="}}, read]
     before, _, after = (await api.json("PUT", "/v1/txn", json=body))["Results"]

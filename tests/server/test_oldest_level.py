@@ -2,14 +2,7 @@
 
 import asyncio
 
-import pytest
-from msgspec.structs import replace
-
 from raftreg.core import levels
-from raftreg.core.commands import Deregister
-from raftreg.core.history.origin import Actor, Origin
-from raftreg.errors import NotProposed
-from raftreg.server.writes import propose_in_term
 from tests.support.waiting import eventually
 
 
@@ -39,10 +32,3 @@ async def test_a_write_waits_for_a_leader_that_raises_the_level(api, monkeypatch
         assert "k" not in api.machine.state.kv.rows
         api.machine.raise_level(levels.NEWEST)
     assert write.result() is True
-
-
-async def test_a_leader_proposes_nothing_by_itself(api, monkeypatch):
-    status = replace(api.replica.status(), level=levels.OLDEST - 1)
-    monkeypatch.setattr(api.replica, "status", lambda: status)
-    with pytest.raises(NotProposed, match="try again later"):
-        await propose_in_term(api.replica, Deregister(node="n"), status.term, Origin(0, Actor()))

@@ -108,7 +108,7 @@ class OrderFollower:
                 wait_s = RETRY_S
             else:
                 self._orders.replace(await self._ask(), asked_s)
-        except Forbidden, NotFound:  # the host has not agreed, or its agent is too old
+        except Forbidden, NotFound:  # the host has not agreed, or this program is not on it
             self._host_agrees = False
             self._orders.replace((), asked_s)
             wait_s = REFUSED_S

@@ -376,10 +376,7 @@ class ConfigHistory(Endpoints):
                 effects = await self._reach.of_trial(trial.config, keys, rights)
                 found["Warnings"], found["Harms"], found["Dropped"] = effects
             return found, b""
-        # Older servers do not know batches, so a single operation is written without one.
-        outcome = await self._run(request, batch[0] if len(batch) == 1 else command)
-        if outcome.result is False:
-            raise Conflict(f"Operations[0]: the entry is not at index {batch[0].cas}")
+        outcome = await self._run(request, command)
         for one in batch:
             if isinstance(one, ConfigSet):
                 log_ineffective(one.entry)

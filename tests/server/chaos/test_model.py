@@ -10,7 +10,7 @@ from random import Random
 import msgspec
 import pytest
 
-from raftreg.core import commands
+from raftreg.core import commands, levels
 from raftreg.core.commands import ConfigSet, Register
 from raftreg.core.config.entries.chaos import CLUSTER, EXPERIMENT, FaultKind, State
 from raftreg.core.config.entry_history import Stamp
@@ -41,6 +41,7 @@ class Cluster:
         self.rng = rng
         self.now_s = 0.0
         self.machine = RegistryMachine()
+        self.machine.raise_level(levels.NEWEST)
         self.servers = [Server(self) for _ in range(3)]
         self.hosts = [Host(self, name) for name in HOSTS]
         self.term = 0

@@ -81,7 +81,7 @@ async def test_segments_are_kept_apart(api: Running) -> None:
         ({"Node": "n1"}, "Coord is missing"),
         ({"Node": "n1", "Coord": {"Vec": [0.0] * 7}}, "it has 7 dimensions"),
         ({"Node": "n1", "Coord": coord(1e9)}, "invalid coordinate"),
-        ({"Node": "n1", "Coord": coord(10**400)}, "number"),
+        ({"Node": "n1", "Coord": coord(10**400)}, "out of range"),
         ({"Node": "n1", "Coord": coord(0, Height=-1.0)}, "invalid coordinate"),
         ({"Node": "n1", "Coord": coord(0, Error="x")}, "must be a number"),
         ({"Node": "n1", "Coord": [0.0]}, "must be a JSON object"),
