@@ -168,7 +168,7 @@ def idle_second(rig: Rig) -> None:
     """Let three servers do their periodic work, which the other counts leave out."""
     leader = rig.leader()
     before = leader.replica.status()
-    for _ in ROUNDS:
+    for _ in range(3 * len(ROUNDS)):  # a second has one heartbeat more or less, by its phase
         rig.idle(1.0)
     expect((leader.leads, leader.replica.status().term), (True, before.term))
 

@@ -183,7 +183,7 @@ class Rig:
 
     def cheapest(self) -> Counts:
         """Return the counts of the cheapest round: others have met a heartbeat or another timer."""
-        expect(len(self._rounds), len(ROUNDS))
+        expect(len(self._rounds) >= len(ROUNDS), True)
         return min(self._rounds[WARM_UP:], key=Counts.total)
 
     def _run_until(self, is_done: Callable[[], bool], counted: bool) -> None:
