@@ -105,7 +105,7 @@ class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True):
 
 
 #: A single string counts as a list.
-_Headers = dict[str, Annotated[list[str], prepared(lambda value: listed(value or None))]]
+_Headers = dict[str, Annotated[list[str], prepared(listed)]]
 
 
 class DefinitionBody(TypedDict, total=False):

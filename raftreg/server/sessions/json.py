@@ -126,7 +126,8 @@ def _lock_delay_s(value: object) -> float:
         seconds = float(value)
     else:
         try:
-            seconds = parse_duration(value) if value else LOCK_DELAY_DEFAULT_S
+            is_set = value or type(value) is float
+            seconds = parse_duration(value) if is_set else LOCK_DELAY_DEFAULT_S
         except InvalidRequest as error:
             raise InvalidRequest(f"Invalid LockDelay: {error.message}") from error
     if seconds < 0:

@@ -1,6 +1,6 @@
 """JSON objects of transactions (/v1/txn)."""
 
-from typing import Annotated, NotRequired, Required, TypedDict
+from typing import Annotated, Any, NotRequired, Required, TypedDict
 
 from msgspec import Meta as Limit
 
@@ -10,8 +10,8 @@ from raftreg.schema.bodies import also_accepts
 from raftreg.schema.catalog.json import CheckJson, NodeJson, NodeServiceJson
 from raftreg.schema.catalog.service_definition import InstanceBody
 from raftreg.schema.fields import (
+    DURATION_SCHEMA,
     Base64,
-    Duration,
     Host,
     MetaMap,
     Name,
@@ -40,7 +40,8 @@ class KVOperationBody(TypedDict, total=False):
     Flags: Uint64
     Index: Uint64
     Session: str
-    TTL: Duration
+    # No `Duration`: an empty text would count as not set, and the key would last for ever.
+    TTL: Annotated[Any, documented(**DURATION_SCHEMA)]
 
 
 class TxnNodeBody(NodeRowBody, total=False):

@@ -19,7 +19,7 @@ from raftreg.http.operation import Unsigned
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, Node
 from raftreg.schema.bodies import Rules, convert
 from raftreg.schema.catalog.checks import check_service_id
-from raftreg.schema.fields import key_ttl_ms_of, seconds
+from raftreg.schema.fields import key_ttl_ms_of
 from raftreg.server.catalog.json import check_row, node_row, service_row
 from raftreg.server.txn.json import (
     CheckOperationBody,
@@ -235,10 +235,10 @@ def _check_key(verb: KVVerb, key: str, number: int) -> None:
         raise TooLarge(f"operation {number}: Key name too long, max size: {KV_KEY_BYTES_MAX} bytes")
 
 
-def _ttl_ms(ttl: str, number: int) -> int:
+def _ttl_ms(ttl: object, number: int) -> int:
     """Return the `TTL` of a key in milliseconds. An error gives the operation's number."""
     try:
-        return key_ttl_ms_of(seconds(ttl), ttl)
+        return key_ttl_ms_of(parse_duration(ttl), str(ttl))
     except InvalidRequest as error:
         raise InvalidRequest(f"operation {number}: {error.message}") from None
 

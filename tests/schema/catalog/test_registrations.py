@@ -145,7 +145,7 @@ def test_a_definition_in_the_catalog_is_written_as_consul_shows_it() -> None:
         "interval": "90s",
         "Timeout": "0s",
         "TimeoutDuration": 5_000_000_000,
-        "Header": {"X-A": ["1"]},
+        "Header": {"X-A": ["1"], "X-Empty": ""},
         "Method": "",
         "tls_skip_verify": True,
         "TTL": "15s",
@@ -155,7 +155,7 @@ def test_a_definition_in_the_catalog_is_written_as_consul_shows_it() -> None:
         "HTTP": "http://x/",
         "Interval": "1m30s",
         "Timeout": "5s",
-        "Header": {"X-A": ["1"]},
+        "Header": {"X-A": ["1"], "X-Empty": [""]},
         "TLSSkipVerify": True,
         "TTL": 15_000_000_000,
     }

@@ -195,3 +195,10 @@ async def test_a_stalled_leader_listens_before_it_expires(timed: Running) -> Non
     assert await timed.json("PUT", "/v1/kv/k?renew") is True
     timed.advance(0.9)
     assert not await _gone(timed, "k")
+
+
+async def test_an_empty_ttl_in_a_transaction_writes_no_lasting_key(timed: Running) -> None:
+    """An unset variable of a script gives such a text."""
+    body = [{"KV": {"Verb": "set", "Key": "k", "TTL": ""}}]
+    assert (await timed.ask("PUT", "/v1/txn", json=body))[0] == 400
+    assert "k" not in timed.machine.state.kv.rows

@@ -98,7 +98,7 @@ async def test_bad_sessions(api: Running, fields: dict[str, Any], status: int, t
 
 async def test_a_small_lock_delay_is_in_seconds(api: Running) -> None:
     """Numbers below 1000 are seconds, others nanoseconds; more than 60 s is cut."""
-    for given, kept_s in ((5, 5), (5_000_000_000, 5), ("2m", 60), (0, 0)):
+    for given, kept_s in ((5, 5), (5_000_000_000, 5), ("2m", 60), (0, 0), (0.0, 0)):
         session = await _session(api, LockDelay=given)
         (row,) = await api.json("GET", f"/v1/session/info/{session}")
         assert row["LockDelay"] == kept_s * 1_000_000_000
