@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftreg.client.transport import dead_peers
-from raftreg.errors import InvalidRequest
+from raftreg.core.config.entry_rules import entry_refusal
 from raftreg.mesh.proxy_config import Health
 from raftreg.schema.config.body import config_entry
 from tests.dataplane.client.rigs import client, running
@@ -92,9 +92,9 @@ async def test_failing_checks_and_a_grace_period_of_0_end_nothing():
         assert await line.works_after(1000, 1000)
 
 
-def test_an_invalid_grace_period_does_not_reach_the_log():
-    with pytest.raises(InvalidRequest, match="Drain"):
-        config_entry({"Kind": "proxy-defaults", "Raftreg": {"Timeouts": {"Drain": "25h"}}})
+def test_an_invalid_grace_period_is_refused():
+    entry = config_entry({"Kind": "proxy-defaults", "Raftreg": {"Timeouts": {"Drain": "25h"}}})
+    assert "Drain" in entry_refusal(entry)
 
 
 def withdraw_all(engine):

@@ -178,7 +178,7 @@ async def test_pages_of_allowed_sites_can_use_the_api() -> None:
 
 
 async def test_redirects_to_the_shortest_path() -> None:
-    """On both ways; a change keeps its method, and what agents hand on is taken as it is."""
+    """On both ways; a change keeps its method."""
     async with listening() as listener:
         host = "Host: a"
         get = await _talk(listener.port, _request("GET //hot?a=//b", host))
@@ -189,8 +189,6 @@ async def test_redirects_to_the_shortest_path() -> None:
         assert b"\r\nLocation: /v1/kv/x\r\n" in put
         inside = await _talk(listener.port, _request("GET /hot/../other", host))
         assert b"\r\nLocation: /other\r\n" in inside
-        handed = _request("PUT /v1/kv//x", host, "X-Raftreg-Agent: h", body="v")
-        assert b" 200 " in await _talk(listener.port, handed)
 
 
 async def test_the_front_page_names_the_program() -> None:

@@ -350,7 +350,7 @@ async def test_a_fault_in_the_judge_does_not_end_the_leader(service, monkeypatch
     monkeypatch.setattr("raftreg.server.rollout.leader.TICK_S", 0.0)
     monkeypatch.setattr("raftreg.runtime.background.RESTART_AFTER_S", 0.0)
     async with asyncio.TaskGroup() as tasks:
-        running = tasks.create_task(keep_running("rollouts", rollouts.run))
+        running = tasks.create_task(keep_running("rollouts", lambda: rollouts.run(1)))
         await eventually(lambda: len(ticks) > 1)
         assert not running.done()
         running.cancel()
