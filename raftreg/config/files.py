@@ -85,8 +85,8 @@ def decoded(data: bytes, place: str, *, toml: bool = False) -> Any:
         if is_toml(place, by_default=toml):
             return _toml(text)
         if ending == ".json" or (text.lstrip()[:1] in {"{", "["}):
-            return _json(text)
-        return hcl.loads(text)
+            return _whole_characters(_json(text), text)
+        return _whole_characters(hcl.loads(text), text)
     except (ValueError, RecursionError) as error:
         hint = f" ({YAML_TOLD})" if ending != ".json" and _YAML_LINE.search(text) else ""
         if twice := re.search(r"Cannot declare \('(\w+)',\) twice", str(error)):
@@ -98,6 +98,20 @@ def is_toml(place: str, *, by_default: bool) -> bool:
     """Return whether a file name means TOML. `by_default` holds for an unknown ending."""
     name = place.lower()
     return name.endswith(".toml") or (by_default and not name.endswith((".json", ".hcl")))
+
+
+def _whole_characters(value: Any, text: str) -> Any:
+    """Return a decoded value, unless the escape of half a surrogate pair has put one into it.
+
+    No request or log entry can hold such a string. `ValueError` names the line of the escape.
+    """
+    try:
+        msgspec.json.encode(value)
+    except UnicodeEncodeError as error:
+        escape = f"\\u{ord(error.object[error.start]):04x}"
+        line = text.lower().partition(escape)[0].count("\n") + 1
+        raise ValueError(f"line {line}: {escape} is only half of a character") from None
+    return value
 
 
 def _toml(text: str) -> dict[str, Any]:

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftreg.config import hcl
+from raftreg.config.files import decoded
 from raftreg.errors import ConfigurationError
 from raftreg.schema.config.body import config_entry
 from raftreg.schema.config.files import entries_in
@@ -118,3 +119,16 @@ def test_lines_may_end_as_elsewhere(ends: str) -> None:
 def test_spaces_of_web_pages_are_spaces() -> None:
     """A copied example has some that do not break."""
     assert hcl.loads("A\xa0=\xa01\n\u3000B {}") == {"A": 1, "B": {}}
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("a.json", '{\n"Tags": ["\\uD800"]}'),
+        ("a.json", '{\n"\\ud800": 1}'),
+        ("a.hcl", 'a = "\\ud83d\\ude00"\nb = "x\\ud800"'),
+    ],
+)
+def test_half_of_a_character_is_refused_with_its_line(name, text):
+    with pytest.raises(ConfigurationError, match=rf"{name}: .*line 2"):
+        decoded(text.encode(), name)
