@@ -6,6 +6,7 @@ msgspec checks the result and builds the value. These rules hold for all input:
 - Field names match in any letter case and in snake_case. Keys of maps stay unchanged.
 - A field with `null` is not set. In a TypedDict, neither is a field with the zero value of another
   type (`""`, `0`, `false`, `[]`, `{}`), which Consul's clients send for fields without a value.
+- In a request, `{}` is also the empty list, since Lua writes both alike.
 - A duration is text or a number of nanoseconds, and becomes Go's canonical text (`1m30s`).
 
 `Rules` has the differences between requests, files and configuration entries. The marks that a type
@@ -72,7 +73,12 @@ _WORDS: Final = {
     "bool": "true or false",
     "bytes": "a string in base64",
 }
-_GOT_WORDS: Final = _WORDS | {"object": "an object", "int": "a number", "bool": "a boolean"}
+_GOT_WORDS: Final = _WORDS | {
+    "object": "an object",
+    "int": "a number",
+    "float": "a decimal number",
+    "bool": "a boolean",
+}
 
 
 def convert[Body](
@@ -174,7 +180,7 @@ def _shape(info: types.Type, rules: Rules, *, exact: bool) -> _Shape:
             return _Shape(_Object(info, rules, exact=exact).rewrite, frozenset({dict}))
         case types.CollectionType():
             rewrite = partial(_list, shape_of(info.item_type).rewrite, has_blocks)
-            return _Shape(rewrite, frozenset({list}))
+            return _Shape(rewrite, frozenset({list} if has_blocks else {list, dict}))
         case types.DictType():
             rewrite = partial(_map, shape_of(info.value_type).rewrite, has_blocks)
             return _Shape(rewrite, frozenset({dict}))
@@ -324,7 +330,7 @@ def _go_default(info: types.Type) -> object:
 
 
 def _list(rewrite: _Rewrite | None, has_blocks: bool, value: Any, where: str) -> Any:
-    items = listed(value) if has_blocks else value
+    items = listed(value) if has_blocks else [] if value == {} else value
     if rewrite is None or type(items) is not list:
         return items
     return [rewrite(item, f"{where}[{at}]") for at, item in enumerate(items)]

@@ -207,7 +207,8 @@ class Own(msgspec.Struct, rename="pascal"):
     [
         ({"one_time": 90 * 10**9, "FLAGS": 2.0}, {"OneTime": "1m30s", "Flags": 2}),
         ({"Flags": 2**64 - 1}, {"Flags": 2**64 - 1}),
-        ({"OneTime": "", "Flags": [], "Mode": "", "Parts": {}, "Main": None}, {}),
+        ({"OneTime": "", "Flags": [], "Mode": "", "Parts": 0, "Main": None}, {}),
+        ({"Parts": {}}, {"Parts": []}),
         ({"Flags": 0, "Parts": [], "Main": {}}, {"Flags": 0, "Parts": [], "Main": {"Name": ""}}),
         ({"byname": {"a_B": {"name": "a b"}}}, {"ByName": {"a_B": {"Name": "a b"}}}),
         (

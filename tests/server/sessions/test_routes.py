@@ -71,9 +71,10 @@ async def test_defaults(api: Running, monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_a_session_without_checks_shows_an_empty_list(api: Running) -> None:
     """Programs in Go compare the list with the one that they sent, and null differs from it."""
     await api.register("n1")
-    made = await api.json("PUT", "/v1/session/create", json={"Node": "n1", "NodeChecks": []})
-    (row,) = await api.json("GET", f"/v1/session/info/{made['ID']}")
-    assert row["NodeChecks"] == []
+    for empty in ([], {}):  # Lua writes the second
+        made = await api.json("PUT", "/v1/session/create", json={"Node": "n1", "NodeChecks": empty})
+        (row,) = await api.json("GET", f"/v1/session/info/{made['ID']}")
+        assert row["NodeChecks"] == []
 
 
 @pytest.mark.parametrize(
