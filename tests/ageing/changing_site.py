@@ -59,7 +59,7 @@ class ChangingSite(sites.Site):
     async def stop(self, server):
         """End a server."""
         self.servers = [it for it in self.servers if it is not server]
-        end, task = self._running.pop(server.context.settings.node)
+        end, task = self._running.pop(server.settings.node)
         end.set_result(None)
         await task
 

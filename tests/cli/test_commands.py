@@ -147,7 +147,7 @@ def test_a_file_is_registered_with_its_checks(raftreg: Raftreg, tmp_path: Path) 
         'services = [{ name = "f4" }, { name = "f5" check { http = 7 interval = "1s" } }]'
     )
     ran = raftreg("services", "register", str(file))
-    assert (ran.code, "web.hcl, services[1]: " in ran.err) == (2, True), ran.err
+    assert (ran.code, "web.hcl: services[1]: " in ran.err) == (2, True), ran.err
 
 
 def test_session_life(raftreg: Raftreg) -> None:

@@ -1,12 +1,14 @@
 """The tables of docs/guides/services.md agree with the readers of services and checks."""
 
 import re
+from typing import get_origin, get_type_hints
 
 import pytest
 
 from raftreg.schema.catalog import checks
 from raftreg.schema.catalog.checks import CheckBody, CheckKind, check_definition
 from raftreg.schema.catalog.service_definition import ServiceBody
+from raftreg.schema.fields import Unlisted
 from tests.support.wheel import ROOT
 
 PAGE = (ROOT / "docs/guides/services.md").read_text()
@@ -23,15 +25,20 @@ def fields(*cells: str) -> list[str]:
     return re.findall(r"`([A-Z]\w*)`", "".join(cells))
 
 
+def listed(body: type) -> set[str]:
+    """Return the fields of a body that the reference lists."""
+    return {name for name, hint in get_type_hints(body).items() if get_origin(hint) is not Unlisted}
+
+
 def test_every_field_of_a_service_is_named() -> None:
     named = fields(*(row[0] for row in rows("Fields of a service")))
-    assert sorted(named) == sorted(ServiceBody.__annotations__)
+    assert sorted(named) == sorted(listed(ServiceBody))
 
 
 def test_every_field_of_a_check_is_named() -> None:
     of_types = fields(*(row[1] + row[3] for row in rows("Types of checks")))
     of_all = fields(*(row[0] for row in rows("Fields of a check")))
-    assert {*of_types, *of_all} == set(CheckBody.__annotations__)
+    assert {*of_types, *of_all} == listed(CheckBody)
 
 
 @pytest.mark.parametrize("kind", CheckKind)

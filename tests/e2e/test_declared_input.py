@@ -36,7 +36,11 @@ REFUSED = [
     ("PUT txn", kv("delete-tree"), "delete-tree needs a Key"),
     ("PUT txn", kv("delete-tree", Prefix="q/"), '"Prefix"'),
     ("PUT txn", kv("delete-tree", Key="NAME", Namespace="b"), 'Namespace "b"'),
-    ("PUT txn", kv("set", Key="NAME", Val="eA=="), '"Val" in [0].KV; did you mean "Value"?'),
+    (
+        "PUT txn",
+        kv("set", Key="NAME", Val="eA=="),
+        '"Val" in operation 0.KV; did you mean "Value"?',
+    ),
     ("PUT txn", kv("set", Key="NAME", Index=1), "set takes no Index"),
     ("PUT txn", kv("set", Key="NAME", Session="s"), "set takes no Session"),
     ("PUT txn", kv("delete", Key="NAME", Index=1), "delete takes no Index"),
