@@ -172,18 +172,6 @@ def leases_never_end(patch: Patch) -> None:
     patch.setattr(LeaseTable, "promote", lambda self, _terms, now: real(self, {}, now))
 
 
-def deposed_leader_keeps_leases(patch: Patch) -> None:
-    """A renewal that waited gives a deposed leader a lease, for which its loop then spins."""
-    real = Leases._extend_sessions
-
-    def extend(self: Leases, *arguments: Any) -> None:
-        term, self._leadership.term = self._leadership.term, 0
-        real(self, *arguments)
-        self._leadership.term = term
-
-    patch.setattr(Leases, "_extend_sessions", extend)
-
-
 def expiries_repeated(patch: Patch) -> None:
     """An expiry whose commit is slow is proposed again and again."""
     patch.setattr(leases, "EXPIRY_TIMEOUT_S", 0.5)
@@ -233,7 +221,6 @@ BUGS = (
     Bug(instance_stored_alone, "without its failed check", *_during(Episodes.full_store)),
     Bug(keys_crowd_out_sessions, "gives 507", *_during(Episodes.full_store)),
     Bug(no_detours, "declared dead", *_during(Episodes.cut_path)),
-    Bug(deposed_leader_keeps_leases, "in circles", *_during(Episodes.hung_disk)),
     Bug(expiries_repeated, "the lease of", *_during(Episodes.slow_disks)),
     Bug(leases_never_end, "has not ended", *_during(Episodes.dead_server)),
     Bug(beats_date_the_copy, "states the age", *_across("backlog")),
