@@ -98,8 +98,6 @@ def _settings(kind: type) -> Iterator[str]:
             yield name
 
 
-
-
 def _module(name: str) -> Surface:
     """Describe the names in `__all__`; without it, all public classes and functions of raftreg."""
     module = importlib.import_module(name)
