@@ -1,4 +1,4 @@
-"""What the subjects of an agent get, and what they add to it (ADR 70).
+"""The shared context of an agent's subjects, and their contributions (ADR 70).
 
 Each subject has a function `setup(context, parts, ...)`, whose further arguments are the subjects
 that it needs. `LocalAgent` and `AgentApp` are the lists of these calls.
@@ -25,7 +25,7 @@ from raftreg_agent.process.reloading import Apply, SettingsReloader
 
 @dataclass(frozen=True)
 class Context:
-    """What all subjects of an agent share.
+    """The parts of an agent that all its subjects share.
 
     Attributes:
         settings: The settings with which the process has started.
@@ -50,7 +50,7 @@ class Context:
 
 
 class Parts:
-    """What the subjects of `LocalAgent` add, and the tasks that run it.
+    """The contributions of the subjects of `LocalAgent`, and the tasks that run them.
 
     Attributes:
         tasks: Owns the tasks, from `open` on.
@@ -118,7 +118,7 @@ class Parts:
 
 
 class AppParts(Parts):
-    """What the subjects of `AgentApp` add: also routes and metrics.
+    """The contributions of the subjects of `AgentApp`, which include routes and metrics.
 
     Attributes:
         route_table: The routes. The first matching one counts.

@@ -80,7 +80,7 @@ class Context:
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """What the process around a server gives it. The defaults suit a server without an agent.
+    """Routes, tokens and directories from a server's process. The defaults suit a server alone.
 
     Attributes:
         routes: More routes for the same application: those of the agent inside the server.

@@ -1,4 +1,4 @@
-"""What programs can rely on: commands, routes, settings, metrics, Python names."""
+"""The public surface: commands, routes, settings, metrics, Python names."""
 
 import importlib
 import inspect

@@ -17,7 +17,7 @@ from raftreg_agent.parts import AppParts, Context
 
 @dataclass(frozen=True)
 class FastPath:
-    """What a request meets before the HTTP framework."""
+    """The parts that handle a request before the HTTP framework."""
 
     router: FastRouter
     admission: AgentAdmission

@@ -88,7 +88,7 @@ def test_a_view_of_version_0_5_gives_the_real_sources() -> None:
 
 
 def test_a_proxy_that_ignores_peers_admits_no_caller_that_is_denied() -> None:
-    """It may admit only a name that is allowed in all datacenters."""
+    """The proxy may admit only a name that is allowed in all datacenters."""
     single = [
         made
         for name, peer in itertools.product(("web", "Web", "*"), ("", "local", "east"))

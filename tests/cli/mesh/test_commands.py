@@ -86,7 +86,7 @@ def test_traffic_is_a_table() -> None:
 
 
 def test_versions_in_a_rollout_are_a_table() -> None:
-    """It has a row for each version."""
+    """The table has a row for each version."""
     memory = CallStatistics(0.0)
     rows = (old(90, bad=9), new(10, client_errors=5, duration_s=0.2))
     memory.take(msgspec.structs.replace(Proxy().report({"api": [OK]}), legs=rows), 1.0)

@@ -119,7 +119,7 @@ async def test_the_leader_tells_who_keeps_the_level_down(tmp_path: Path) -> None
 
 
 async def test_a_leader_raises_the_oldest_level_despite_absence_and_holds(tmp_path: Path) -> None:
-    """It goes no further: the absent member may not support more."""
+    """The level rises no further: the absent member may not support more."""
     async with cluster_in(tmp_path) as cluster:
         await cluster.begin("a", "b", "c")
         await cluster.replicas["a"].propose(b"before")
