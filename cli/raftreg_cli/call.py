@@ -49,6 +49,7 @@ _OF_THIS_HOST: Final = (
 _SHORT_FORM = "raftreg.json"
 _DATACENTER = "raftreg.datacenter"
 CONNECT_S_MAX = 2.0
+_SERVICES_PER_PAGE = 1_000  #: the most that servers allow
 #: Options for HTTPS, with their fields of `TlsOptions`.
 _TLS_OPTIONS: Final = {
     "ca_file": "ca_file",
@@ -94,6 +95,16 @@ class Call(msgspec.Struct, frozen=True):
     async def get(self, path: str, **params: ParamValue) -> Any:
         """Send a GET request and return the JSON of the response."""
         return (await self.client.request("GET", path, params=params)).json()
+
+    async def services(self, **params: ParamValue) -> list[Any]:
+        """Return the rows of all pages of /v1/health/services."""
+        params |= {"page-size": _SERVICES_PER_PAGE}
+        page = await self.get("/v1/health/services", **params)
+        rows: list[Any] = page["Services"]
+        while page["After"]:
+            page = await self.get("/v1/health/services", **params, after=page["After"])
+            rows += page["Services"]
+        return rows
 
     async def warn_if_missing(self, path: str, what: str, **params: ParamValue) -> bool:
         """Warn that there is no `what`, and return True, if a read finds and hides nothing."""

@@ -1,9 +1,8 @@
 """`raftreg services`: registration and state of services."""
 
-import asyncio
 import re
 import shlex
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import aclosing, suppress
 from typing import Any
 
@@ -13,7 +12,7 @@ import msgspec
 from raftreg.client.options import Read, segment
 from raftreg.client.records import HealthEntry
 from raftreg.config import join_host_port
-from raftreg.errors import Forbidden, NotFound, RaftregError
+from raftreg.errors import NotFound, RaftregError
 from raftreg.model import SERF_HEALTH, Status
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
 from raftreg_cli.harms import confirm, harms
@@ -21,7 +20,6 @@ from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns, printable
 from raftreg_cli.values import not_blank
 
-_PARALLEL = 16
 _NAMED_MAX = 20
 _STATUSES = ("passing", "warning", "critical")
 _Entry = Mapping[str, Any]
@@ -41,63 +39,30 @@ async def list_(call: Call, read: Read) -> None:
 
     The checks of a sidecar count for its instance. Only JSON has rows for the sidecars themselves.
     """
-    names = await call.client.catalog.services(read=read)
-    found = await _instances_of(call, names, read)
-    served = {name: _served(entries) for name, entries in found.items()}
-    # A program may be registered only by its sidecar.
-    found |= await _instances_of(call, set(served.values()) - {"", *names}, read)
+    # Only this list has the services whose instances are all hidden from the token.
+    tags = await call.client.catalog.services(read=read)
+    # A program may be registered only by its sidecar, so this one may have further names.
+    found = {row["Name"]: row for row in await call.services(**read.params(), sidecars="")}
+    sidecars = {}
+    if tags.keys() - found.keys():
+        proxies = await call.services(**read.params(filter='Kind == "connect-proxy"'))
+        sidecars = {row["Name"]: row for row in proxies if row["Name"] not in found}
+    found |= sidecars
     shapes = [
-        _summary(name, names.get(name, []), found[name])
-        for name in sorted(found)
-        if name in names or found[name]
+        _summary(name, tags.get(name, []), found.get(name, {})) for name in sorted({*tags, *found})
     ]
     headers = ("SERVICE", "INSTANCES", "PASSING", "WARNING", "CRITICAL", "TAGS")
     rows = [
         (s["name"], s["instances"], *(s[status] for status in _STATUSES), ",".join(s["tags"]))
         for s in shapes
-        if not any(entry.get("Sidecar") for entry in found.get(served.get(s["name"], ""), ()))
+        if s["name"] not in sidecars
     ]
     call.show(shapes, columns(headers, rows))
 
 
-async def _instances(call: Call, name: str, read: Read) -> list[_Entry]:
-    """Return the instances of a service, with the checks of their sidecars."""
-    path = f"/v1/health/service/{segment(name)}"
-    found: list[_Entry] = await call.get(path, sidecars="", **read.params())
-    return found
-
-
-async def _instances_of(call: Call, names: Iterable[str], read: Read) -> dict[str, list[_Entry]]:
-    limit = asyncio.Semaphore(_PARALLEL)
-
-    async def instances(name: str) -> list[_Entry]:
-        async with limit:
-            with suppress(Forbidden):  # a service with hidden instances is still listed
-                return await _instances(call, name, read)
-        return []
-
-    async with asyncio.TaskGroup() as group:
-        tasks = {name: group.create_task(instances(name)) for name in names}
-    return {name: task.result() for name, task in tasks.items()}
-
-
-def _served(entries: list[_Entry]) -> str:
-    """Return the service of which all these instances are sidecars; "" if there is none."""
-    names = {
-        (entry["Service"].get("Proxy") or {}).get("DestinationServiceName") or ""
-        for entry in entries
-        if entry.get("Sidecar") != entry["Service"]["ID"]
-    }
-    return str(names.pop()) if len(names) == 1 else ""
-
-
-def _summary(name: str, tags: list[str], entries: list[_Entry]) -> dict[str, Any]:
-    worst = [
-        max((check["Status"] for check in entry["Checks"]), key=_STATUSES.index, default="passing")
-        for entry in entries
-    ]
-    counts = {status: worst.count(status) for status in _STATUSES}
-    return {"name": name, "tags": tags, "instances": len(entries), **counts}
+def _summary(name: str, tags: list[str], row: _Entry) -> dict[str, Any]:
+    counts = {status: row.get(status.title(), 0) for status in _STATUSES}
+    return {"name": name, "tags": tags, "instances": sum(counts.values()), **counts}
 
 
 @services.command("show")
@@ -110,7 +75,7 @@ async def show_(call: Call, name: str, read: Read) -> None:
 
     The checks of an instance include those of its sidecar.
     """
-    found = await _instances(call, name, read)
+    found = await call.get(f"/v1/health/service/{segment(name)}", sidecars="", **read.params())
     if not found:
         command = f"raftreg services list{call.where}"
         raise NotFound(f"no service {name!r} is registered; `{command}` lists services")

@@ -8,12 +8,8 @@ import click
 from raftreg.client.options import Read, segment
 from raftreg.core.changes import fold
 from raftreg.core.config.common_rules import WILDCARD
-from raftreg.core.config.entries import TERMINATING_GATEWAY
-from raftreg.core.config.entries.gateways import LinkedService
 from raftreg.core.config.entry_table import CHAIN_KINDS
-from raftreg.core.config.outside_services import listed_services
 from raftreg.errors import Conflict, RaftregError
-from raftreg.mesh.outside import scheme_of
 from raftreg.model import OUTSIDE_NODE_PREFIX
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
@@ -23,6 +19,7 @@ from raftreg_cli.config.cut_calls import cuts_calls
 from raftreg_cli.config.draft import Draft, Json
 from raftreg_cli.config.names import service_name
 from raftreg_cli.external import plan, trust
+from raftreg_cli.external.listing import described, outside_services
 from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
@@ -33,7 +30,6 @@ Examples:
   raftreg external add db tcp://db.example.net:5432 --allow api
   raftreg external add pay https://api.pay.example --allow api
 """
-_STATUSES = ("critical", "warning", "passing")
 
 
 @click.group(cls=LazyGroup)
@@ -150,8 +146,7 @@ async def remove(call: Call, name: str, author_headers: Mapping[str, str]) -> No
 @with_client
 async def list_(call: Call, read: Read) -> None:
     """List the outside services, with their health and the services that may call them."""
-    services = (await outside_services(call, read)).values()
-    found = [await described(call, each, read) for each in services]
+    found = await described(call, (await outside_services(call, read)).values(), read)
     rows = [
         (
             each["Name"],
@@ -164,30 +159,6 @@ async def list_(call: Call, read: Read) -> None:
     ]
     empty = "There are no outside services. `raftreg external add NAME URL` adds one."
     call.show(found, columns(("NAME", "URL", "STATUS", "CALLERS", "TRUST"), rows, empty))
-
-
-async def outside_services(call: Call, read: Read) -> dict[str, LinkedService]:
-    """Return `listed_services` of the entries that the token may read."""
-    found = await call.get(f"/v1/config/{TERMINATING_GATEWAY}", **read.params())
-    draft = Draft({(TERMINATING_GATEWAY, each["Name"]): each for each in found})
-    return dict(sorted(listed_services(draft.table()).items()))
-
-
-async def described(call: Call, linked: LinkedService, read: Read) -> Json:
-    """Return URLs, health and callers of a listed service."""
-    name = linked["Name"]
-    draft = Draft({key: await editing.entry_of(call, *key, read) for key in editing.keys_of(name)})
-    rows = await call.get(f"/v1/health/service/{segment(name)}", **read.params())
-    scheme = scheme_of(draft.table().protocol(name), has_tls=bool(linked.get("SNI")))
-    places = [(r["Service"]["Address"] or r["Node"]["Address"], r["Service"]["Port"]) for r in rows]
-    seen = {check["Status"] for row in rows for check in row["Checks"]}
-    return {
-        "Name": name,
-        "URLs": [str(plan.Target(scheme, *place)) for place in places],
-        "Status": next((s for s in _STATUSES if s in seen), "unchecked" if rows else "no instance"),
-        "Callers": plan.callers_of(draft, name),
-        "Trust": linked.get("CAFile", ""),
-    }
 
 
 async def _rows(call: Call, name: str) -> list[Json]:

@@ -13,7 +13,7 @@ from raftreg.core.config.entries.gateway_effects import EDGE_MARK
 from raftreg.wording import listed
 from raftreg_cli.call import Call
 from raftreg_cli.edge.plan import Site, sites_of
-from raftreg_cli.external.command import described, outside_services
+from raftreg_cli.external.listing import described, outside_services
 
 #: `why` also works without a leader.
 _STALE: Final = Read(consistency=Consistency.STALE)
@@ -69,7 +69,7 @@ async def gateways_of(call: Call, service: str) -> Gateways:
         if own and await _is_in_use(call, entry):
             sites += own
     if linked := (await outside_services(call, _STALE)).get(name):
-        outside = await described(call, linked, _STALE)
+        [outside] = await described(call, [linked], _STALE)
     return Gateways(tuple(sites), outside)
 
 

@@ -28,13 +28,13 @@ from raftreg_cli.migration.hosts import Host, copies, original
 from raftreg_cli.migration.key_copies import KeyCopier
 from raftreg_cli.migration.key_report import key_report
 from raftreg_cli.migration.loop import KEYS, Bridge, forget
-from raftreg_cli.migration.permissions import denied, listed
 from raftreg_cli.migration.plan import Side
 from raftreg_cli.migration.ready import obstacle
 from raftreg_cli.migration.registry import Registry
 from raftreg_cli.migration.report import Report, report, text
 from raftreg_cli.migration.switch import Switch
 from raftreg_cli.migration.transactions import change, deletion
+from raftreg_cli.permissions import denied, listed
 from raftreg_cli.processes import logs, process
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")

@@ -24,7 +24,7 @@ from raftreg_cli.migration.hosts import (
     instances_at,
     original,
 )
-from raftreg_cli.migration.permissions import Named
+from raftreg_cli.permissions import Named
 
 #: Address and port of an instance.
 Endpoint = tuple[str, int]

@@ -16,7 +16,7 @@ from raftreg.core.migration.shared_keys import KeyCopies, SharedKeys
 from raftreg.errors import Conflict, Forbidden
 from raftreg.model import KVEntry
 from raftreg.runtime.clock import new_id
-from raftreg_cli.migration.permissions import denied
+from raftreg_cli.permissions import denied
 
 PATH: Final = "/v1/internal/shared-keys"
 #: In Consul: the only key below it is the present fence.

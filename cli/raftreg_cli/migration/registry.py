@@ -20,9 +20,9 @@ from raftreg.errors import ConfigurationError, Forbidden, NoLeader, RaftregError
 from raftreg.model import BRIDGE_TIMES
 from raftreg.schema.servers import HTTP_META
 from raftreg_cli.migration.hosts import SERVER_SERVICE, Hosts, Row, hosts_of
-from raftreg_cli.migration.permissions import Named, denied, listed
 from raftreg_cli.migration.plan import Side
 from raftreg_cli.migration.transactions import Transaction, for_consul
+from raftreg_cli.permissions import Named, denied, listed
 
 PATH: Final = "/v1/internal/ui/nodes"
 #: Waits between two reads, by the number of hosts: 0.5 s for 1,000, whose list has 2 MB.

@@ -14,8 +14,8 @@ from raftreg.errors import Forbidden, RaftregError
 from raftreg_cli.migration.importing.denials import with_default_deny
 from raftreg_cli.migration.importing.objects import Kind, Row
 from raftreg_cli.migration.importing.plan import Objects, Write
-from raftreg_cli.migration.permissions import ACL_OFF, denied, listed
 from raftreg_cli.migration.plan import Side
+from raftreg_cli.permissions import ACL_OFF, denied, listed
 
 #: Consul 1.8 answers so with status 500, later versions with 400.
 _UNKNOWN_KIND: Final = "invalid config entry kind"
