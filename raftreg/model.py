@@ -25,6 +25,7 @@ META_PAIRS_MAX = 64
 META_KEY_CHARS_MAX = 128
 META_VALUE_CHARS_MAX = 512
 NAME_BYTES_MAX = 1024  #: of names, ids and addresses in the catalog
+KV_FLAGS_MAX = 2**64 - 1
 TXN_OPERATIONS_MAX = 64  #: as in Consul
 SERF_HEALTH = "serfHealth"
 SERVER_SERVICE = "consul"  #: service under which the servers register

@@ -3,15 +3,42 @@
 `raftreg.decoding.file_text` knows the encodings and line ends.
 """
 
+import io
+import os
+from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import IO, Final
 
 from raftreg.decoding import file_text
-from raftreg.errors import ConfigurationError
+from raftreg.errors import ConfigurationError, RaftregError
 
 #: Room for the CAs of a whole system, in UTF-16.
 PEM_BYTES_MAX: Final = 16 << 20
 _PEM_START: Final = "-----BEGIN "
+_CHUNK_BYTES: Final = 64 * 1024
+
+
+def read_all(
+    file: IO[bytes], bytes_max: int, place: str, error: type[RaftregError] = ConfigurationError
+) -> bytes:
+    """Return the rest of an open, buffered file. Memory follows the content, not the limit.
+
+    A regular file over the limit is refused unread, and a pipe or a device when it gets there.
+
+    Args:
+        file: The file.
+        bytes_max: Its largest allowed size.
+        place: Its name in the error.
+        error: The error to raise if it is too large.
+    """
+    content, size_bytes = io.BytesIO(), 0  # `file.read(n)` would allocate n bytes at once
+    with suppress(OSError):  # a pipe has no position, and a file in memory no descriptor
+        size_bytes = os.fstat(file.fileno()).st_size - file.tell()
+    while max(size_bytes, content.tell()) <= bytes_max:
+        is_last = content.write(file.read(_CHUNK_BYTES)) < _CHUNK_BYTES
+        if is_last and content.tell() <= bytes_max:
+            return content.getvalue()
+    raise error(f"{place} is larger than {bytes_max} bytes")
 
 
 def read_bytes(path: Path, bytes_max: int, *, what: str = "") -> bytes:
@@ -29,12 +56,9 @@ def read_bytes(path: Path, bytes_max: int, *, what: str = "") -> bytes:
     place = f"{what} {path}".lstrip()
     try:
         with path.open("rb") as file:
-            data = file.read(bytes_max + 1)
+            return read_all(file, bytes_max, place)
     except OSError as error:
         raise ConfigurationError(f"can't read {place}: {error.strerror}") from error
-    if len(data) > bytes_max:
-        raise ConfigurationError(f"{place} is larger than {bytes_max} bytes")
-    return data
 
 
 def read_text(path: Path, bytes_max: int, *, what: str = "") -> str:

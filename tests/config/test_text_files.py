@@ -3,6 +3,7 @@
 import codecs
 import datetime
 import io
+import os
 from collections.abc import Callable
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from raftreg.client.access.tokens import token_source
 from raftreg.client.tls import TlsOptions
 from raftreg.config.authority import read_pem
 from raftreg.config.certificates import client_context
+from raftreg.config.text_files import read_all
 from raftreg.config.tls import TlsSettings
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.raft.network.security import Security
@@ -198,3 +200,14 @@ def test_a_template_for_consul_template_gets_advice(text: str, tmp_path: Path) -
     (tmp_path / "a.hcl").write_text('template {\n  source = "a.ctmpl"\n}')
     with pytest.raises(ConfigurationError, match=r"consul-template: write .* \[\[template\]\]"):
         spec.from_file(tmp_path / "a.hcl")
+
+
+@pytest.mark.parametrize("size", [0, 1, 65_535, 65_536, 65_537, 131_072])
+def test_a_file_is_read_up_to_its_limit(tmp_path: Path, size: int) -> None:
+    data, path = os.urandom(size), tmp_path / "file"
+    path.write_bytes(data)
+    for opened in (lambda: path.open("rb"), lambda: io.BytesIO(data)):
+        with opened() as file:
+            assert read_all(file, size, "it") == data
+        with opened() as file, pytest.raises(ConfigurationError, match="it is larger"):
+            read_all(file, size - 1, "it")

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import click
 
-from raftreg.config.text_files import read_text, text_in
+from raftreg.config.text_files import read_all, read_text, text_in
 from raftreg.core.access.rules import RULES_BYTES_MAX, parse_rules
 from raftreg.errors import InvalidRequest, NotFound, RaftregError
 from raftreg.wording import counted, with_and
@@ -129,7 +129,7 @@ def rules_of(given: str) -> str:
 def given_text(given: str) -> tuple[str, str]:
     """Return a text that may be `@FILE` or `-`, and the name of its file; "" if it has none."""
     if given == "-":
-        return text_in(sys.stdin.buffer.read(_RULES_FILE_BYTES_MAX), "stdin"), "stdin"
+        return text_in(read_all(sys.stdin.buffer, _RULES_FILE_BYTES_MAX, "stdin"), "stdin"), "stdin"
     if given.startswith("@"):
         return read_text(Path(given[1:]), _RULES_FILE_BYTES_MAX), given[1:]
     return given, ""

@@ -12,6 +12,7 @@ from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE, address_check_i
 from raftreg.config import is_setting, join_host_port, split_host_port
 from raftreg.config.addresses import is_address, is_wildcard
 from raftreg.config.files import decoded
+from raftreg.config.text_files import read_all
 from raftreg.config.url_secrets import shown_url
 from raftreg.durations import format_duration
 from raftreg.errors import ConfigurationError, InvalidRequest
@@ -161,7 +162,7 @@ def read_definitions(file: Any) -> DefinitionFile:
         InvalidRequest: The file is malformed, has an unknown field, or defines nothing.
     """
     try:
-        found = definitions_in(decoded(file.read(_FILE_BYTES_MAX + 1), file.name))
+        found = definitions_in(decoded(read_all(file, _FILE_BYTES_MAX, file.name), file.name))
     except InvalidRequest as problem:
         named = file.name in problem.message
         raise problem if named else InvalidRequest(f"{file.name}: {problem.message}") from None

@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from raftreg.client.options import Read, segment
+from raftreg.config.text_files import read_all
 from raftreg.errors import Conflict, Forbidden, InvalidRequest, RaftregError
 from raftreg.schema.config.body import config_entry
 from raftreg.schema.config.files import FILE_BYTES_MAX, FiledEntry, entries_in, read_entries
@@ -196,7 +197,7 @@ def _entries(paths: Sequence[Path]) -> list[FiledEntry]:
     found: list[FiledEntry] = []
     for path in paths:
         if path == STDIN:
-            found += entries_in(sys.stdin.buffer.read(FILE_BYTES_MAX + 1), "stdin")
+            found += entries_in(read_all(sys.stdin.buffer, FILE_BYTES_MAX, "stdin"), "stdin")
         else:
             found += read_entries([path])
     return found

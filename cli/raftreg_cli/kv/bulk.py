@@ -2,29 +2,31 @@
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
 import click
 import msgspec
+from msgspec.structs import replace
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.cluster import kv_op
 from raftreg.client.options import DEFAULT_READ
 from raftreg.client.records import kv_entry
+from raftreg.config.text_files import read_all
 from raftreg.decoding import JsonDecoder, file_text
 from raftreg.errors import Conflict, InvalidRequest, RaftregError, TooLarge
-from raftreg.model import KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, KVEntry
+from raftreg.model import TXN_OPERATIONS_MAX, KVEntry
 from raftreg.runtime.futures import outcome_of
 from raftreg_cli.batches import batches
 from raftreg_cli.harms import confirm
 from raftreg_cli.history.reading import read_past
 from raftreg_cli.kv import etcd
-from raftreg_cli.kv.entry import BareKey, Entry, entry_of
+from raftreg_cli.kv.entry import BareKey, Entry, check_entry, entry_of
 from raftreg_cli.kv.import_report import Tally
-from raftreg_cli.kv.names import folder_of
+from raftreg_cli.kv.names import bare, folder_of
 from raftreg_cli.output import Advance, progress
 from raftreg_cli.replacement import rewriting
 
@@ -124,55 +126,43 @@ def read_entries(source: str, prefix: str) -> etcd.Converted:
         prefix: Prefix to add to every key, in the place of its leading slashes.
 
     Raises:
-        InvalidRequest: The file is malformed; the text says where.
-        TooLarge: The file, or one of its values, is over a limit.
+        InvalidRequest: The file is malformed, or servers would refuse an entry. The text has the
+            place.
+        TooLarge: The file, a key or a value is over a limit, or the memory does not suffice.
     """
     if source.startswith("@") and not Path(source).exists():
         source = source[1:]
-    data = _read(source)
-    if data.lstrip().startswith(b"{"):
-        return etcd.from_output(data, source, prefix)
-    entries = _entries(data, source)
-    for entry in entries:
-        if len(entry.value) > KV_VALUE_BYTES_MAX:
-            raise TooLarge(
-                f"{entry.key!r} is over the size limit of a value ({KV_VALUE_BYTES_MAX} bytes)"
-            )
-        if not entry.key + prefix:
-            raise InvalidRequest(f"{source} holds an entry without a key")
-    if prefix:
-        entries = [msgspec.structs.replace(e, key=prefix + e.key.lstrip("/")) for e in entries]
-    return etcd.Converted(tuple(entries), {})
-
-
-def _entries(data: bytes, source: str) -> list[Entry]:
-    """Decode a list of rows."""
-    try:
-        rows = JsonDecoder[list[dict[str, Any]]](list[dict[str, Any]]).decode(data)
-    except msgspec.DecodeError as problem:
-        raise InvalidRequest(f"{source} is not an export of keys: {problem}") from None
-    entries = []
-    for number, row in enumerate(rows, 1):
-        try:
-            entries.append(entry_of(row))
-        except (InvalidRequest, msgspec.ValidationError) as problem:
-            raise InvalidRequest(f"{source}, entry {number}: {problem}") from None
-    return entries
-
-
-def _read(source: str) -> bytes:
-    """Read a text file or stdin, up to the size limit; return it in UTF-8."""
+    name = "stdin" if source == "-" else source
     try:
         with click.open_file(source, "rb") as file:
-            data: bytes = file.read(FILE_BYTES_MAX + 1)
+            data = file_text(read_all(file, FILE_BYTES_MAX, name, TooLarge)).encode()
+        if data.lstrip().startswith(b"{"):
+            found = etcd.from_output(data, name, prefix)
+        else:
+            found = etcd.Converted(tuple(_entries(data, name, prefix)), {})
     except OSError as problem:
         raise click.FileError(source, problem.strerror) from None
-    if len(data) > FILE_BYTES_MAX:
-        raise TooLarge(f"{source} is larger than {FILE_BYTES_MAX} bytes: import it in parts")
-    try:
-        return file_text(data).encode()
-    except ValueError as problem:
-        raise InvalidRequest(f"{source} is not an export of keys: {problem}") from None
+    except (ValueError, msgspec.DecodeError) as problem:
+        raise InvalidRequest(f"{name} is not an export of keys: {problem}") from None
+    except MemoryError:
+        raise TooLarge(f"{name} does not fit into memory: import it in parts") from None
+    for number, entry in enumerate(found.entries, 1):
+        try:
+            check_entry(replace(entry, key=bare(entry.key)) if entry.key[:1] == "/" else entry)
+        except (InvalidRequest, TooLarge) as problem:
+            raise type(problem)(f"{name}, entry {number} ({entry.key[:64]!r}): {problem}") from None
+    return found
+
+
+def _entries(data: bytes, name: str, prefix: str) -> Iterator[Entry]:
+    """Decode a list of rows."""
+    rows = JsonDecoder[list[dict[str, Any]]](list[dict[str, Any]]).decode(data)
+    for number, row in enumerate(rows, 1):
+        try:
+            entry = entry_of(row)
+        except (InvalidRequest, msgspec.ValidationError) as problem:
+            raise InvalidRequest(f"{name}, entry {number}: {problem}") from None
+        yield replace(entry, key=prefix + entry.key.lstrip("/")) if prefix else entry
 
 
 async def refuse_emptying(client: RegistryClient, entries: Sequence[Entry]) -> None:

@@ -11,13 +11,13 @@ from raftreg.client.tls import TlsOptions
 from raftreg.wording import listed
 from raftreg_cli.call import Call, in_datacenter, with_client
 from raftreg_cli.harms import confirm, harms
-from raftreg_cli.history.reading import moment_option, reads_history
+from raftreg_cli.history.reading import moment_option, note, reads_history
 from raftreg_cli.kv import bulk as kv_bulk
 from raftreg_cli.kv import etcd_import
 from raftreg_cli.kv.etcd import Etcd, confirm_losses, report
 from raftreg_cli.kv.import_report import reported, show_plan
 from raftreg_cli.kv.names import bare, keep_slash_option, meant
-from raftreg_cli.output import progress
+from raftreg_cli.output import printable, progress
 from raftreg_cli.values import not_blank
 
 if TYPE_CHECKING:
@@ -74,10 +74,10 @@ async def import_(
 ) -> None:
     """Write all entries of SOURCE, a FILE or @FILE made by `kv export` (default: stdin).
 
-    Existing keys are overwritten; the command counts them, and prints the undo. Entries are written
-    in batches; a batch that is refused changes nothing. SOURCE may also be the response of
-    `/v1/kv/?recurse`, or the output of `etcdctl get --prefix KEY -w json`. A leading slash of
-    etcd's keys is removed, and those with a lease are not imported.
+    Existing keys are overwritten; the command counts them, and prints the undo. All entries are
+    checked first, and then written in batches; a batch that is refused changes nothing. SOURCE may
+    also be the response of `/v1/kv/?recurse`, or the output of `etcdctl get --prefix KEY -w json`.
+    A leading slash of etcd's keys is removed, and those with a lease are not imported.
     """
     if follow and dry_run:
         raise click.UsageError("--follow and --dry-run exclude each other")
@@ -108,6 +108,9 @@ async def _import_file(call: Call, source: str, prefix: str, *, dry_run: bool) -
     entries = [replace(entry, key=bare(entry.key)) for entry in found.entries]
     await kv_bulk.refuse_emptying(call.client, entries)
     report(found.left_out)
+    last = {entry.key: entry for entry in entries}
+    if differing := {entry.key: None for entry in entries if entry != last[entry.key]}:
+        note(printable(f"Entries differ for {listed([*differing])}: the last one counts."))
     if dry_run:
         show_plan(call, await kv_bulk.plan(call.client, entries))
         return

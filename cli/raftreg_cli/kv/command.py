@@ -5,17 +5,18 @@ import os
 import shlex
 import stat
 import sys
-from contextlib import aclosing, suppress
+from contextlib import aclosing, nullcontext, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from raftreg.client.options import DEFAULT_READ, Read, key_path
 from raftreg.client.records import duration_text
+from raftreg.config.text_files import read_all
 from raftreg.errors import Conflict, Forbidden, NotFound, RaftregError, TooLarge
-from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
+from raftreg.model import KV_FLAGS_MAX, KV_VALUE_BYTES_MAX, KVEntry
 from raftreg.wording import counted, listed
 from raftreg_cli import output
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
@@ -30,11 +31,10 @@ from raftreg_cli.output import Output, columns, printable
 if TYPE_CHECKING:
     from raftreg.client.history.api import Moment
 
-_FLAGS_MAX = 2**64 - 1
 _COUNT_S = 3.0
 flags_option = click.option(
     "--flags",
-    type=click.IntRange(0, _FLAGS_MAX),
+    type=click.IntRange(0, KV_FLAGS_MAX),
     default=0,
     help="Number that is stored with the value.",
 )
@@ -327,23 +327,14 @@ def read_value(text: str) -> bytes:
         TooLarge: The value is over 512 KiB.
         click.ClickException: The file can't be read.
     """
-    if text == "-":
-        return _bounded(sys.stdin.buffer, "stdin")
-    if text.startswith("@"):
-        try:
-            with Path(text[1:]).open("rb") as file:
-                return _bounded(file, text[1:])
-        except OSError as problem:
-            raise click.FileError(text[1:], problem.strerror) from None
-    return text.encode("utf-8", "surrogateescape")
-
-
-def _bounded(file: BinaryIO, name: str) -> bytes:
-    """Read a value from a file. `name` names it in the error if it is too large."""
-    data = file.read(KV_VALUE_BYTES_MAX + 1)
-    if len(data) > KV_VALUE_BYTES_MAX:
-        raise TooLarge(f"{name} is over the size limit of a value ({KV_VALUE_BYTES_MAX} bytes)")
-    return data
+    if text != "-" and not text.startswith("@"):
+        return text.encode("utf-8", "surrogateescape")
+    name = "stdin" if text == "-" else text[1:]
+    try:
+        with nullcontext(sys.stdin.buffer) if text == "-" else Path(name).open("rb") as file:
+            return read_all(file, KV_VALUE_BYTES_MAX, f"the value in {name}", TooLarge)
+    except OSError as problem:
+        raise click.FileError(name, problem.strerror) from None
 
 
 def _fields(entry: KVEntry) -> list[tuple[str, object]]:

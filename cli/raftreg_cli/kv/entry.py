@@ -4,8 +4,16 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
+from raftreg.core.kv.reserved_keys import check_not_reserved
 from raftreg.durations import parse_duration
-from raftreg.errors import InvalidRequest
+from raftreg.errors import InvalidRequest, TooLarge
+from raftreg.model import (
+    KV_FLAGS_MAX,
+    KV_KEY_BYTES_MAX,
+    KV_TTL_MS_MAX,
+    KV_TTL_MS_MIN,
+    KV_VALUE_BYTES_MAX,
+)
 from raftreg.schema.fields import fold
 
 _NAMES: Final = "key flags value ttl_ms TTL Session LockIndex CreateIndex ModifyIndex"
@@ -43,3 +51,19 @@ def entry_of(row: dict[str, Any]) -> Entry:
     if "value" in (given if "ModifyIndex" in given else fields):
         return msgspec.convert(fields, Entry)
     return msgspec.convert(fields, BareKey)
+
+
+def check_entry(entry: Entry) -> None:
+    """Raise `InvalidRequest` or `TooLarge` for an entry that servers refuse in every state."""
+    key = entry.key
+    if not key:
+        raise InvalidRequest("its name is empty")
+    check_not_reserved(key)
+    if len(key.encode()) > KV_KEY_BYTES_MAX:
+        raise TooLarge(f"its name is longer than {KV_KEY_BYTES_MAX} bytes")
+    if len(entry.value) > KV_VALUE_BYTES_MAX:
+        raise TooLarge(f"its value is larger than {KV_VALUE_BYTES_MAX} bytes")
+    if entry.flags > KV_FLAGS_MAX:
+        raise InvalidRequest(f"its flags are above {KV_FLAGS_MAX}")
+    if entry.ttl_ms and not KV_TTL_MS_MIN <= entry.ttl_ms <= KV_TTL_MS_MAX:
+        raise InvalidRequest("its TTL is not between a second and a year")

@@ -13,10 +13,9 @@ import msgspec
 
 from raftreg.client.api import RegistryClient
 from raftreg.errors import InvalidRequest, TooLarge
-from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
 from raftreg.wording import listed
 from raftreg_cli.harms import confirm
-from raftreg_cli.kv.entry import Entry
+from raftreg_cli.kv.entry import Entry, check_entry
 from raftreg_cli.output import printable
 
 _PAGE_KEYS: Final = 200
@@ -121,10 +120,10 @@ def _obstacle(pair: _Pair, prefix: str, key: str, known: Mapping[str, Entry]) ->
         return "its name is empty"
     if key in known:
         return f"{key!r} exists with and without a slash in front"
-    if len((prefix + key).encode()) > KV_KEY_BYTES_MAX:
-        return f"its name is longer than {KV_KEY_BYTES_MAX} bytes"
-    if len(pair.value) > KV_VALUE_BYTES_MAX:
-        return f"its value is larger than {KV_VALUE_BYTES_MAX} bytes"
+    try:
+        check_entry(Entry(prefix + key, value=pair.value))
+    except (InvalidRequest, TooLarge) as refusal:
+        return refusal.message
     return ""
 
 

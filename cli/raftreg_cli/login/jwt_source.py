@@ -10,7 +10,7 @@ from typing import Final
 
 import click
 
-from raftreg.config.text_files import read_text, text_in
+from raftreg.config.text_files import read_all, read_text, text_in
 from raftreg.errors import ConfigurationError
 from raftreg_cli.supervise.invoke import OUTPUT_BYTES_MAX, invoke
 
@@ -35,7 +35,7 @@ def _in_file(source: Path) -> JwtSource:
 
     def read() -> str:
         if str(source) == "-":
-            text = text_in(sys.stdin.buffer.read(_FILE_BYTES_MAX), "stdin")
+            text = text_in(read_all(sys.stdin.buffer, _FILE_BYTES_MAX, "stdin"), "stdin")
         else:
             text = read_text(source, _FILE_BYTES_MAX)
         if not text.strip():

@@ -12,6 +12,7 @@ import structlog
 from raftreg.client.access.remedies import UNKNOWN_TOKEN
 from raftreg.config import AgentSettings
 from raftreg.config.authority import HTTPS_CA, current_ca
+from raftreg.config.text_files import read_all
 from raftreg.decoding import file_text
 from raftreg.errors import (
     ConfigurationError,
@@ -48,7 +49,7 @@ _log = structlog.get_logger(__name__)
 def read_word(file: BinaryIO, place: str) -> Word:
     """Read an invitation from a file. The text of a `ConfigurationError` begins with `place`."""
     try:
-        return parse_word(file_text(file.read(4 * WORD_CHARS_MAX)))
+        return parse_word(file_text(read_all(file, 4 * WORD_CHARS_MAX, "it")))
     except (ValueError, ConfigurationError) as error:
         raise ConfigurationError(f"{place}: {error}") from None
 

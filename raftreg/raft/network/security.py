@@ -16,13 +16,14 @@ import msgspec
 
 from raftreg.config.certificate_ends import End, chain_ends
 from raftreg.config.certificates import for_openssl
-from raftreg.config.text_files import read_plain_pem
+from raftreg.config.text_files import read_all, read_plain_pem
 from raftreg.decoding import file_text
 from raftreg.errors import ConfigurationError
 from raftreg.raft.network.credentials import Credentials
 from raftreg.raft.network.handshake import NONCE_BYTES, AuthenticationFailed, Handshake, Mode, Side
 
 KEY_BYTES_MIN: Final = 16
+_KEY_FILE_BYTES_MAX = 1 << 20
 #: OpenSSL's codes for a certificate that is not valid yet, and for one that has expired.
 _OUT_OF_TIME: Final = frozenset({9, 10})
 #: OpenSSL's codes for a certificate that no trusted CA has signed.
@@ -219,7 +220,8 @@ def _read_key(path: Path) -> list[bytes]:
         ConfigurationError: The file can't be read, or the key is too short.
     """
     try:
-        data = path.read_bytes()
+        with path.open("rb") as file:
+            data = read_all(file, _KEY_FILE_BYTES_MAX, f"encrypt_key_file {path}")
     except OSError as error:
         raise ConfigurationError(
             f"encrypt_key_file {path} can't be read: {error.strerror}"

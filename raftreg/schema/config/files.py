@@ -49,15 +49,13 @@ def entries_in(data: bytes, place: str) -> list[FiledEntry]:
     """Read the content of a file.
 
     Args:
-        data: The content, at most `FILE_BYTES_MAX`.
+        data: The content.
         place: Name of the file. Its ending selects the format; without one, the first character
             does.
 
     Raises:
         ConfigurationError: There is no entry.
     """
-    if len(data) > FILE_BYTES_MAX:
-        raise ConfigurationError(f"{place} is larger than {FILE_BYTES_MAX} bytes")
     found = decoded(data, place)
     if found == {}:
         raise ConfigurationError(f"{place} is empty")

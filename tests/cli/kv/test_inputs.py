@@ -1,6 +1,10 @@
 """Empty results, and import files that people write."""
 
+import asyncio
 import json
+import subprocess
+import sys
+from base64 import b64encode
 
 import pytest
 
@@ -75,3 +79,64 @@ async def test_no_slip_empties_a_value(imports, client):
         ran = await imports({"key": "first", "value": ""}, row)
         assert (ran.code > 0, text in ran.err) == (True, True), (row, ran)
     assert [entry.value for entry in await client.kv.list("")] == [b"old"]
+
+
+@pytest.mark.parametrize(
+    ("row", "text"),
+    [
+        ({"key": "é" * 4097}, "longer than 8192"),
+        ({"key": "/"}, "empty"),
+        ({"key": "/raftreg/rollouts/web"}, "rollouts only"),
+        ({"Key": "b", "Value": "eHh4" * 174_763}, "larger than 524288"),
+        ({"key": "b", "flags": 2**64}, "flags"),
+        ({"key": "b", "ttl_ms": 999}, "TTL"),
+        ({"key": "b", "ttl_ms": -1}, "TTL"),
+        ({"Key": "b", "TTL": "9000h"}, "TTL"),
+    ],
+)
+async def test_what_servers_refuse_is_found_before_the_first_write(imports, client, row, text):
+    ran = await imports(*({"key": f"k/{number}", "value": ""} for number in range(200)), row)
+    assert (ran.code, "keys.json, entry 201" in ran.err, text in ran.err) == (2, True, True), ran
+    assert await client.kv.keys("") == ["a"]
+
+
+@pytest.mark.parametrize("key", [b"/raftreg/rollouts/web", b"//", b"k" * 8193])
+async def test_the_output_of_etcdctl_is_checked_first(shell, client, key):
+    keys = [*(b"k/%d" % number for number in range(200)), key]
+    rows = [{"key": b64encode(each).decode(), "value": "eA=="} for each in keys]
+    ran = await shell.run("kv", "import", stdin=json.dumps({"header": {}, "kvs": rows}))
+    assert (ran.code in (2, 9), await client.kv.keys("")) == (True, []), ran
+
+
+async def test_entries_that_contradict_each_other_are_named(imports, client):
+    ran = await imports({"key": "a", "value": "MQ=="}, {"key": "a", "value": "Mg=="})
+    assert ran.err.startswith("Entries differ for a: the last one counts.\n")
+    assert await client.kv.value("a") == b"2"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems ignore the limit")
+@pytest.mark.parametrize(
+    ("line", "code", "text"),
+    [
+        ("kv import one.json", 0, "Imported 1 keys"),
+        ("kv import < one.json", 0, "Imported 1 keys"),
+        ("kv import sparse", 2, "sparse is larger than"),
+        ("kv import < sparse", 2, "stdin is larger than"),
+        ("kv import /dev/zero", 2, "does not fit into memory"),
+        ("kv put a - < /dev/zero", 2, "stdin is larger than"),
+        ("config write - < /dev/zero", 2, "stdin is larger than"),
+        ("acl policy create p --rules - < /dev/zero", 2, "stdin is larger than"),
+    ],
+)
+async def test_memory_follows_the_file(server, tmp_path, line, code, text):
+    (tmp_path / "one.json").write_text('[{"key": "a", "value": ""}]')
+    with (tmp_path / "sparse").open("wb") as file:
+        file.truncate(2 << 30)
+    child = await asyncio.create_subprocess_shell(
+        f"ulimit -v 400000; exec {sys.prefix}/bin/raftreg {line} --http-addr {server.url}",
+        cwd=tmp_path,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    )
+    output = (await child.communicate())[0].decode()
+    assert (child.returncode, text in output) == (code, True), output
