@@ -40,7 +40,8 @@ FILE_COLUMNS = 200  #: width of the table if the output is not a terminal
     "routes",
     metavar="TEXT",
     multiple=True,
-    help="In holds and busy-host, send only the inputs with this text in their name; repeatable.",
+    help="In operations, holds and busy-host, measure only what has this text in its name; "
+    "repeatable.",
 )
 @click.option(
     "--size",
@@ -134,6 +135,10 @@ def main(  # noqa: PLR0913, PLR0917 - click passes one argument per option
     if results:
         _print(_read(results), documents, as_markdown=as_markdown)
         sys.exit(0)
+    if "PGO" not in machine.optimizations():
+        notes.print(
+            "warning: this Python was built without PGO, and is slower than a distribution's"
+        )
     earlier = None if commit is None else _earlier(commit)
     with_peers = peers or earlier is None
     names = [name for name in SCENARIOS if not only or name in only]

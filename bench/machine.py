@@ -3,6 +3,7 @@
 import os
 import platform
 import resource
+import sysconfig
 import tempfile
 from collections.abc import Callable
 from importlib.metadata import version
@@ -26,10 +27,17 @@ def describe(directory: Path | None) -> dict[str, str]:
         "memory": f"{psutil.virtual_memory().total / 2**30:.0f} GiB",
         "system": f"{platform.system()} {platform.release().split('-')[0]}",
         "file system": file_system(directory or Path(tempfile.gettempdir())),
-        "python": platform.python_version(),
+        "python": f"{platform.python_version()} ({', '.join(optimizations()) or 'not optimized'})",
         "event loop": _event_loop(),
         "aiohttp": version("aiohttp"),
     }
+
+
+def optimizations() -> list[str]:
+    """Return which of "PGO" and "LTO" this interpreter was built with."""
+    arguments = sysconfig.get_config_var("CONFIG_ARGS") or ""
+    options = {"PGO": "--enable-optimizations", "LTO": "--with-lto"}
+    return [name for name, option in options.items() if option in arguments]
 
 
 def file_system(directory: Path) -> str:

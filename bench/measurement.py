@@ -28,7 +28,7 @@ class RunSettings(msgspec.Struct, frozen=True, kw_only=True):
         consul: Consul, to measure in alternation with raftreg; None leaves it out.
         etcd: etcd, likewise, but only in measurements that ask for it.
         earlier: An earlier commit of raftreg, likewise. Then the turns are shorter.
-        routes: `holds` and `busy-host` send only inputs with such a text in their name; (): all.
+        routes: Scenarios with many inputs measure only those with such a text in their name.
         sizes: `holds` measures only at these sizes; (): at all.
     """
 
