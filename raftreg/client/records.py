@@ -357,6 +357,15 @@ class _NodeEntry(_Wire, frozen=True, kw_only=True):
         )
 
 
+class _ServiceInstances(_Wire, frozen=True):
+    instances: list[_HealthEntry]
+
+
+class _InstancePage(_Wire, frozen=True):
+    services: list[_ServiceInstances]
+    after: str = ""
+
+
 class _TxnError(_Wire, frozen=True):
     op_index: int = 0
     what: str = ""
@@ -405,6 +414,12 @@ def service_page(response: Response) -> ServicePage:
     """Read the response of /v1/health/services."""
     page: ServicePage = response.json(ServicePage)
     return page
+
+
+def instance_page(response: Response) -> tuple[list[HealthEntry], str]:
+    """Read the response of /v1/health/services?instances: the instances, and the cursor."""
+    page: _InstancePage = response.json(_InstancePage)
+    return [one.row() for service in page.services for one in service.instances], page.after
 
 
 def kv_entry(row: Any) -> KVEntry:

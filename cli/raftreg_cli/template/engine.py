@@ -3,14 +3,15 @@
 Templates run in Jinja2's immutable sandbox, so that they can only produce text. An undefined name
 is an error, not an empty place in a configuration file. While a template is rendered, its queries
 (`service("web")`) are recorded. A query without a result returns an empty one, and the text is
-discarded: the caller fetches the missing results and renders again.
+discarded: the caller fetches the missing results and renders again. A template with too many
+queries gets their results from a few larger ones (`shared`).
 """
 
 import ipaddress
 import os
 import re
 import traceback
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -21,9 +22,11 @@ from jinja2.sandbox import ImmutableSandboxedEnvironment
 
 from raftreg.config.text_files import read_text
 from raftreg.errors import ConfigurationError
+from raftreg_cli.template import shared
 from raftreg_cli.template.functions import (
     Instance,
     Key,
+    Keys,
     Nodes,
     NodeView,
     Query,
@@ -37,6 +40,11 @@ from raftreg_cli.template.functions import (
 TEXT_BYTES_MAX = 64 * 1024 * 1024
 #: Each query occupies one connection.
 QUERIES_MAX = 500
+_TOO_MANY = (
+    f"it needs more than {QUERIES_MAX} different queries: one for each value of near=, and one for "
+    "each empty result that may be hidden from the token. Use fewer values, or let the token read "
+    "all nodes, all services and the whole folders of the keys"
+)
 _REQUIRED = object()
 _DNS_LABEL = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?")
 _HOST_CHARS_MAX = 255
@@ -90,7 +98,8 @@ class Template:
     def __init__(self, source: Path, variables: Mapping[str, str]) -> None:
         self._root = source.resolve().parent
         self._source = source
-        self._queries = _Queries({})
+        self._shared: set[Query] = set()
+        self._queries = _Queries({}, self._shared)
         self._variables = variables
         environment = ImmutableSandboxedEnvironment(
             loader=jinja2.FunctionLoader(self._load),
@@ -121,10 +130,14 @@ class Template:
 
     def render(self, results: Mapping[Query, Any]) -> Rendering:
         """Render the template with these results."""
-        queries = self._queries = _Queries(results)
+        queries = self._queries = _Queries(results, self._shared)
         try:
             text = self._text()
         except Exception as error:  # noqa: BLE001  # templates can raise any error
+            is_over = len(queries.used) > QUERIES_MAX
+            if is_over and (more := shared.replacing(queries.used) - self._shared):
+                self._shared |= more
+                return self.render(results)
             if queries.missing:  # the empty results may have caused the error
                 return Waiting(frozenset(queries.used), frozenset(queries.missing))
             return Failed(*self._explained(error), frozenset(queries.used))
@@ -202,8 +215,8 @@ class Template:
         raise LookupError(f"there is no key {key!r} (a default helps: kv({key!r}, ''))")
 
     def _kv_tree(self, prefix: str) -> dict[str, str]:
-        found: dict[str, bytes] = self._queries.result(Tree(prefix))
-        return {key: _decoded(prefix + key, value) for key, value in found.items()}
+        found: Keys = self._queries.result(Tree(prefix))
+        return {key.removeprefix(prefix): _decoded(key, it) for key, it in found.values.items()}
 
     def _env(self, name: str, default: Any = _REQUIRED) -> Any:
         value = self._variables.get(name, default)
@@ -213,10 +226,17 @@ class Template:
 
 
 class _Queries:
-    """Queries of one rendering, with the results that are known."""
+    """Queries of one rendering.
 
-    def __init__(self, results: Mapping[Query, Any]) -> None:
+    Args:
+        results: The results that are known.
+        preferred: Queries to use in place of those that they contain. So are all that were used.
+    """
+
+    def __init__(self, results: Mapping[Query, Any], preferred: Container[Query]) -> None:
         self._results = results
+        self._preferred = preferred
+        self._ranks: dict[str, dict[str, int]] = {}
         self.used: set[Query] = set()
         self.missing: set[Query] = set()
 
@@ -225,9 +245,30 @@ class _Queries:
 
         If it is not known yet, note that and return an empty one.
         """
+        for larger in shared.containing(query):
+            if larger in self._preferred or larger in self.used:
+                whole = self._own(larger)
+                if larger in self.missing:
+                    return empty_result(query)
+                if (found := shared.part(query, whole)) is msgspec.UNSET:
+                    break
+                if isinstance(query, Service) and query.near:
+                    return self._nearest_first(found, query.near)
+                return found
+        return self._own(query)
+
+    def _nearest_first(self, instances: Sequence[Instance], near: str) -> Sequence[Instance]:
+        """Sort instances as the server sorts their nodes."""
+        if near not in self._ranks:
+            self._ranks[near] = {node.name: at for at, node in enumerate(self._own(Nodes(near)))}
+        ranks = self._ranks[near]
+        return tuple(sorted(instances, key=lambda instance: ranks.get(instance.node, len(ranks))))
+
+    def _own(self, query: Query) -> Any:
+        """Return the result of a query that is sent to the registry. Too many are a LookupError."""
         self.used.add(query)
         if len(self.used) > QUERIES_MAX:
-            raise ValueError(f"it has more than {QUERIES_MAX} different queries")
+            raise LookupError(_TOO_MANY)
         if query in self._results:
             return self._results[query]
         self.missing.add(query)

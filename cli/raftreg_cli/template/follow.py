@@ -9,7 +9,7 @@ import structlog
 
 from raftreg.client.api import RegistryClient
 from raftreg.errors import RaftregError
-from raftreg_cli.template.functions import Query, blocking_read
+from raftreg_cli.template.functions import Query, watch
 
 #: Time without a response after which a warning is logged. The query is still repeated.
 _SILENCE_S = 10.0
@@ -76,9 +76,8 @@ class Follower:
 
         Results that are equal to the last are ignored.
         """
-        read = blocking_read(query)
         patience_s = _SILENCE_S if self._patience_s is None else self._patience_s
-        async with aclosing(read.watch(self._client, patience_s)) as changes:
+        async with aclosing(watch(self._client, query, patience_s)) as changes:
             async for change in changes:
                 if query not in self._results or self._results[query] != change.value:
                     self._results[query] = change.value

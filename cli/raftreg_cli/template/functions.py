@@ -1,21 +1,32 @@
 """Registry queries of templates, and the types of their results."""
 
-from collections.abc import Callable
-from typing import Any, assert_never
+import asyncio
+from collections.abc import AsyncGenerator, Iterable
+from contextlib import aclosing
+from typing import Any, Self, assert_never
 
 import msgspec
 
 from raftreg.client import records
-from raftreg.client.http import Response
+from raftreg.client.api import RegistryClient
+from raftreg.client.http import FILTERED_HEADER, Response
 from raftreg.client.options import Consistency, Read, flag, key_path, segment
 from raftreg.client.records import HealthEntry
+from raftreg.client.watch import Change
 from raftreg.model import Node
+from raftreg.read_scopes import UNREADABLE_HEADER
 from raftreg_cli.watch.plan import BlockingRead
 
 #: Stale reads are enough: the watch delivers newer data later.
 _READ = Read(consistency=Consistency.STALE)
 
 _FOUND_OR_NOT = (200, 404)
+_PAGES = "/v1/health/services"
+_PAGE_SIZE = 1_000
+#: A read of the whole catalog is followed by a pause of so many times its duration, so that a
+#: catalog that changes all the time does not keep a server busy.
+_PAUSE_TIMES = 9
+_PAUSE_S_MAX = 5.0
 
 
 class Services(msgspec.Struct, frozen=True, tag=True):
@@ -32,7 +43,13 @@ class Service(msgspec.Struct, frozen=True, tag=True):
 
 
 class Nodes(msgspec.Struct, frozen=True, tag=True):
-    """All nodes."""
+    """All nodes: by name, or the nearest first."""
+
+    near: str = ""
+
+
+class Catalog(msgspec.Struct, frozen=True, tag=True):
+    """All services with their instances."""
 
 
 class Key(msgspec.Struct, frozen=True, tag=True):
@@ -47,7 +64,7 @@ class Tree(msgspec.Struct, frozen=True, tag=True):
     prefix: str
 
 
-Query = Services | Service | Nodes | Key | Tree
+Query = Services | Service | Nodes | Catalog | Key | Tree
 
 
 class ServiceName(msgspec.Struct, frozen=True):
@@ -108,7 +125,84 @@ class NodeView(msgspec.Struct, frozen=True, kw_only=True):
     datacenter: str
 
 
-def blocking_read(query: Query) -> BlockingRead:
+class CatalogRows(msgspec.Struct, frozen=True):
+    """The result of `Catalog`.
+
+    Attributes:
+        services: The result of `Services`.
+        instances: The instances of each of these, by its name in lower case.
+        hides_services, hides_nodes: The token may not read some of them.
+    """
+
+    services: tuple[ServiceName, ...]
+    instances: dict[str, list[Instance]]
+    hides_services: bool
+    hides_nodes: bool
+
+
+class Keys(msgspec.Struct, frozen=True):
+    """The result of `Tree`: values by whole name, the sorted names, and whether some are hidden."""
+
+    values: dict[str, bytes]
+    names: list[str]
+    is_partial: bool
+
+    @classmethod
+    def of(cls, values: dict[str, bytes], is_partial: bool = False) -> Self:
+        """Return the result with these values."""
+        return cls(values, sorted(values), is_partial)
+
+
+def watch(client: RegistryClient, query: Query, patience_s: float) -> AsyncGenerator[Change[Any]]:
+    """Yield the result of a query now and after each change, as `RegistryClient.watch`."""
+    if isinstance(query, Catalog):
+        return _watch_catalog(client, patience_s)
+    return _blocking_read(query).watch(client, patience_s)
+
+
+async def _watch_catalog(
+    client: RegistryClient, patience_s: float
+) -> AsyncGenerator[Change[CatalogRows]]:
+    """Read the catalog after each change. End if a page is from a server that lacks the change."""
+    params = _READ.params(**{"page-size": 1})  # any change of the catalog wakes a page
+    async with aclosing(client.watch(_PAGES, id, params=params, patience_s=patience_s)) as changes:
+        async for change in changes:
+            began = client.clock.monotonic()
+            found = await _read_catalog(client)
+            if found.index < change.index:
+                return
+            yield found
+            await asyncio.sleep(
+                min(_PAUSE_TIMES * (client.clock.monotonic() - began), _PAUSE_S_MAX)
+            )
+
+
+async def _read_catalog(client: RegistryClient) -> Change[CatalogRows]:
+    """Read all pages. The index is that of the oldest one."""
+    names = await client.request("GET", "/v1/catalog/services", params=_READ.params())
+    nodes = await client.request("GET", "/v1/catalog/nodes", params=_READ.params())
+    entries: list[HealthEntry] = []
+    indexes: list[int] = []
+    after = ""
+    while after or not indexes:
+        params = _READ.params(**{"page-size": _PAGE_SIZE}, instances="", after=after or None)
+        response = await client.request("GET", _PAGES, params=params)
+        page, after = records.instance_page(response)
+        entries += page
+        indexes.append(response.index)
+    services = _service_names(names)
+    instances: dict[str, list[Instance]] = {service.name.lower(): [] for service in services}
+    for instance in _sorted(map(_instance, entries)):
+        instances.setdefault(instance.name.lower(), []).append(instance)
+    return Change(min(indexes), CatalogRows(services, instances, _hides(names), _hides(nodes)))
+
+
+def _hides(response: Response) -> bool:
+    """Return whether a list may lack rows because of the token."""
+    return FILTERED_HEADER in response.headers or UNREADABLE_HEADER in response.headers
+
+
+def _blocking_read(query: Services | Service | Nodes | Key | Tree) -> BlockingRead:
     """Return the API read for a query."""
     match query:
         case Services():
@@ -116,12 +210,15 @@ def blocking_read(query: Query) -> BlockingRead:
         case Service():
             return _service_request(query)
         case Nodes():
-            return BlockingRead("/v1/catalog/nodes", _READ.params(), _nodes)
+            params = _READ.params(near=query.near or None)
+            return BlockingRead(
+                "/v1/catalog/nodes", params, _nodes if query.near else _sorted_nodes
+            )
         case Key():
             return BlockingRead(key_path(query.key), _READ.params(), _value, _FOUND_OR_NOT)
         case Tree():
             params = _READ.params(recurse="")
-            return BlockingRead(key_path(query.prefix), params, _tree(query.prefix), _FOUND_OR_NOT)
+            return BlockingRead(key_path(query.prefix), params, _keys, _FOUND_OR_NOT)
         case _:
             assert_never(query)
 
@@ -140,8 +237,8 @@ def empty_result(query: Query) -> Any:
         case Key():
             return None
         case Tree():
-            return {}
-        case Services() | Service() | Nodes():
+            return Keys.of({})
+        case Services() | Service() | Nodes() | Catalog():
             return ()
         case _:
             assert_never(query)
@@ -159,7 +256,11 @@ def _instances(response: Response) -> tuple[Instance, ...]:
 
 
 def _sorted_instances(response: Response) -> tuple[Instance, ...]:
-    return tuple(sorted(_instances(response), key=lambda instance: (instance.node, instance.id)))
+    return _sorted(_instances(response))
+
+
+def _sorted(instances: Iterable[Instance]) -> tuple[Instance, ...]:
+    return tuple(sorted(instances, key=lambda instance: (instance.node, instance.id)))
 
 
 def _instance(entry: HealthEntry) -> Instance:
@@ -184,8 +285,11 @@ def _instance(entry: HealthEntry) -> Instance:
 
 
 def _nodes(response: Response) -> tuple[NodeView, ...]:
-    found = sorted(records.nodes(response), key=lambda node: node.name)
-    return tuple(_node(node) for node in found)
+    return tuple(_node(node) for node in records.nodes(response))
+
+
+def _sorted_nodes(response: Response) -> tuple[NodeView, ...]:
+    return tuple(sorted(_nodes(response), key=lambda node: node.name))
 
 
 def _node(node: Node) -> NodeView:
@@ -204,12 +308,6 @@ def _value(response: Response) -> bytes | None:
     return entries[0].value if entries else None
 
 
-def _tree(prefix: str) -> Callable[[Response], dict[str, bytes]]:
-    """Return the decoder for keys under a prefix, which it removes from their names."""
-
-    def decode(response: Response) -> dict[str, bytes]:
-        return {
-            entry.key.removeprefix(prefix): entry.value for entry in records.kv_entries(response)
-        }
-
-    return decode
+def _keys(response: Response) -> Keys:
+    values = {entry.key: entry.value for entry in records.kv_entries(response)}
+    return Keys.of(values, _hides(response))

@@ -13,6 +13,7 @@ from raftreg_cli.template.engine import Complete, Failed, Template, Waiting
 from raftreg_cli.template.functions import (
     Instance,
     Key,
+    Keys,
     Nodes,
     Query,
     Service,
@@ -74,7 +75,7 @@ def test_a_template_can_use_all_functions(tmp_path: Path) -> None:
         Key("port"): b"80",
         Key("none"): None,
         Key("json"): b'{"a": [1, 2]}',
-        Tree("app/"): {"a": b"1", "b/c": b"2"},
+        Tree("app/"): Keys.of({"app/a": b"1", "app/b/c": b"2"}),
     }
     text = (
         "{% for one in services(tag='http') %}\n"
@@ -151,7 +152,7 @@ def test_the_sandbox_holds(tmp_path: Path, text: str) -> None:
     (tmp_path / "outside.j2").write_text("secret")
     inner = tmp_path / "inner"
     inner.mkdir()
-    failed(inner, text, {Tree("a"): {}})
+    failed(inner, text, {Tree("a"): Keys.of({})})
 
 
 def test_text_and_queries_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -159,8 +160,9 @@ def test_text_and_queries_are_limited(tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setattr(engine, "TEXT_BYTES_MAX", 1000)
     assert "longer than 1000 bytes" in failed(tmp_path, "{% for i in range(999) %}xx{% endfor %}")
     answers: dict[Query, Any] = {Key(f"k{i}"): b"" for i in range(engine.QUERIES_MAX + 1)}
+    answers[Tree("")] = Keys.of({}, is_partial=True)
     text = f"{{% for i in range({len(answers)}) %}}{{{{ kv('k' ~ i) }}}}{{% endfor %}}"
-    assert "different queries" in failed(tmp_path, text, answers)
+    assert "let the token read" in failed(tmp_path, text, answers)
 
 
 @pytest.mark.parametrize(
