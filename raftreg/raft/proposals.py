@@ -17,6 +17,8 @@ Key = tuple[str, int]
 #: Takes (result, None) or (None, error).
 ProposalDone = Callable[[Any, RaftregError | None], None]
 
+#: A batch of this load may keep a leader from its heartbeats.
+HEAVY_LOAD = 0.25
 WAITING_MAX = 20_000
 WAITING_BYTES_MAX = 128 * 1024 * 1024
 #: Abandoned proposals that may stay in the queue, so that it is not searched for each of them.
@@ -89,6 +91,9 @@ class ProposalQueue:
         proposer: Id of this run of the server; must never be used again.
         retry_s: A forwarded batch is repeated when it is this late, in seconds.
         in_flight_max: Number of batches in flight at the same time, while commits are fast.
+
+    Attributes:
+        took_heavy: The last batch of `take_batch` has at least `HEAVY_LOAD`.
     """
 
     def __init__(self, proposer: str, retry_s: float, in_flight_max: int = 1) -> None:
@@ -102,6 +107,7 @@ class ProposalQueue:
         self._waiting_bytes = 0
         self._in_flight: set[_Batch] = set()
         self._overlaps_at = 0.0
+        self.took_heavy = False
 
     def __len__(self) -> int:
         return len(self._by_key)
@@ -180,7 +186,7 @@ class ProposalQueue:
             size += len(pending.command)
             load += pending.load
             pending.batch, pending.proposed = batch, True
-        batch.remaining = len(proposals)
+        batch.remaining, self.took_heavy = len(proposals), load >= HEAVY_LOAD
         transfer_s = size // _BYTES_A_SECOND
         batch.expected_at += transfer_s
         self._overlaps_at = now + transfer_s + _OVERLAP_AFTER_S

@@ -1,6 +1,6 @@
 """What the log replicates: the state machine, the applied requests and the cluster time. No I/O."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import msgspec
@@ -53,10 +53,13 @@ class ReplicatedState:
         self._requests = loaded.read_requests(self._machine.decode_result)
         self._machine.restore(loaded.machine_chunks())
 
-    def apply_batch(self, index: int, entry: bytes) -> int:
+    def apply_batch(
+        self, index: int, entry: bytes, between: Callable[[], None] | None = None
+    ) -> int:
         """Apply the proposals of a batch, without those that were applied before.
 
         Callers get their results after watchers were notified. Return the number of proposals.
+        `between` is called after each command, and must not read the state.
         """
         try:
             batch = decode_batch(entry)
@@ -77,6 +80,8 @@ class ReplicatedState:
                 requests.record(
                     proposer, sequence, proposal.low, result, machine.result_bytes(result)
                 )
+                if between is not None:
+                    between()
             pending = self._proposals.applied(proposer, sequence)
             if pending is not None:
                 resolved.append((pending, result))
