@@ -393,9 +393,12 @@ def config_get(state: State, kind: str, name: str) -> Found[ConfigEntry | None]:
 
 def config_list(state: State, kind: str) -> Found[list[ConfigEntry]]:
     """Return the configuration entries of a kind, by name."""
-    rows = list(state.config.of_kind(kind))
-    changed = state.config.last_change(kind)
-    return Found(max(changed, state.config_deleted, state.index_floor, 1), rows)
+    return Found(config_index(state, kind), list(state.config.of_kind(kind)))
+
+
+def config_index(state: State, *kinds: str) -> int:
+    """Return the index of the last change that may affect the entries of some kinds."""
+    return max(*map(state.config.last_change, kinds), state.config_deleted, state.index_floor, 1)
 
 
 def config_versions(state: State, kind: str, name: str) -> Found[list[Version]]:
@@ -420,8 +423,8 @@ def topics_chain() -> tuple[Topic, ...]:
 
 def chain_index(state: State) -> int:
     """Return the index of the last change that may affect a compiled discovery chain."""
-    written = max(state.config.last_change(kind) for _, kind in topics_chain() if kind)
-    return max(written, state.config_deleted, state.connect.index, state.index_floor, 1)
+    kinds = (kind for _, kind in topics_chain() if kind)
+    return max(config_index(state, *kinds), state.connect.index)
 
 
 def authority(state: State) -> Found[Authority]:

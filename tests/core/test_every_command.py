@@ -36,6 +36,8 @@ LOCAL = {
     "_digest",
     "writes",
     "_sorted",
+    "_known_changes",
+    "validated",
 }
 _encode = msgspec.msgpack.Encoder().encode
 

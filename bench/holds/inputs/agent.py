@@ -7,7 +7,7 @@ from bench.holds.inputs.mesh import full_report
 from bench.holds.inputs.variants import TOO_MUCH, also_refused, listing
 from bench.holds.request import BODY_BYTES_MAX, Kept, Request, Token, most_values
 from bench.holds.store import Size, write_entry
-from raftreg.core.config.intention_writes import SOURCES_MAX
+from raftreg.core.config.entries.access import SOURCES_MAX
 from raftreg.core.limits.rules import OWN_CHECKS_MAX
 from raftreg.mesh.proxy_config import UPSTREAMS_MAX
 from raftreg.mesh.stats.report import PROXY_REPORT_BYTES_MAX

@@ -14,7 +14,8 @@ decision.
 
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import islice
+from itertools import compress, count, islice
+from operator import is_not
 from typing import Any, Final
 
 import msgspec
@@ -134,7 +135,12 @@ class History:
         return len(self._former) < before
 
     def written(
-        self, old: ConfigEntry | None, new: ConfigEntry, stamp: Stamp, restored: int | None
+        self,
+        old: ConfigEntry | None,
+        new: ConfigEntry,
+        stamp: Stamp,
+        restored: int | None,
+        packed: ConfigEntry | None = None,
     ) -> None:
         """Record a write.
 
@@ -143,6 +149,7 @@ class History:
             new: The written entry with its indexes.
             stamp: Author, time and reason.
             restored: See `Version`.
+            packed: The previous entry from `ConfigTable.packed`, which is encoded faster.
         """
         key = (new.kind, new.name)
         changed: tuple[str, ...] = ()
@@ -151,7 +158,7 @@ class History:
             if not changed:
                 self._set_present(self._present.get(key) or _without_stamp(old))
                 return
-            self._keep_replaced(old)
+            self._keep_replaced(packed or old)
         version = Version(
             kind=new.kind,
             name=new.name,
@@ -271,8 +278,8 @@ def _differing_paths(old: Any, new: Any, prefix: str) -> Iterator[str]:
             else:
                 yield path
     elif isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
-        for at, pair in enumerate(zip(old, new, strict=True)):
-            yield from _differing_paths(*pair, f"{prefix}[{at}]")
+        for at in compress(count(), map(is_not, old, new, strict=True)):
+            yield from _differing_paths(old[at], new[at], f"{prefix}[{at}]")
     elif isinstance(old, list) and isinstance(new, tuple):  # a snapshot turns tuples into lists
         yield from _differing_paths(tuple(old), new, prefix)
     elif type(old) is not type(new) or old != new:

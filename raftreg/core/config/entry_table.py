@@ -61,10 +61,12 @@ class ConfigTable(dict[Key, ConfigEntry]):
         self.writes = 0
         self.size_bytes = 0
         self.sources = SourceIndex()
-        #: Names of the entries of each kind.
-        self._names: dict[str, dict[str, None]] = {}
+        #: The ModifyIndex of the entries of each kind, by their names.
+        self._names: dict[str, dict[str, int]] = {}
+        #: Results of `last_change`, until the next write of the kind.
+        self._known_changes: dict[str, int] = {}
         #: Names as written, by kind and lower-case name.
-        self._spellings: dict[Key, dict[str, None]] = {}
+        self._spellings: dict[Key, tuple[str, ...]] = {}
         #: Entries that match the type of their kind.
         self._active: set[Key] = set()
         #: Active entries that refer to a service, by its lower-case name.
@@ -75,32 +77,44 @@ class ConfigTable(dict[Key, ConfigEntry]):
     def __setitem__(self, key: Key, entry: ConfigEntry) -> None:
         """Write an entry. It is inactive if it does not match the type of its kind."""
         self.writes += 1
-        self.size_bytes += size_of(entry) - size_of(self.get(key))
-        self.deactivate(key)
+        self.size_bytes -= self._size_of(key)
+        is_valid = schema_error(self.sources.changed_part(entry)) is None
+        self._drop_references(key)
         super().__setitem__(key, entry)
-        self._names.setdefault(entry.kind, {})[entry.name] = None
-        self._spellings.setdefault((entry.kind, fold(entry.name)), {})[entry.name] = None
-        if schema_error(entry) is not None:
-            return
-        self._active.add(key)
+        self._names.setdefault(entry.kind, {})[entry.name] = entry.modify_index
+        self._known_changes.pop(entry.kind, None)
+        folded = (entry.kind, fold(entry.name))
+        if entry.name not in (spellings := self._spellings.get(folded, ())):
+            self._spellings[folded] = (*spellings, entry.name)
         if entry.kind == SERVICE_INTENTIONS:
-            self.sources.add(entry)
-        for service in referenced_services(entry):
-            self._referrers.setdefault(fold(service), {})[key] = None
+            self.sources.put(entry.name, entry.body.get("Sources", ()) if is_valid else ())
+        self.size_bytes += self._size_of(key)
+        if is_valid:
+            self._active.add(key)
+            for service in referenced_services(entry):
+                self._referrers.setdefault(fold(service), {})[key] = None
 
     def __delitem__(self, key: Key) -> None:
         self.writes += 1
-        self.size_bytes -= size_of(self[key])
+        self.size_bytes -= self._size_of(key)
         self.deactivate(key)
         super().__delitem__(key)
-        names = self._names[key[0]]
-        del names[key[1]]
-        if not names:
-            del self._names[key[0]]
-        folded = (key[0], fold(key[1]))
-        del self._spellings[folded][key[1]]
-        if not self._spellings[folded]:
-            del self._spellings[folded]
+        kind, name = key
+        del self._names[kind][name]
+        if not self._names[kind]:
+            del self._names[kind]
+        self._known_changes.pop(kind, None)
+        folded = (kind, fold(name))
+        if others := tuple(each for each in self._spellings.pop(folded) if each != name):
+            self._spellings[folded] = others
+
+    def _size_of(self, key: Key) -> int:
+        return size_of(self.packed(key))
+
+    def packed(self, key: Key) -> ConfigEntry | None:
+        """Return an entry only to encode it (`SourceIndex.packed`); None if there is none."""
+        entry = self.get(key)
+        return entry and self.sources.packed(entry)
 
     def fork(self) -> ConfigTable:
         """Return a copy for trying changes, without checking the entries again."""
@@ -109,7 +123,7 @@ class ConfigTable(dict[Key, ConfigEntry]):
         other.size_bytes = self.size_bytes
         other.sources = self.sources.copy()
         other._names = {kind: dict(names) for kind, names in self._names.items()}
-        other._spellings = {key: dict(names) for key, names in self._spellings.items()}
+        other._spellings = dict(self._spellings)
         other._active = set(self._active)
         other._referrers = {name: dict(keys) for name, keys in self._referrers.items()}
         return other
@@ -118,7 +132,7 @@ class ConfigTable(dict[Key, ConfigEntry]):
         """Apply a changed entry in the form of views, and return the changed topic."""
         entry, key = delta.entry, (delta.kind, delta.name)
         if entry is not None:
-            self[entry.kind, entry.name] = from_view(entry)
+            self[entry.kind, entry.name] = self.sources.shared(from_view(entry))
         elif key in self:
             del self[key]
         return ("config", delta.kind)
@@ -253,16 +267,21 @@ class ConfigTable(dict[Key, ConfigEntry]):
 
     def last_change(self, kind: str) -> int:
         """Return the index of the last write of an existing entry of this kind; 0 for none."""
-        rows = (self[kind, name] for name in self._names.get(kind, ()))
-        return max((row.modify_index for row in rows), default=0)
+        if kind not in self._known_changes:
+            self._known_changes[kind] = max(self._names.get(kind, {}).values(), default=0)
+        return self._known_changes[kind]
 
     def deactivate(self, key: Key) -> None:
         """Ignore an entry in all decisions until it is written again. It keeps its position."""
+        self._drop_references(key)
+        if key[0] == SERVICE_INTENTIONS:
+            self.sources.put(key[1], ())
+
+    def _drop_references(self, key: Key) -> None:
+        """Make an entry inactive, except for its sources."""
         if key not in self._active:
             return
         self._active.discard(key)
-        if key[0] == SERVICE_INTENTIONS:
-            self.sources.remove(self[key])
         for service in referenced_services(self[key]):
             referrers = self._referrers.get(fold(service), {})
             referrers.pop(key, None)

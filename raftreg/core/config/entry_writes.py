@@ -112,6 +112,15 @@ def entry_form_refusal(entry: ConfigEntry, former: FormerRules = NO_FORMER_RULES
     return refused
 
 
+def write_refusal(state: State, entry: ConfigEntry) -> Refused | None:
+    """Return `entry_form_refusal`, without checking sources again that an earlier write has."""
+    sources = state.config.sources
+    part = sources.changed_part(entry) if entry.name in sources.validated else entry
+    refused = entry_form_refusal(part, state.former)
+    # The text of a refusal has a position in the whole entry.
+    return refused if refused is None or part is entry else entry_form_refusal(entry, state.former)
+
+
 def put(state: State, entry: ConfigEntry, stamp: Stamp, changes: Changes) -> bool | Refused:
     """Write a valid entry, unless a chain would break."""
     key = (entry.kind, entry.name)
@@ -131,8 +140,8 @@ def _planned(state: State, operation: ConfigSet | ConfigDelete) -> Change | bool
             requested.
     """
     key = _key(operation)
-    entry = _entry(operation)
-    refused = None if entry is None else entry_form_refusal(entry, state.former)
+    entry = _entry(state, operation)
+    refused = None if entry is None else write_refusal(state, entry)
     if refused is not None:
         return refused
     old = state.config.get(key)
@@ -147,13 +156,14 @@ def _planned(state: State, operation: ConfigSet | ConfigDelete) -> Change | bool
     return Change(key, old, entry, operation.restored)
 
 
-def _entry(operation: ConfigSet | ConfigDelete) -> ConfigEntry | None:
+def _entry(state: State, operation: ConfigSet | ConfigDelete) -> ConfigEntry | None:
     """Return the entry as it will be stored; None for a deletion."""
     if isinstance(operation, ConfigDelete):
         return None
     if operation.entry.kind != SERVICE_INTENTIONS:
         return operation.entry
-    return intentions.normalised(operation.entry, keeps_ids=operation.restored is not None)
+    entry = intentions.normalised(operation.entry, keeps_ids=operation.restored is not None)
+    return state.config.sources.shared(entry)
 
 
 def _write_one(state: State, planned: Change, stamp: Stamp, changes: Changes) -> bool | Refused:
@@ -173,6 +183,7 @@ def _write_all(
     rows = {change.key: _row(change, index) for change in planned}
     if refused := _refusal(state, rows):
         return refused
+    packed = {key: table.packed(key) for key in rows}
     try:
         broken_chain = replace_rows(table, rows, _steps_max(state))
     except TooManySteps:
@@ -182,7 +193,9 @@ def _write_all(
     for change in planned:
         row = rows[change.key]
         if row is not None:
-            state.config_history.written(change.old, row, stamp, change.restored)
+            state.config_history.written(
+                change.old, row, stamp, change.restored, packed[change.key]
+            )
         elif change.old is not None:
             del table[change.key]
             state.config_deleted = index
@@ -192,6 +205,9 @@ def _write_all(
         if kind in KINDS:  # the others are the servers' own
             action = action_of(change.old, row)
             changes.replaced.append(Note("config", action, f"{kind}/{name}", service=name))
+    table.sources.validated.update(
+        name for (kind, name), row in rows.items() if row and kind == SERVICE_INTENTIONS
+    )
     return True
 
 

@@ -10,15 +10,16 @@ from raftreg.core.changes import Changes
 from raftreg.core.commands import IntentionDelete, IntentionSet
 from raftreg.core.config import entry_writes, intentions
 from raftreg.core.config.entries import SERVICE_INTENTIONS
+from raftreg.core.config.entries.access import SOURCES_MAX
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.config.intentions import Intention
+from raftreg.core.config.source_index import with_sources
 from raftreg.core.results import Refused, quoted
 from raftreg.core.state import State
 from raftreg.durations import timestamp
 from raftreg.model import ConfigEntry
 
 NOT_FOUND = Refused("not_found", "Intention not found", 404)
-SOURCES_MAX = 4096
 
 
 def write(state: State, command: IntentionSet, changes: Changes) -> bool | Refused:
@@ -35,12 +36,12 @@ def write(state: State, command: IntentionSet, changes: Changes) -> bool | Refus
         return refused
     replaced = command.source if known is None else known.source
     entry = _entry(state, command.destination)
-    sources = _others(entry, replaced, command.peer)
+    sources = _others(state, entry, replaced, command.peer)
     if len(sources) >= SOURCES_MAX:
         return Refused("too_many", f"a service may have at most {SOURCES_MAX} intentions", 413)
     # Commands in old logs have no stamp.
     stamp = command.stamp if command.stamp.written_ms else Stamp(written_ms=command.written_ms)
-    return _put(state, entry, [*sources, _source(command, known)], stamp, changes)
+    return _put(state, entry, sources, [_source(command, known)], stamp, changes)
 
 
 def delete(state: State, command: IntentionDelete, changes: Changes) -> bool | Refused:
@@ -55,16 +56,19 @@ def delete(state: State, command: IntentionDelete, changes: Changes) -> bool | R
     if found is None:
         return False
     entry = _entry(state, found.destination)
-    sources = _others(entry, found.source, found.peer)
+    sources = _others(state, entry, found.source, found.peer)
     if sources:
-        return _put(state, entry, sources, command.stamp, changes)
+        return _put(state, entry, sources, [], command.stamp, changes)
     return entry_writes.remove(state, entry, command.stamp, changes)
 
 
-def _others(entry: ConfigEntry, name: str, peer: str) -> list[dict[str, Any]]:
+def _others(state: State, entry: ConfigEntry, name: str, peer: str) -> list[dict[str, Any]]:
     """Return the sources of an entry, except that with this name and peer."""
-    sources = entry.body.get("Sources", ())
-    return [it for it in sources if (it.get("Name"), intentions.peer_of(it)) != (name, peer)]
+    sources = list(entry.body.get("Sources", ()))
+    for each in state.config.sources.named(name).get(entry.name, ()):
+        if (each.get("Name"), intentions.peer_of(each)) == (name, peer):
+            sources.remove(each)
+    return sources
 
 
 def _conflict(
@@ -117,12 +121,14 @@ def _entry(state: State, destination: str) -> ConfigEntry:
 def _put(
     state: State,
     entry: ConfigEntry,
-    sources: list[dict[str, Any]],
+    kept: list[dict[str, Any]],
+    added: list[dict[str, Any]],
     stamp: Stamp,
     changes: Changes,
 ) -> bool | Refused:
-    """Validate and write an entry with these sources."""
-    given = ConfigEntry(kind=entry.kind, name=entry.name, body={**entry.body, "Sources": sources})
-    written = intentions.normalised(given, keeps_ids=True)
-    refused = entry_writes.entry_form_refusal(written, state.former)
+    """Validate and write an entry with some of its sources, and new ones."""
+    if entry.name not in state.config.sources.validated:
+        kept, added = [], kept + added
+    written = intentions.normalised(with_sources(entry, added), keeps_ids=True, behind=kept)
+    refused = entry_writes.write_refusal(state, written)
     return refused or entry_writes.put(state, written, stamp, changes)

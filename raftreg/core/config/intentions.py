@@ -18,7 +18,9 @@ datacenter comes first, then `local`, then the intention without `Peer`.
 """
 
 import re
-from collections.abc import Collection, Iterable, Iterator
+from bisect import bisect_left
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from operator import itemgetter
 from typing import Any
 
 import msgspec
@@ -28,7 +30,7 @@ from raftreg.core.changes import fold
 from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.core.config.entries.access import Permission, ServiceIntentions, SourceIntention
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.core.config.source_index import Sources
+from raftreg.core.config.source_index import Sources, with_sources
 from raftreg.core.datacenters.directory import ENTRY, LOCAL
 from raftreg.model import ConfigEntry
 
@@ -109,33 +111,37 @@ def precedence(source: str, destination: str) -> int:
     return 5 if source == WILDCARD else 6
 
 
-def normalised(entry: ConfigEntry, *, keeps_ids: bool = False) -> ConfigEntry:
+def normalised(
+    entry: ConfigEntry, *, keeps_ids: bool = False, behind: Sequence[Any] = ()
+) -> ConfigEntry:
     """Return an intentions entry as it is stored: sources sorted, with type and precedence.
 
     Args:
         entry: The entry. If its sources are malformed, it is returned unchanged.
         keeps_ids: Keep the `Legacy…` fields (id, times). Only the API by id and a restored version
             set them; they are dropped from entries of clients.
+        behind: Normalised sources, to which those of the entry are added.
     """
-    body = dict(entry.body)
-    given = body.get("Sources")
+    given = entry.body.get("Sources")
     if not isinstance(given, list) or not all(isinstance(source, dict) for source in given):
         return entry
     dropped = {"Precedence", "Type"} | (set() if keeps_ids else set(_LEGACY))
-    sources = []
+    sources = list(behind)
+    wildcards = bisect_left(sources, True, key=lambda source: source["Name"] == WILDCARD)
     for raw in given:
         source = {name: value for name, value in raw.items() if name not in dropped}
         source["Type"] = "consul"
         source["Precedence"] = precedence(str(source.get("Name")), entry.name)
         sources.append(source)
-    body["Sources"] = sorted(sources, key=lambda source: -int(source["Precedence"]))
-    return replace(entry, body=body)
+    sources[wildcards:] = sorted(sources[wildcards:], key=itemgetter("Precedence"), reverse=True)
+    return with_sources(entry, sources)
 
 
 def needs_http(table: ConfigTable, service: str) -> bool:
     """Return True if an intention of this destination has conditions on requests."""
-    body: ServiceIntentions | None = table.of_service(SERVICE_INTENTIONS, service)
-    return body is not None and any(each.get("Permissions") for each in body.get("Sources", ()))
+    names = table.spellings(SERVICE_INTENTIONS, service) if table.folds else [service]
+    active = (name for name in names if table.body(SERVICE_INTENTIONS, name) is not None)
+    return table.sources.has_permissions(next(active, service))
 
 
 def needs_token(table: ConfigTable, service: str) -> bool:

@@ -34,7 +34,7 @@ from raftreg.core.commands import (
     Txn,
 )
 from raftreg.core.config.entries import SERVICE_INTENTIONS
-from raftreg.core.config.intention_writes import SOURCES_MAX
+from raftreg.core.config.entries.access import SOURCES_MAX
 from raftreg.core.config.intentions import peer_of
 from raftreg.core.limits.row_limits import is_small, object_bytes, over_limit, row_refusal
 from raftreg.core.results import Refused
@@ -315,7 +315,10 @@ def intention_refusal(state: State, command: IntentionSet) -> Refused | None:
     named = state.config.sources.named(command.source).get(name, ())
     replaced = [each for each in named if peer_of(each) == command.peer]
     added = object_bytes(command) - object_bytes(replaced)
-    stored = object_bytes(state.config.body(SERVICE_INTENTIONS, name))
+    entry = state.config.body(SERVICE_INTENTIONS, name) and state.config.packed(
+        (SERVICE_INTENTIONS, name)
+    )
+    stored = object_bytes(entry and entry.body)
     return _growth_refusal(
         "bytes in the intentions of a service", stored, added, INTENTIONS_BYTES_MAX
     )

@@ -69,7 +69,7 @@ class ChaosExperiments(Endpoints):
         def ask(state: State) -> Found[Any]:
             found = experiments(state.config).items()
             rows = [experiment_json(number, each) for number, each in found]
-            return Found(reads.config_list(state, EXPERIMENT).index, rows[::-1])
+            return Found(reads.config_index(state, EXPERIMENT), rows[::-1])
 
         found = await reading.find(reads.topics_config(EXPERIMENT), ask)
         rows = reading.access.only(Resource.SERVICE, found.value, lambda row: str(row["Service"]))

@@ -198,15 +198,19 @@ class Intentions(Endpoints):
         }
         for name, _ in asked.values():
             reading.require(Resource.INTENTION, name)
-        found = await self._find(reading, ConfigTable.fork)
+        found = await self._find(reading, lambda table: table)
 
-        def matching(name: str, peer: str) -> list[Intention]:
-            every = _MATCHING[by](found.value, name)
+        def matching(table: ConfigTable, name: str, peer: str) -> list[Intention]:
+            every = _MATCHING[by](table, name)
             if peer:
-                return intentions.for_datacenter(found.value, every, peer)
+                return intentions.for_datacenter(table, every, peer)
             return every if "peers" in params else intentions.without_peers(every)
 
-        lists = await finish(listed(matching(*each) for each in asked.values()))
+        table, writes = found.value, found.value.writes
+        lists = await finish(listed(matching(table, *each) for each in asked.values()))
+        if table.writes != writes:  # the lists may mix two versions of the entries
+            table = table.fork()
+            lists = await finish(listed(matching(table, *each) for each in asked.values()))
         rows = {name: map(intention_json, each) for name, each in zip(asked, lists, strict=True)}
         return reading.reply(found.index, rows)
 
@@ -311,8 +315,8 @@ class Intentions(Endpoints):
         """Run a query over the configuration entries; a blocking one if the options ask for it."""
 
         def query(state: State) -> Found[Any]:
-            index = reads.config_list(state, SERVICE_INTENTIONS).index
-            return Found(max(index, state.config.last_change(DATACENTERS)), ask(state.config))
+            index = reads.config_index(state, SERVICE_INTENTIONS, DATACENTERS)
+            return Found(index, ask(state.config))
 
         return await reading.find(_TOPICS, query)
 

@@ -91,7 +91,7 @@ class Rollouts(Endpoints):
         reading = ReadRequest(self._context, request)
 
         def ask(state: State) -> Found[Any]:
-            index = reads.config_list(state, ROLLOUT).index
+            index = reads.config_index(state, ROLLOUT)
             return Found(index, [self._json(state, each) for each in stored_rollouts(state.config)])
 
         found = await reading.find(reads.topics_config(ROLLOUT), ask)

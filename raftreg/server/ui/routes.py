@@ -319,7 +319,7 @@ _ALL_TOPICS = (*reads.topics_instances(), *reads.topics_checks_in_state(reads.AN
 
 
 def _intentions_index(state: State) -> int:
-    return reads.config_list(state, "service-intentions").index
+    return reads.config_index(state, "service-intentions")
 
 
 def topology_json(catalog: Catalog, entries: ConfigTable, service: str) -> Steps[TopologyJson]:

@@ -17,6 +17,7 @@ from raftreg.core.config.entries.common import (
 )
 
 Action = Literal["", "allow", "deny"]
+SOURCES_MAX = 4096  #: of one entry
 
 
 class ClaimVerification(TypedDict, total=False):
@@ -84,7 +85,7 @@ class ServiceIntentions(Entry, total=False):
     """Sources that may or may not call a service. The name "*" stands for all services."""
 
     Kind: Required[Literal["service-intentions"]]
-    Sources: Annotated[list[SourceIntention], Limits(max_length=4096)]
+    Sources: Annotated[list[SourceIntention], Limits(max_length=SOURCES_MAX)]
     JWT: JWTRequirement
 
 
