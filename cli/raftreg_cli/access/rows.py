@@ -2,6 +2,7 @@
 
 import re
 import sys
+from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -38,11 +39,16 @@ _NEVER: Final = "1970-"
 
 
 def find(rows: Sequence[Row], given: str, kind: str) -> Row:
-    """Return the row with this name, id or start of an id.
+    """Return one row, as `find_each`."""
+    return next(find_each(rows, [given], kind))
+
+
+def find_each(rows: Sequence[Row], wanted: Iterable[str], kind: str) -> Iterator[Row]:
+    """Yield the row with each name, id or start of an id.
 
     Args:
         rows: All rows.
-        given: The name or id.
+        wanted: The names or ids.
         kind: "token", "policy" or "role".
 
     Raises:
@@ -51,19 +57,21 @@ def find(rows: Sequence[Row], given: str, kind: str) -> Row:
     """
     names = {str(row["Name"]).lower(): row for row in rows if "Name" in row}
     ids = {_id_of(row): row for row in rows}
-    exact = names.get(given.lower()) or ids.get(given.lower())
-    if exact is not None:
-        return exact
-    found = [row for row_id, row in ids.items() if row_id.startswith(given.lower())]
-    if _ID.match(given.lower()) and len(found) == 1:
-        return found[0]
-    if _ID.match(given.lower()) and found:
-        raise InvalidRequest(
-            f"the ids of {len(found)} {kind}s begin with {given}: write more of it"
-        )
-    near = get_close_matches(given.lower(), names, n=1)
-    hint = f"; did you mean {names[near[0]]['Name']!r}?" if near else ""
-    raise NotFound(f"{kind} {given!r} not found{hint}")
+    ordered = sorted(ids)
+    for given in wanted:
+        text = given.lower()
+        start, end = bisect_left(ordered, text), bisect_left(ordered, f"{text}~")
+        count = end - start if _ID.match(text) else 0
+        if exact := names.get(text) or ids.get(text):
+            yield exact
+        elif count == 1:
+            yield ids[ordered[start]]
+        elif count:
+            raise InvalidRequest(f"the ids of {count} {kind}s begin with {given}: write more of it")
+        else:
+            near = get_close_matches(text, names, n=1)
+            hint = f"; did you mean {names[near[0]]['Name']!r}?" if near else ""
+            raise NotFound(f"{kind} {given!r} not found{hint}")
 
 
 def _id_of(row: Row) -> str:

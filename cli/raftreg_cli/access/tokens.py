@@ -10,6 +10,7 @@ from raftreg_cli.access.grants import change_options, changed, completed, with_g
 from raftreg_cli.access.rows import (
     Row,
     find,
+    find_each,
     links,
     report_removed,
     summary,
@@ -182,7 +183,7 @@ async def update(
 async def delete(call: Call, accessors: tuple[str, ...]) -> None:
     """Delete tokens. Requests with them are refused at once."""
     rows = await call.client.acl.tokens()
-    found = [find(rows, accessor, "token") for accessor in accessors]
+    found = list(find_each(rows, accessors, "token"))
     for row in found:
         await call.client.acl.delete_token(row["AccessorID"])
     ids = [row["AccessorID"] for row in found]

@@ -1,7 +1,8 @@
 """Edits of several configuration entries, which become one batch with check-and-set. Pure."""
 
 import shlex
-from collections.abc import Iterable, Mapping
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
 from copy import deepcopy
 from typing import Any, Final
 
@@ -63,22 +64,38 @@ class Draft:
         self.body(SERVICE_DEFAULTS, service)["Protocol"] = protocol
         self.done.append(f"Set the protocol of {service} to {protocol}.")
 
-    def covering(self, caller: str, service: str) -> list[Intention]:
-        """Return the intentions for the calls of a local caller, the deciding one first."""
+    def covering(self, callers: Iterable[str], service: str) -> dict[str, list[Intention]]:
+        """Return the intentions for the calls of each local caller, the deciding one first."""
         table = self.table()
         found = intentions.matching_destination(table, service)
         local = intentions.for_datacenter(table, found, LOCAL)
-        return [each for each in local if fold(each.source) in (fold(caller), WILDCARD)]
+        places: defaultdict[str, set[int]] = defaultdict(set)
+        for at, each in enumerate(local):
+            places[fold(each.source)].add(at)
+        return {
+            caller: [local[at] for at in sorted(places[fold(caller)] | places[WILDCARD])]
+            for caller in callers
+        }
 
-    def allow(self, caller: str, service: str, mark: str) -> None:
-        """Create an intention with the description `mark`, unless one for the caller allows it.
+    def allow(self, callers: Iterable[str], service: str, mark: str) -> None:
+        """Create an intention with the description `mark` for each caller that none allows by name.
 
         Rules for single requests stay in force.
 
         Raises:
-            Conflict: An intention denies this caller by name, or the entry can't be written.
+            Conflict: An intention denies a caller by name, or the entry can't be written.
         """
-        covering = self.covering(caller, service)
+        named: dict[str, str] = {}
+        for caller in callers:
+            named.setdefault(fold(caller), caller)
+        # The intention for `*` covers the others, so it comes first.
+        for group in [named.pop(WILDCARD)] if WILDCARD in named else [], named.values():
+            found = self.covering(group, service)
+            new = [caller for caller in group if self._lacks_allow(caller, service, found[caller])]
+            self._create(new, service, "allow", mark)
+
+    def _lacks_allow(self, caller: str, service: str, covering: Sequence[Intention]) -> bool:
+        """Return whether `allow` has to create an intention; warn or raise as it describes."""
         first = covering[0] if covering else None
         named = [each for each in covering if each.source != WILDCARD or caller == WILDCARD]
         own = next((each for each in named if {each.source, each.destination} != {WILDCARD}), None)
@@ -94,8 +111,9 @@ class Draft:
                     f"them, run `raftreg intention create --replace "
                     f"{shlex.join([own.caller, service])}` first"
                 )
-        elif first is None or first is not own:
-            self._create(caller, service, "allow", mark)
+        else:
+            return first is None or first is not own
+        return False
 
     def deny_others(self, service: str, mark: str) -> None:
         """Deny the callers of a service that no intention for it names, as `allow` allows one.
@@ -103,27 +121,29 @@ class Draft:
         Raises:
             Conflict: An intention for this service allows them, or the entry can't be written.
         """
-        first = next(iter(self.covering(WILDCARD, service)), None)
+        first = next(iter(self.covering([WILDCARD], service)[WILDCARD]), None)
         if first is None or first.destination == WILDCARD:
-            self._create(WILDCARD, service, "deny", mark)
+            self._create([WILDCARD], service, "deny", mark)
         elif first.action == "allow":
             raise Conflict(
                 f"the intention {first.caller} => {service} allows every service: first run "
                 f"`raftreg intention create --deny --replace {shlex.join([first.caller, service])}`"
             )
 
-    def _create(self, caller: str, service: str, action: str, mark: str) -> None:
+    def _create(self, callers: Sequence[str], service: str, action: str, mark: str) -> None:
+        if not callers:
+            return
         sources = self.body(SERVICE_INTENTIONS, service).setdefault("Sources", [])
         denies = action == "deny"
         if _have_ids(sources):
-            words = shlex.join([*(["--deny"] if denies else []), caller, service])
+            words = shlex.join([*(["--deny"] if denies else []), callers[0], service])
             raise Conflict(
                 f"intentions for {service} have ids, which a write of their entry would "
                 f"remove: run `raftreg intention create {words}` first"
             )
-        sources.append({"Name": caller, "Action": action, "Description": mark})
+        sources += [{"Name": each, "Action": action, "Description": mark} for each in callers]
         others = ", which denies all other callers" if denies else ""
-        self.done.append(f"Created the intention {caller} => {service}{others}.")
+        self.done += [f"Created the intention {each} => {service}{others}." for each in callers]
 
     def revoke(self, service: str, mark: str) -> None:
         """Delete the intentions for a service that were created with a mark, and are unchanged."""
@@ -135,7 +155,8 @@ class Draft:
             self.warnings.append(f"The intentions for {service} stay, as some of them have ids.")
         elif own:
             self.done += [f"Deleted the intention {each['Name']} => {service}." for each in own]
-            body["Sources"] = [each for each in sources if each not in own]
+            deleted = set(map(id, own))
+            body["Sources"] = [each for each in sources if id(each) not in deleted]
             if not body["Sources"]:
                 body.clear()
 

@@ -118,7 +118,7 @@ def add(
     remove(draft, others, needed)
     if len({each.service for each in sites_of(site.edge, entry)}) > UPSTREAMS_MAX:
         raise Conflict(f"an edge has at most {UPSTREAMS_MAX} services: use another --name")
-    draft.allow(site.edge, site.service, _mark(site.edge))
+    draft.allow([site.edge], site.service, _mark(site.edge))
 
 
 def remove(draft: Draft, sites: Sequence[Site], needed: Collection[str]) -> None:

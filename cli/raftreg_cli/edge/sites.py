@@ -221,7 +221,7 @@ async def _warnings(call: Call, site: plan.Site, *, is_reported: bool) -> AsyncI
         yield f"No edge runs yet. Start it on the host of the front proxy: {start}."
     for other in (each for each in targets if fold(each) != fold(site.service) and not is_reported):
         draft = Draft(await editing.entries_of(call, *editing.keys_of(other)))
-        if [each.action for each in draft.covering(site.edge, other)[:1]] == ["deny"]:
+        if [each.action for each in draft.covering([site.edge], other)[site.edge][:1]] == ["deny"]:
             yield (
                 f"The routes of {site.service} lead to {other}, which {site.edge} may not call. To "
                 f"allow it: `raftreg intention create --replace {shlex.join([site.edge, other])}`."

@@ -143,8 +143,7 @@ def _admit(draft: Draft, wanted: Wanted) -> None:
     name = wanted.name
     if wanted.callers and WILDCARD not in wanted.callers:
         draft.deny_others(name, _MARK)
-    for caller in wanted.callers:
-        draft.allow(caller, name, _MARK)
+    draft.allow(wanted.callers, name, _MARK)
     allowed = callers_of(draft, name)
     if WILDCARD in allowed and not wanted.callers:
         draft.warnings.append(f"Every service may call {name}. --allow admits only some.")
@@ -180,11 +179,10 @@ def callers_of(draft: Draft, name: str) -> list[str]:
     """Return the services that may send at least some requests; `*` for all others."""
     table = draft.table()
     named = {each.source for each in matching_destination(table, name)} | {WILDCARD}
-    deciding = {caller: draft.covering(caller, name)[:1] for caller in sorted(named)}
     return [
         caller
-        for caller, first in deciding.items()
-        if not any(each.action == "deny" for each in first)
+        for caller, covering in draft.covering(sorted(named), name).items()
+        if not any(each.action == "deny" for each in covering[:1])
     ]
 
 

@@ -64,14 +64,14 @@ def _of_command(line: str) -> JwtSource:
         )
 
     async def run() -> str:
-        ended = await invoke(words, timeout_s=COMMAND_S, capture=True, errors_apart=True)
+        ended = await invoke(words, timeout_s=COMMAND_S, capture=True, is_result=True)
         jwt = ended.output.strip()
-        if ended.timed_out:
+        if len(ended.output.encode()) >= OUTPUT_BYTES_MAX:
+            fault = f"printed {OUTPUT_BYTES_MAX // 1024} KiB or more"
+        elif ended.timed_out:
             fault = f"did not end within {COMMAND_S:g} s"
         elif ended.code:
             fault = f"exited with {ended.code}"
-        elif len(ended.output) >= OUTPUT_BYTES_MAX:
-            fault = f"printed {OUTPUT_BYTES_MAX // 1024} KiB or more"
         elif not re.fullmatch(r"[\w=-]+(\.[\w=-]*){2}", jwt):
             fault = "printed more or other than a JWT" if jwt else "printed nothing"
         else:

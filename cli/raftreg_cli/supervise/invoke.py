@@ -45,7 +45,7 @@ async def invoke(
     extra_env: Mapping[str, str] | None = None,
     timeout_s: float | None = None,
     capture: bool = False,
-    errors_apart: bool = False,
+    is_result: bool = False,
 ) -> Ended:
     """Run a program. If it can't be started, the result has a shell's exit code and a message.
 
@@ -58,15 +58,19 @@ async def invoke(
         extra_env: Variables to add to the environment of this process.
         timeout_s: Time limit in seconds; None: no limit.
         capture: Capture stdout and stderr. False: they are those of this process.
-        errors_apart: Capture stderr by itself.
+        is_result: Its stdout is a result, which is useless if it is cut. The program is stopped
+            when it has written `OUTPUT_BYTES_MAX` there, and stderr is captured by itself.
     """
     tail, errors_tail = bytearray(), bytearray()
+    is_full = asyncio.Event()
     # A file, not a pipe: the program may read its input late, or never.
     with tempfile.TemporaryFile() as given:
         await asyncio.to_thread(_fill, given, stdin)
         async with (
-            _collected(tail) if capture else nullcontext() as output,
-            _collected(errors_tail) if errors_apart else nullcontext(output) as errors,
+            _collected(tail, is_full if is_result else None)
+            if capture
+            else nullcontext() as output,
+            _collected(errors_tail) if is_result else nullcontext(output) as errors,
         ):
             try:
                 process = await asyncio.create_subprocess_exec(
@@ -82,7 +86,7 @@ async def invoke(
             except (OSError, ValueError) as problem:
                 reason = f"{arguments[0]}: {problem}"
                 return Ended(_NOT_EXECUTABLE, reason, errors=reason)
-            timed_out = await _waited(process, timeout_s)
+            timed_out = await _waited(process, timeout_s, is_full)
     code = process.returncode or 0
     text, errors_text = (each.decode("utf-8", "replace") for each in (tail, errors_tail))
     return Ended(128 - code if code < 0 else code, text, timed_out, errors_text)
@@ -94,24 +98,26 @@ def _fill(file: IO[bytes], data: bytes) -> None:
     file.seek(0)
 
 
-async def _waited(process: asyncio.subprocess.Process, timeout_s: float | None) -> bool:
-    """Wait for the program's end. Return True if it was stopped at the time limit.
+async def _waited(
+    process: asyncio.subprocess.Process, timeout_s: float | None, stop: asyncio.Event
+) -> bool:
+    """Wait for the program's end, or end it at `stop`. Return True if it reached the time limit.
 
     Cancelling this call also ends the program, and the programs that it has started.
     """
+    waits = [asyncio.create_task(each.wait()) for each in (process, stop)]
     try:
-        async with asyncio.timeout(timeout_s):
-            await process.wait()
-    except TimeoutError:
-        return True
+        done, _ = await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
     finally:
+        for each in waits:
+            each.cancel()
         if process.returncode is None:
             await asyncio.shield(_end_group(process))
-    return False
+    return not done
 
 
 @asynccontextmanager
-async def _collected(tail: bytearray) -> AsyncIterator[int]:
+async def _collected(tail: bytearray, is_full: asyncio.Event | None = None) -> AsyncIterator[int]:
     """Give the write end of a pipe; `tail` holds its last bytes after the block.
 
     With asyncio's own pipes, the wait for a process includes background processes that the program
@@ -127,7 +133,7 @@ async def _collected(tail: bytearray) -> AsyncIterator[int]:
         os.close(pipe)
         raise
     async with asyncio.TaskGroup() as group:
-        draining = group.create_task(_drain(reader, tail))
+        draining = group.create_task(_drain(reader, tail, is_full))
         try:
             yield pipe
         finally:
@@ -137,11 +143,15 @@ async def _collected(tail: bytearray) -> AsyncIterator[int]:
             transport.close()
 
 
-async def _drain(pipe: asyncio.StreamReader, tail: bytearray) -> None:
-    """Append a stream to `tail`, of which only the last 16 KiB are kept."""
+async def _drain(
+    pipe: asyncio.StreamReader, tail: bytearray, is_full: asyncio.Event | None
+) -> None:
+    """Append a stream to `tail`, which keeps the last 16 KiB. Set `is_full` when it has so many."""
     while data := await pipe.read(_READ_BYTES):
         tail += data
         del tail[:-OUTPUT_BYTES_MAX]
+        if is_full and len(tail) == OUTPUT_BYTES_MAX:
+            is_full.set()
 
 
 async def _end_group(process: asyncio.subprocess.Process) -> None:

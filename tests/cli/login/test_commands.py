@@ -135,6 +135,8 @@ async def test_a_command_is_run_for_each_login(shell, tmp_path):
     [
         ("true", "printed nothing"),
         ("sleep 600", "did not end within"),
+        ("yes", "printed 16 KiB or more"),
+        ("sh -c 'head -c 20000 /dev/zero; exec tail -f /dev/null'", "printed 16 KiB or more"),
         ("head -c 100000 /dev/zero", "printed 16 KiB or more"),
         ("""echo '{"value": "eyJa.b.c"}'""", "printed more or other than a JWT"),
         ("sh -c 'echo eyJa.b.c; echo bad eyJa.b.c >&2; exit 7'", "exited with 7: bad (JWT)"),
@@ -143,7 +145,6 @@ async def test_a_command_is_run_for_each_login(shell, tmp_path):
     ],
 )
 async def test_a_failed_command_says_why_without_the_jwt(shell, monkeypatch, command, reason):
-    if "sleep" in command:
-        monkeypatch.setattr(jwt_source, "COMMAND_S", 0.01)
+    monkeypatch.setattr(jwt_source, "COMMAND_S", 0.01 if "sleep" in command else 3600)
     ran = await shell.run(*LOGIN[:2], f"--bearer-token-command={command}", "--token-sink-file=t")
     assert (ran.code, reason in ran.err, "eyJ" in ran.out + ran.err) == (2, True, False), ran.err
