@@ -99,7 +99,8 @@ def _measurements(settings: RunSettings, secret: str) -> list[Measurement]:
             )
             for what, kind, count, factor in LOADS
         ),
-        _watch(settings, how, secret),
+        _watch(1, how, secret),
+        _watch(WATCHERS // 10 if settings.quick else WATCHERS, how, secret),
     ]
 
 
@@ -147,9 +148,8 @@ def _load(
     return Measurement(lines=(line, cost), turn=turn, sharing=Sharing.BURSTS)
 
 
-def _watch(settings: RunSettings, how: str, secret: str) -> Measurement:
-    """Measure how soon the last of many blocking queries of a key returns a change."""
-    count = WATCHERS // 10 if settings.quick else WATCHERS
+def _watch(count: int, how: str, secret: str) -> Measurement:
+    """Measure how soon the last of some blocking queries of a key returns a change."""
 
     async def turn(servers: Cluster, number: int) -> Sequence[Figures]:
         job = WatchJob(
@@ -157,11 +157,13 @@ def _watch(settings: RunSettings, how: str, secret: str) -> Measurement:
             path=_WATCHED,
             change_address=servers.servers[await servers.leader()].http,
             watchers=count,
-            rounds=2,
+            rounds=2 if count > 1 else 30,
+            settle_s=0.5 if count > 1 else 0.02,
             token=secret,
         )
         return [Figures((await servers.watch(job)).last_ms)]
 
-    name = f"change of a key to the last of {count:,} watchers, {how}"
-    line = Line(name=name, unit="ms", more_is_better=False, goal=Times(5))
+    whom, goal = (f"the last of {count:,} watchers", 5) if count > 1 else ("one watcher", 1)
+    name = f"change of a key to {whom}, {how}"
+    line = Line(name=name, unit="ms", more_is_better=False, goal=Times(goal))
     return Measurement(lines=(line,), turn=turn, sharing=Sharing.BURSTS)

@@ -268,7 +268,7 @@ class Invariants:
                 self._acknowledged(self._world.servers[source], message)
             case "pre_vote_reply" if message["granted"] and self._world.servers[source].node.leads:
                 raise Violation(f"the leader {source} agrees to be deposed by {target}")
-            case "read_echo":
+            case "read_echo" | "read_request":
                 self.reads.echoed(source, target, message["term"])
 
     def _voted(self, name: str, term: int, candidate: str) -> None:

@@ -83,6 +83,20 @@ def read(rig: Rig, host: Process) -> None:
         expect(_values(body), [_value(number)])
 
 
+def watch(rig: Rig) -> None:
+    """Write a key at the leader, and pass it to a blocking query at an agent."""
+    watcher = rig.connect(rig.agent())
+    (leader,) = (server for server in rig.world.servers.values() if server.leads)
+    writer = rig.connect(leader)
+    rig.ask(writer, _put(0))
+    for number in ROUNDS:
+        index = _row(rig, writer, 0)["ModifyIndex"]
+        watcher.request(_request("GET", f"/v1/kv/app/0000?index={index}"))
+        rig.world.run(0.1)
+        writer.request(_request("PUT", "/v1/kv/app/0000", _value(number + 1)))
+        expect(_values(rig.responses([watcher], counted=True)[0]), [_value(number + 1)])
+
+
 def cas(rig: Rig, host: Process) -> None:
     """Replace a key by check-and-set."""
     client = rig.connect(host)
@@ -208,6 +222,7 @@ OPERATIONS: dict[str, Callable[[Rig], None]] = {
     "list_1000": lambda rig: list_1000(rig, rig.leader()),
     "agent_write": lambda rig: write(rig, rig.agent()),
     "agent_read": lambda rig: read(rig, rig.agent()),
+    "agent_watch": watch,
     "agent_cas": lambda rig: cas(rig, rig.agent()),
     "agent_lock": lambda rig: lock(rig, rig.agent()),
     "agent_delete": lambda rig: delete(rig, rig.agent()),

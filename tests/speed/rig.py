@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Collection, Coroutine, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from random import Random
 from typing import Any
@@ -173,8 +173,12 @@ class Rig:
         """Send a request on each connection at the same time, as `ask` does."""
         for client, request in requests.items():
             client.request(request)
-        self._run_until(lambda: all(client.body() is not None for client in requests), counted)
-        return [client.body() or b"" for client in requests]
+        return self.responses(requests, counted=counted)
+
+    def responses(self, clients: Collection[Client], *, counted: bool = False) -> list[bytes]:
+        """Wait for the responses to requests that were sent, as `ask` does."""
+        self._run_until(lambda: all(client.body() is not None for client in clients), counted)
+        return [client.body() or b"" for client in clients]
 
     def idle(self, seconds: float) -> None:
         """Count a round in which only time passes."""

@@ -4,6 +4,8 @@ import math
 from dataclasses import dataclass
 from typing import Any, cast
 
+import pytest
+
 from raftreg.raft.api import Role, Server
 from raftreg.raft.cluster.membership import Configuration
 from raftreg.raft.engine import Engine
@@ -165,3 +167,46 @@ def test_a_reply_to_the_former_process_completes_no_read() -> None:
     assert indexes == []
     lab.flow("abcde", rounds=12)
     assert (len(indexes), lab.values("e")) == (1, {"x": 1})
+
+
+def led(ids: str) -> EnvelopeLab:
+    lab = EnvelopeLab(ids)
+    assert lab.elect("a", ids[1:])
+    lab.flow(ids)
+    return lab
+
+
+def read_between(lab: EnvelopeLab, follower: str) -> list[int | None]:
+    """Read at a follower, with one message to `a` and one back."""
+    indexes: list[int | None] = []
+    lab.nodes[follower].read(indexes.append)
+    lab.tick(follower, dt=0.0)
+    lab.deliver(follower, "a")
+    lab.deliver("a", follower)
+    return indexes
+
+
+@pytest.mark.parametrize(("ids", "is_enough"), [("abc", True), ("abcd", False), ("abcde", False)])
+def test_a_request_confirms_the_leader_if_both_are_a_majority(ids: str, is_enough: bool) -> None:
+    lab = led(ids)
+    assert read_between(lab, "b") == [lab.nodes["a"].status().commit_index] * is_enough
+
+
+@pytest.mark.parametrize(("sender", "term"), [("b", 0), ("b", 2), ("b", None), ("no voter", 1)])
+def test_a_request_of_another_term_or_without_a_vote_needs_a_round(
+    sender: str, term: int | None
+) -> None:
+    lab = led("abc")
+    request = {"type": "read_request", "id": 1} | ({} if term is None else {"term": term})
+    lab.up.add(("a", sender))
+    lab.nodes["a"].receive(sender, request)
+    assert not any(b"read_reply" in sent for sent in lab.queues["a", sender])
+
+
+def test_a_request_does_not_confirm_a_leader_that_lacks_the_former_commits() -> None:
+    """Its commit index is current only once an entry of its own term is applied."""
+    lab = EnvelopeLab("abc")
+    assert lab.elect("a", "bc")
+    lab.drop("a", "b")
+    lab.nodes["a"].receive("b", {"type": "read_request", "id": 1, "term": 1})
+    assert not any(b"read_reply" in sent for sent in lab.queues["a", "b"])
