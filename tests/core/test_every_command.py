@@ -36,7 +36,8 @@ LOCAL = {
     "_digest",
     "writes",
     "_sorted",
-    "_known_changes",
+    "_derived",
+    "_last_edit",
     "validated",
 }
 _encode = msgspec.msgpack.Encoder().encode

@@ -57,6 +57,8 @@ def inbound_of(
         local_port=local_port,
         intentions=tuple(
             msgspec.structs.replace(each, peer=intentions.localised(entries, each.peer))
+            if each.peer
+            else each
             for each in intentions.matching_destination(entries, service)
         ),
         needs_token=intentions.needs_token(entries, service),

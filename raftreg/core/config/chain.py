@@ -346,10 +346,10 @@ class _Compiler:
         while True:
             self._spend(1)
             self._use_protocol(ref.service)
-            if ref.id in seen:
-                path = " -> ".join([*seen, ref.id])
+            if (key := ref.id) in seen:
+                path = " -> ".join([*seen, key])
                 raise ChainError(f"detected circular resolver redirect: [{path}]", *seen.values())
-            seen[ref.id] = ref.service
+            seen[key] = ref.service
             if len(seen) > NODES_MAX:
                 raise ChainError(
                     f"discovery chain {quoted(self._service)} follows more than {NODES_MAX} "
@@ -378,12 +378,12 @@ class _Compiler:
     def _resolver_node(self, ref: TargetRef, entry: ServiceResolver) -> ChainNode:
         """Build the node of a resolver. `Default` marks a resolver without settings."""
         target = self._target(ref, entry)
-        resolver = ChainResolver(ConnectTimeout=target["ConnectTimeout"], Target=ref.id)
+        resolver = ChainResolver(ConnectTimeout=target["ConnectTimeout"], Target=target["ID"])
         if not any(entry.get(field) for field in _CUSTOMIZING):
             resolver["Default"] = True
         if entry.get("RequestTimeout"):
             resolver["RequestTimeout"] = entry["RequestTimeout"]
-        node = ChainNode(Type="resolver", Name=ref.id, Resolver=resolver)
+        node = ChainNode(Type="resolver", Name=target["ID"], Resolver=resolver)
         if entry.get("LoadBalancer"):
             node["LoadBalancer"] = entry["LoadBalancer"]
         return node

@@ -117,12 +117,14 @@ def _first_broken(
     """Write entries, and return the first chain that this breaks; None if there is none."""
     own = {key[1]: None for key, row in rows.items() if row is not None}
     reshaped = [key for key, row in rows.items() if _is_reshaped(table, key, row)]
-    concerned, suspects = _affected_services(table, rows), _affected_services(table, reshaped)
+    concerned = _affected_services(table, rows)
+    suspects = concerned if len(reshaped) == len(rows) else _affected_services(table, reshaped)
     protocol = table.default_protocol()
     _put_rows(table, rows)
     concerned |= _affected_services(table, rows)
-    suspects |= _affected_services(table, reshaped)
-    listeners = _listeners(table)
+    if suspects is not concerned:
+        suspects |= _affected_services(table, reshaped)
+    listeners = table.derived(INGRESS_GATEWAY, _listeners)
     at_risk = {_lookup_name(table, name) for name in suspects}
     if table.default_protocol() != protocol:
         at_risk |= _bound_to_default(table, protocol, concerned, listeners)
@@ -138,7 +140,8 @@ def _first_broken(
     # A chain that is broken now was most probably valid before, so a few errors are enough.
     while after := dict(islice(errors, count)):
         _put_rows(table, old)
-        before = dict(_chain_errors(table, after, _listeners(table), budget))
+        former = table.derived(INGRESS_GATEWAY, _listeners)
+        before = dict(_chain_errors(table, after, former, budget))
         _put_rows(table, rows)
         for name, error in after.items():
             if name not in before:
@@ -273,10 +276,10 @@ def _needs_http(table: ConfigTable, service: str) -> bool:
     return routed or intentions.needs_http(table, service)
 
 
-def _listeners(table: ConfigTable) -> dict[str, set[str]]:
+def _listeners(table: ConfigTable, kind: str) -> dict[str, set[str]]:
     """Return the protocols of the listeners of ingress gateways, by `_lookup_name` of a service."""
     found: dict[str, set[str]] = {}
-    for gateway in table.names(INGRESS_GATEWAY):
+    for gateway in table.names(kind):
         for service, protocols in _ingress_protocols(table, gateway).items():
             found.setdefault(_lookup_name(table, service), set()).update(protocols)
     return found

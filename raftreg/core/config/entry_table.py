@@ -5,7 +5,7 @@ were never validated. The table therefore checks the type of each entry once, wh
 Invalid entries are inactive: they are listed, but have no effect.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -63,8 +63,8 @@ class ConfigTable(dict[Key, ConfigEntry]):
         self.sources = SourceIndex()
         #: The ModifyIndex of the entries of each kind, by their names.
         self._names: dict[str, dict[str, int]] = {}
-        #: Results of `last_change`, until the next write of the kind.
-        self._known_changes: dict[str, int] = {}
+        #: Results of `derived`, by kind and by function and `folds`.
+        self._derived: dict[str, dict[object, Any]] = {}
         #: Names as written, by kind and lower-case name.
         self._spellings: dict[Key, tuple[str, ...]] = {}
         #: Entries that match the type of their kind.
@@ -79,10 +79,9 @@ class ConfigTable(dict[Key, ConfigEntry]):
         self.writes += 1
         self.size_bytes -= self._size_of(key)
         is_valid = schema_error(self.sources.changed_part(entry)) is None
-        self._drop_references(key)
+        self._unlink(key)
         super().__setitem__(key, entry)
         self._names.setdefault(entry.kind, {})[entry.name] = entry.modify_index
-        self._known_changes.pop(entry.kind, None)
         folded = (entry.kind, fold(entry.name))
         if entry.name not in (spellings := self._spellings.get(folded, ())):
             self._spellings[folded] = (*spellings, entry.name)
@@ -103,7 +102,6 @@ class ConfigTable(dict[Key, ConfigEntry]):
         del self._names[kind][name]
         if not self._names[kind]:
             del self._names[kind]
-        self._known_changes.pop(kind, None)
         folded = (kind, fold(name))
         if others := tuple(each for each in self._spellings.pop(folded) if each != name):
             self._spellings[folded] = others
@@ -267,18 +265,28 @@ class ConfigTable(dict[Key, ConfigEntry]):
 
     def last_change(self, kind: str) -> int:
         """Return the index of the last write of an existing entry of this kind; 0 for none."""
-        if kind not in self._known_changes:
-            self._known_changes[kind] = max(self._names.get(kind, {}).values(), default=0)
-        return self._known_changes[kind]
+        return self.derived(kind, ConfigTable._last_change)
+
+    def _last_change(self, kind: str) -> int:
+        return max(self._names.get(kind, {}).values(), default=0)
+
+    def derived[T](self, kind: str, derive: Callable[[ConfigTable, str], T]) -> T:
+        """Return `derive(self, kind)`, which is kept until an entry of this kind changes."""
+        known, key = self._derived.setdefault(kind, {}), (derive, self.folds)
+        if key not in known:
+            known[key] = derive(self, kind)
+        found: T = known[key]
+        return found
 
     def deactivate(self, key: Key) -> None:
         """Ignore an entry in all decisions until it is written again. It keeps its position."""
-        self._drop_references(key)
+        self._unlink(key)
         if key[0] == SERVICE_INTENTIONS:
             self.sources.put(key[1], ())
 
-    def _drop_references(self, key: Key) -> None:
+    def _unlink(self, key: Key) -> None:
         """Make an entry inactive, except for its sources."""
+        self._derived.pop(key[0], None)
         if key not in self._active:
             return
         self._active.discard(key)

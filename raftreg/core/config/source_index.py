@@ -55,6 +55,7 @@ class SourceIndex:
         self.validated: set[str] = set()
         self._listed: dict[str, _Listed] = {}
         self._sources: dict[_Key, dict[str, list[SourceIntention]]] = {}
+        self._last_edit: tuple[object, object, tuple[slice, slice]] = (), (), _ranges((), ())
 
     def named(self, name: str) -> Sources:
         """Return the sources with a name in any letter case."""
@@ -93,7 +94,7 @@ class SourceIndex:
         listed = self._former(entry)
         if listed is None or len(new := entry.body["Sources"]) > SOURCES_MAX:
             return entry
-        removed, added = _edit(listed.sources, new)
+        removed, added = self._edit(listed.sources, new)
         names = {fold(str(each.get("Name"))) for each in new[added] if isinstance(each, dict)}
         gone = set(map(id, listed.sources[removed]))
         named = (each for name in names for each in self.named(name).get(entry.name, ()))
@@ -104,7 +105,7 @@ class SourceIndex:
         """Replace the sources of an entry by some that match their type; by () to remove them."""
         self.validated.discard(name)
         old = self._listed.pop(name, _NO_SOURCES)
-        removed, added = _edit(old.sources, new)
+        removed, added = self._edit(old.sources, new)
         self._index(name, old.sources[removed], new[added], new)
         if new:
             encoded = list(old.encoded)
@@ -120,6 +121,12 @@ class SourceIndex:
         other.validated, other._listed = set(self.validated), dict(self._listed)
         other._sources = {key: dict(found) for key, found in self._sources.items()}
         return other
+
+    def _edit(self, old: Sequence[Any], new: Sequence[Any]) -> tuple[slice, slice]:
+        """Return `_ranges`. A write asks several times for the same lists."""
+        if self._last_edit[0] is not old or self._last_edit[1] is not new:
+            self._last_edit = old, new, _ranges(old, new)
+        return self._last_edit[2]
 
     def _former(self, entry: ConfigEntry) -> _Listed | None:
         """Return the indexed version of an entry; None without one, or without a new list."""
@@ -158,7 +165,7 @@ def with_sources(entry: ConfigEntry, sources: object) -> ConfigEntry:
     return replace(entry, body={**entry.body, "Sources": sources})
 
 
-def _edit(old: Sequence[Any], new: Sequence[Any]) -> tuple[slice, slice]:
+def _ranges(old: Sequence[Any], new: Sequence[Any]) -> tuple[slice, slice]:
     """Return the range to remove from `old`, and the range of `new` to insert then."""
     start = _alike(old, new)
     shared_end = min(_alike(reversed(old), reversed(new)), len(old) - start, len(new) - start)

@@ -251,6 +251,8 @@ def _selected(
     """Yield each path of a row with its first field: a list may repeat a field many times."""
     seen = set()
     for row, path in rows:
+        if path[0] not in body and path[0] != "*":
+            continue
         for field in _fields(body, path, "Proxy." if kind == PROXY else ""):
             if field.place not in seen and row.when(field):
                 seen.add(field.place)
@@ -267,9 +269,10 @@ def _fields(holder: Any, path: Sequence[str], above: str) -> Iterator[Field]:
         value, place = holder.get(name), above + name[:64]
         if value and len(path) == 1:
             yield Field(place, name, value, holder)
-        elif isinstance(value, list):
+        elif value and isinstance(value, list):
             for at, item in enumerate(value):
-                yield from _fields(item, path[1:], f"{place}[{at}].")
+                if isinstance(item, dict) and (path[1] in item or path[1] == "*"):
+                    yield from _fields(item, path[1:], f"{place}[{at}].")
         elif value:
             yield from _fields(value, path[1:], f"{place}.")
 

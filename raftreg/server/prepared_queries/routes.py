@@ -48,6 +48,8 @@ from raftreg.server.sessions.permissions import require_session
 from raftreg.server.writes import REQUEST_ID_HEADER, RefusedByRules, write_head
 
 LIMIT_MAX = 1 << 31
+#: A list of so few entries is encoded by one call.
+_AT_ONCE_MAX = 16
 _NOT_FOUND = b"Query not found"
 _LIMIT = Param("limit", "largest number of instances; 0 for all", Unsigned)
 _NEAR = Param("near", "sort by distance from this node, `_agent` or `_ip`")
@@ -221,16 +223,17 @@ class PreparedQueries(Endpoints):
         return reading.reply(index, ExplainJson(Query=query_json(query)))
 
     def _executed(self, done: Executed, public_name: str) -> dict[str, object]:
-        """Return an `ExecuteJson` whose entries are made on demand.
+        """Return an `ExecuteJson` whose entries are made on demand, unless they are few.
 
         A caller in another datacenter gets the `public_name` of this one, and `wan` addresses.
         """
         entries: Iterable[ServiceEntry] = done.entries
         if public_name:
             entries = (_remote_entry(each, public_name) for each in entries)
+        nodes = map(health_json, entries)
         return {
             "Service": done.service,
-            "Nodes": map(health_json, entries),
+            "Nodes": list(nodes) if len(done.entries) <= _AT_ONCE_MAX else nodes,
             "DNS": {"TTL": done.query.dns_ttl},
             "Datacenter": done.datacenter or public_name or self._datacenter,
             "Failovers": done.failovers,

@@ -122,6 +122,11 @@ def test_one_entry_and_the_index_of_its_kind_cost_the_same_beside_many_entries()
         registry = Registry()
         for number in range(others):
             registry.run(IntentionSet(source="web", destination=f"s{number}", action="allow"))
+            listeners = [{"Port": 80, "Services": [{"Name": f"s{number}"}]}]
+            if number % 10 == 0:
+                body = {"Listeners": listeners}
+                gateway = ConfigEntry(kind="ingress-gateway", name=f"g{number}", body=body)
+                assert registry.run(ConfigSet(entry=gateway)) is True
         entry: ConfigSet = put("intentions", "db", Sources=[{"Name": "web", "Action": "deny"}])
 
         def write_and_read() -> None:
