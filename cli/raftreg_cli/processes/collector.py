@@ -1,31 +1,33 @@
-"""Keeps the pauses of a server's garbage collector short (ADR 55).
+"""Keeps the pauses of the garbage collector short, in servers and agents (ADR 55).
 
 A full collection reads all objects. With the connections of 10,000 agents it would take longer than
 the election timeout. So full collections come early, and the survivors of one that took
 `FREEZE_AFTER_S` are *frozen* (`gc.freeze`): later collections skip them.
 
 Frozen objects are still freed with their last reference, but not if they are part of a cycle. So a
-*thaw* reads all objects again. About every hour, a server decides by the pause that it expects:
+*thaw* reads all objects again. About every hour, a process decides by the pause that it expects:
 
 | pause | role | it thaws |
 |---|---|---|
 | short | any | now |
-| long | follower | after a day, or if the frozen objects have grown by `GROWTH` |
+| long | follower, agent | after a day, or if the frozen objects have grown by `GROWTH` |
 | long | leader | if both hold, or above `LEADER_GROWTH_MAX`. It first transfers its leadership |
 """
 
 import asyncio
 import gc
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from random import Random
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import structlog
 
 from raftreg.errors import RaftregError
-from raftreg.raft.api import ReplicaAPI, Role
+
+if TYPE_CHECKING:  # an agent does not load Raft
+    from raftreg.raft.api import ReplicaAPI, Role
 
 #: At most 30,000 new objects in the second generation, and 70,000 in a full collection.
 THRESHOLDS: Final = (10_000, 1, 1)
@@ -37,6 +39,8 @@ GROWTH: Final = 1.25
 LEADER_GROWTH_MAX: Final = 3_000_000
 #: A pause is short up to this share of the election timeout.
 _SHORT_SHARE: Final = 0.4
+#: An agent has no elections. Its pauses are judged as those of a server with this timeout.
+_AGENT_TIMEOUT_S: Final = 0.4
 #: Time for each object of a thaw, until it was measured.
 _OBJECT_S: Final = 0.6e-6
 #: Time for the agents to move to a new leader, before the former one pauses.
@@ -50,7 +54,7 @@ class ShortCollections:
     """Freezes the survivors of slow collections, and thaws them when that is due.
 
     Args:
-        replica: Tells the role of this server, and transfers its leadership.
+        replica: Tells the role of this server, and transfers its leadership; None for an agent.
         election_timeout_s: The shortest one.
         now: Returns monotonic seconds.
         cpu_s: Returns the CPU time of the present thread.
@@ -58,7 +62,7 @@ class ShortCollections:
 
     def __init__(
         self,
-        replica: ReplicaAPI,
+        replica: ReplicaAPI | None,
         election_timeout_s: float,
         now: Callable[[], float],
         cpu_s: Callable[[], float] = time.thread_time,
@@ -73,7 +77,8 @@ class ShortCollections:
         self._leads = False
         #: Frozen objects at the first review since the last thaw or change of role; 0 before it.
         self._usual = 0
-        replica.on_role_change(self._role_changed)
+        if replica is not None:
+            replica.on_role_change(self._role_changed)
 
     @contextmanager
     def installed(self) -> Iterator[None]:
@@ -115,7 +120,7 @@ class ShortCollections:
 
     async def _prepare_pause(self) -> bool:
         """Give up the leadership; return False if a long pause could still cause an election."""
-        if self._leads:
+        if self._leads and self._replica is not None:
             try:
                 await self._replica.transfer_leadership()
             except RaftregError as error:
@@ -126,7 +131,7 @@ class ShortCollections:
         return not self._leads
 
     def _role_changed(self, role: Role, _: int) -> None:
-        self._leads, self._usual = role is Role.LEADER, 0
+        self._leads, self._usual = role.value == "leader", 0
 
     def _observe(self, phase: str, info: dict[str, int]) -> None:
         if info["generation"] != _OLDEST:
@@ -135,3 +140,16 @@ class ShortCollections:
             self._began_s = self._cpu_s()
         elif self._cpu_s() - self._began_s >= FREEZE_AFTER_S:
             gc.freeze()
+
+
+async def with_short_collections(agent: Awaitable[None]) -> None:
+    """Control the collector of this process while its agent runs."""
+    loop = asyncio.get_running_loop()
+    collections = ShortCollections(None, _AGENT_TIMEOUT_S, loop.time)
+    # No TaskGroup, which would wrap the agent's errors.
+    reviews = loop.create_task(collections.run(Random()))
+    try:
+        with collections.installed():
+            await agent
+    finally:
+        reviews.cancel()

@@ -43,6 +43,7 @@ def agent(settings: AgentSettings, read_settings: Callable[[], AgentSettings]) -
     raise_descriptor_limit()
     imports.load_server_libraries()
     from raftreg_agent.process.main import run_agent  # noqa: PLC0415  # heavy; not for --help
+    from raftreg_cli.processes.collector import with_short_collections  # noqa: PLC0415  # likewise
 
     beside = None
     if settings.invitation_file:
@@ -52,9 +53,8 @@ def agent(settings: AgentSettings, read_settings: Callable[[], AgentSettings]) -
         read_settings = join_for_agent(settings, read_settings)
         settings = read_settings()
     reloader = _prepare(settings, read_settings)
-    process.run(
-        run_agent(settings, reloader=reloader, beside=beside), stays=True, stop_s=process.STOP_S
-    )
+    main = with_short_collections(run_agent(settings, reloader=reloader, beside=beside))
+    process.run(main, stays=True, stop_s=process.STOP_S)
 
 
 @click.command()

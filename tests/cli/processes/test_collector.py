@@ -1,4 +1,4 @@
-"""A server's garbage collector skips old objects, and still frees their cycles in the end."""
+"""The garbage collector skips old objects, and still frees their cycles in the end."""
 
 import subprocess
 import sys
@@ -39,6 +39,17 @@ print("freed" if seen() is None else "kept")
 def test_a_cycle_that_survives_a_slow_collection_stays_until_the_review() -> None:
     output = subprocess.check_output([sys.executable, "-c", _PROGRAM], text=True)
     assert output.split() == ["freed", "kept", "freed"]
+
+
+async def test_an_agent_has_short_collections_while_it_runs(monkeypatch) -> None:
+    monkeypatch.setattr(collector, "gc", gc := mock.MagicMock(callbacks=[]))
+
+    async def agent() -> None:
+        gc.set_threshold.assert_called_once_with(*collector.THRESHOLDS)
+        assert len(gc.callbacks) == 1
+
+    await collector.with_short_collections(agent())
+    assert not gc.callbacks
 
 
 @pytest.mark.parametrize(
