@@ -4,6 +4,7 @@ Paths and methods come from the router, parameters and types from `raftreg.http.
 schemas from the types (JSON Schema 2020-12, by msgspec).
 """
 
+import asyncio
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
@@ -79,9 +80,10 @@ class OpenApi:
     @route("GET /v1/openapi.json", needs=PUBLIC, answer=dict[str, Any])
     async def show(self, request: web.Request) -> Reply:
         """Describes this API."""
-        # The routes never change.
+        # The routes never change. Their schemas come from one long call, which has no steps.
         if not self._body:
-            self._body = dumps(document(request.app.router.routes(), self._version))
+            routes = request.app.router.routes()
+            self._body = dumps(await asyncio.to_thread(document, routes, self._version))
         return json_reply(request, self._body)
 
 

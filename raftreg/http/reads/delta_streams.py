@@ -251,6 +251,9 @@ class DeltaStreams:
             caller.check_stream()
             position, events = shared.feed.missed(since)
             for event in events:
+                if event is None:
+                    await pause()
+                    continue
                 await _write(response, event)
                 # A write that fits the buffer does not yield to other tasks. With this, clients
                 # that connect at the same time read a snapshot together, and share its rendering.

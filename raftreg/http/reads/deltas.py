@@ -17,6 +17,7 @@ row that the client saw changed, and that was changed back since.
 import weakref
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from io import BytesIO
 from itertools import chain, filterfalse
 from typing import Any, Final
 
@@ -24,6 +25,7 @@ import msgspec
 
 from raftreg.core.changes import Topic
 from raftreg.errors import TooLarge
+from raftreg.http.reply import CHUNK_BYTES
 from raftreg.runtime.slices import Steps
 from raftreg.schema.json import dumps, pieces
 
@@ -116,22 +118,22 @@ class _Snapshot:
         #: By the number of its first row: an event, and the number of the row after it.
         self._made: dict[int, tuple[bytes, int]] = {}
 
-    def __iter__(self) -> Iterator[bytes]:
+    def __iter__(self) -> Iterator[bytes | None]:
         start = 0
         while True:
-            event, start = self._made.get(start) or self._make(start)
+            event, start = self._made.get(start) or (yield from self._make(start))
             yield event
             if start == len(self._sources):
                 return
 
-    def is_one_event(self) -> bool:
-        """Render the first event, and return whether it has all rows."""
-        return self._make(0)[1] == len(self._sources)
+    def is_small(self) -> bool:
+        """Return whether a snapshot that was read has one event of a usual size."""
+        return len(self._made) == 1 and self._size_bytes <= 2 * SNAPSHOT_EVENT_BYTES
 
-    def _make(self, start: int) -> tuple[bytes, int]:
+    def _make(self, start: int) -> Steps[tuple[bytes, int]]:
         rows, size = [], 0
         for source in self._sources[start : start + SNAPSHOT_ROWS_MAX]:
-            rows.append(_encoded(self._render(source)))
+            rows.append((yield from _encoded(self._render(source))))
             size += len(rows[-1])
             if size > SNAPSHOT_EVENT_BYTES:
                 break
@@ -202,8 +204,10 @@ class DeltaFeed:
         if len(self._looks) > LOOKS_KEPT_MAX:
             del self._looks[next(iter(self._looks))]
 
-    def missed(self, since: Position | None) -> tuple[Position, Iterator[bytes]]:
+    def missed(self, since: Position | None) -> tuple[Position, Iterator[bytes | None]]:
         """Return the events that a client has not received, and its position after them.
+
+        None among the events is a step in the encoding of a large row.
 
         Args:
             since: Position of the client; None for a new client, and for one that is ahead of the
@@ -252,7 +256,7 @@ class DeltaFeed:
         self._kept_bytes, self._floor = 0, self._index
         self._snapshot = lambda: None
 
-    def _snapshot_events(self) -> Iterator[bytes]:
+    def _snapshot_events(self) -> Iterator[bytes | None]:
         """Return the events of the current result. Clients share the rendered events."""
         found = self._snapshot()
         if found is None or found.at != self.position:
@@ -260,9 +264,13 @@ class DeltaFeed:
             sources = [row.source for row in self._rows.values() if row.is_selected]
             found = _Snapshot(self.position, sources, self.query.render)
             self._snapshot = weakref.ref(found)
-            if len(sources) <= SNAPSHOT_ROWS_MAX and found.is_one_event():
-                self._snapshot = lambda: found
-        return iter(found)
+        return self._read(found)
+
+    def _read(self, snapshot: _Snapshot) -> Iterator[bytes | None]:
+        """Yield the events of a snapshot, and then keep it for later clients if it is small."""
+        yield from snapshot
+        if snapshot.is_small() and self._snapshot() is snapshot:
+            self._snapshot = lambda: snapshot
 
 
 def _difference(
@@ -277,7 +285,7 @@ def _difference(
     for key in chain(after, filterfalse(after.__contains__, before)):
         old, new = _selected(before.get(key)), _selected(after.get(key))
         if old is not new:
-            kind, row = _change(old, new, render)
+            kind, row = yield from _change(old, new, render)
             delta[kind].append(row)
             rows, size = rows + 1, size + len(row)
             if rows > len(after) + _SLACK_ROWS or size > KEPT_BYTES_MAX:
@@ -288,27 +296,31 @@ def _difference(
 
 def _change(
     old: Source | None, new: Source | None, render: Callable[[Source], Rendered]
-) -> tuple[str, bytes]:
+) -> Steps[tuple[str, bytes]]:
     """Return the list of a delta that a changed row belongs to, and its item there."""
-    if old is None or new is None:
-        return (
-            ("Added", _encoded(render(new))) if old is None else ("Removed", _encoded(render(old)))
-        )
-    return "Changed", b'{"Old":%b,"New":%b}' % (_encoded(render(old)), _encoded(render(new)))
+    if old is None:
+        return "Added", (yield from _encoded(render(new)))
+    before = yield from _encoded(render(old))
+    if new is None:
+        return "Removed", before
+    return "Changed", b'{"Old":%b,"New":%b}' % (before, (yield from _encoded(render(new))))
 
 
-def _encoded(row: Rendered) -> bytes:
-    """Encode a row.
+def _encoded(row: Rendered) -> Steps[bytes]:
+    """Encode a row, with a step for each `CHUNK_BYTES`.
 
     Raises:
         TooLarge: It has more than `ROW_BYTES_MAX`.
     """
-    data = bytearray()
+    data, pause_at = BytesIO(), CHUNK_BYTES
     for piece in pieces(row):
-        data += piece
-        if len(data) > ROW_BYTES_MAX:
+        data.write(piece)
+        if (size_bytes := data.tell()) > ROW_BYTES_MAX:
             raise TooLarge(f"a row of the result has more than {ROW_BYTES_MAX} bytes")
-    return bytes(data)
+        if size_bytes > pause_at:
+            pause_at = size_bytes + CHUNK_BYTES
+            yield
+    return data.getvalue()
 
 
 def _selected(row: _Row | None) -> Source | None:
@@ -324,8 +336,9 @@ def sse_event(kind: str, data: Mapping[str, Any], at: Position | None) -> bytes:
         at: Its id, the position from which a client can continue; None for none.
     """
     head = f"event: {kind}\n" if at is None else f"event: {kind}\nid: {at}\n"
-    members = (
-        b"%b:%b" % (dumps(name), b"[%b]" % b",".join(v) if isinstance(v, list) else dumps(v))
-        for name, v in data.items()
-    )
-    return b"%bdata: {%b}\n\n" % (head.encode("ascii"), b",".join(members))
+    # Joined once, since a row may have many megabytes.
+    parts = [b"%bdata: " % head.encode("ascii")]
+    for number, (name, value) in enumerate(data.items()):
+        parts += (b"," if number else b"{", dumps(name), b":")
+        parts += (b"[", b",".join(value), b"]") if isinstance(value, list) else (dumps(value),)
+    return b"".join((*parts, b"}\n\n"))

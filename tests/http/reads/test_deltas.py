@@ -218,3 +218,12 @@ def test_clients_get_the_earlier_result_until_a_refresh_has_ended() -> None:
         assert client.rows == {"a": 0, "b": 0}
     client.catch_up(server)
     assert (client.rows, client.kinds) == ({"a": 1, "b": 1}, ["snapshot", "delta"])
+
+
+def test_a_large_row_is_encoded_in_steps() -> None:
+    row = {"Checks": [{"Output": "x" * 60_000}] * 100}
+    feed = DeltaFeed(DeltaQuery("q", (), lambda: (1, [("k", row)]), lambda it: it), str)
+    list(feed.refresh())
+    *steps, event = feed.missed(None)[1]
+    assert steps == [None] * 33  # after every third check
+    assert json.loads(event.partition(b"data: ")[2]) == {"Index": 1, "Rows": [row], "More": False}
