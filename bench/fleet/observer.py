@@ -5,9 +5,9 @@ from random import Random
 from bench.fleet.hosts import is_simulated
 from bench.fleet.network import CLOCK
 from raftreg.client.api import RegistryClient
-from raftreg.core.view.delta import CatalogDelta
+from raftreg.core.view.delta import decode_deltas
 from raftreg.model import SERF_HEALTH, Check, Status
-from raftreg.remote.view.catalog_view import CatalogView
+from raftreg.remote.view.catalog_view import CatalogView, Frame
 
 
 class Observer(CatalogView):
@@ -26,9 +26,9 @@ class Observer(CatalogView):
         self.dead: set[str] = set()
         self.deaths: dict[str, float] = {}
 
-    def _take_deltas(self, deltas: list[CatalogDelta]) -> None:
-        super()._take_deltas(deltas)
-        for delta in deltas:
+    def _take_rows(self, frame: Frame) -> None:
+        super()._take_rows(frame)
+        for delta in decode_deltas(frame.deltas):
             if (
                 isinstance(delta.row, Check)
                 and delta.id == SERF_HEALTH

@@ -90,6 +90,17 @@ async def finish[T](steps: Steps[T]) -> T:
     return await awaited(start(steps))
 
 
+async def finish_own[T](steps: Steps[T]) -> T:
+    """Run work of the process itself, a slice in each turn. The limits of jobs do not apply."""
+    while True:
+        try:
+            _slice(steps)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        await asyncio.sleep(0)
+
+
 async def awaited[T](result: T | asyncio.Future[T]) -> T:
     """Wait for a result of `start` or `then`."""
     return await result if isinstance(result, asyncio.Future) else result

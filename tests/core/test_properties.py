@@ -367,7 +367,7 @@ def test_names_that_are_gone_leave_nothing_behind(script: list[tuple[int, Comman
     state = State()
     run(state, script)
     catalog = state.catalog
-    changed, _ = catalog.last_changes()
+    changed = list(catalog.last_changes())
     for kind, name, _ in changed:
         assert kind not in {"kv", "kv-tree", "session", "session-node", "config", "query"}
         if kind in {"service", "checks"}:

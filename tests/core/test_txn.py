@@ -195,7 +195,8 @@ def test_a_failure_undoes_everything_and_names_every_failed_operation() -> None:
             {node: set(ids) for node, ids in state.sessions_of.items()},
             (state.sessions_changed, state.sessions_ended, dict(state.lock_delays)),
             (dict(catalog.nodes), catalog.services_of("n1"), catalog.checks_of("n1")),
-            (catalog.last_changes(), catalog.tags_of("web"), list(catalog.service_names())),
+            (list(catalog.last_changes()), catalog.last_removals()),
+            (catalog.tags_of("web"), list(catalog.service_names())),
         )
 
     before = content()

@@ -229,7 +229,7 @@ def command(data: bytes) -> None:
 
 def view_deltas(data: bytes) -> None:
     """Updates of an agent's view."""
-    delta.decode_deltas(data)
+    list(delta.decode_deltas(data))
 
 
 def raft_frames(data: bytes) -> None:

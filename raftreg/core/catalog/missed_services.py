@@ -48,6 +48,7 @@ class MissedServices:
 
     def __init__(self, protocol: str, now: Callable[[], float]) -> None:
         self.present: dict[str, list[str]] = {}
+        self._version: tuple[Catalog, int] | None = None  # of `present`
         self._protocol = protocol
         self._gone: dict[str, None] = {}
         self._tagged: dict[Asked, None] = {}
@@ -55,10 +56,11 @@ class MissedServices:
 
     def look(self, view: Catalog, asked: set[Asked]) -> None:
         """Judge the lookups since the last look by the present catalog."""
-        before, self.present = self.present, {}
-        for name in view.service_names():
-            self.present.setdefault(fold(name), []).append(name)
-        remember(self._gone, sorted(before.keys() - self.present.keys()))
+        if (version := (view, view.last_change([("services", "")]))) != self._version:
+            self._version, before, self.present = version, self.present, {}
+            for name in view.service_names():
+                self.present.setdefault(fold(name), []).append(name)
+            remember(self._gone, sorted(before.keys() - self.present.keys()))
         by_service: dict[str, list[Asked]] = {}
         for each in asked | self._failures.lasting().keys():
             by_service.setdefault(each.service, []).append(each)

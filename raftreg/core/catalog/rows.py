@@ -370,8 +370,10 @@ class CatalogRows:
             _put(self._connected, after, key, row)
             self._note_spelling(after)
 
-    def _count_tags(self, name: str, tags: Iterable[str], by: int) -> bool:
+    def _count_tags(self, name: str, tags: tuple[str, ...], by: int) -> bool:
         """Add 1 or -1 to the number of instances with each tag; True if the set of tags changed."""
+        if not tags:
+            return False
         counts = writable(self._tag_counts, name)
         changed = False
         for tag in dict.fromkeys(tags):

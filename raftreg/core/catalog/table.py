@@ -14,7 +14,7 @@ Snapshots store it for each spelling.
 
 from collections.abc import Iterable, Iterator
 from functools import partial
-from itertools import groupby
+from itertools import chain, groupby
 
 import msgspec
 
@@ -123,15 +123,16 @@ class Catalog(CatalogRows):
             return name in self.nodes or name in self._name_of_id
         return True
 
-    def last_changes(self) -> tuple[list[tuple[str, str, int]], dict[str, int]]:
-        """Return all last changes for a snapshot: by topic, and by kind for removed names."""
-        changed: list[tuple[str, str, int]] = []
-        for topic, index in self._changed.items():
-            if topic[0] in _NAMED and topic[1] in self._spellings:
-                changed.extend((*spelled, index) for spelled in self._topics_with_rows(topic))
-            else:
-                changed.append((*topic, index))
-        return changed, self.last_removals()
+    def last_changes(self) -> Iterator[tuple[str, str, int]]:
+        """Return the last change of each topic, for a snapshot. Later writes do not affect it."""
+        named = ((kind, name) for name in self._spellings for kind in _NAMED)
+        spelled = {each: self._topics_with_rows(each) for each in named if each in self._changed}
+        changed = self._changed.copy().items()
+        return ((*each, index) for topic, index in changed for each in spelled.get(topic, (topic,)))
+
+    def newest_change(self) -> int:
+        """Return the highest index among all last changes and removals; 0 if there are none."""
+        return max(chain(self._changed.values(), self._removed.values()), default=0)
 
     def last_removals(self) -> dict[str, int]:
         """Return the index at which a name of each kind was last removed."""
@@ -140,8 +141,7 @@ class Catalog(CatalogRows):
     def adopt_last_changes(
         self, changed: Iterable[tuple[str, str, int]], gone: dict[str, int]
     ) -> None:
-        """Replace all last changes with those of a snapshot."""
-        self._changed = {}
+        """Add some last changes of a snapshot to a new catalog, and take all its removals."""
         for kind, name, index in changed:
             topic = _folded((kind, name))
             self._changed[topic] = max(index, self._changed.get(topic, 0))
@@ -193,9 +193,9 @@ class Catalog(CatalogRows):
         if name not in self.nodes:
             return False
         for check in self.checks_of(name):
-            self.delete_check(name, check.check_id, index, changes)
+            self._write_check(name, check.check_id, None, index, changes)
         for instance in self.services_of(name):
-            self.delete_service(name, instance.id, index, changes)
+            self._write_service(name, instance.id, None, index, changes)
         self._write_node(name, None, index, changes)
         return True
 
@@ -219,14 +219,24 @@ class Catalog(CatalogRows):
 
     def apply_deltas(self, deltas: Iterable[CatalogDelta]) -> tuple[Topic, ...]:
         """Apply changed rows of another catalog, and return the topics that changed here."""
-        topics: dict[Topic, None] = {}
+        return tuple(dict.fromkeys(chain.from_iterable(self.applying(deltas))))
+
+    def applying(self, deltas: Iterable[CatalogDelta]) -> Iterator[Iterable[Topic]]:
+        """Do the same as `apply_deltas`, in steps. The last step of a command yields its topics."""
         for index, together in groupby(deltas, lambda delta: max(delta.index, self.index_floor)):
             changes = Changes()
             for delta in together:
+                if delta.kind == "node" and delta.row is None:
+                    yield from self._drop_rows_of(delta.node, delta.index, changes)
                 self._apply_row(delta, changes)
+                yield ()
             self.commit(changes, index)
-            topics |= changes.topics
-        return tuple(topics)
+            yield changes.topics
+
+    def _drop_rows_of(self, node: str, index: int, changes: Changes) -> Iterable[tuple[()]]:
+        """Return the steps before the deletion of a node. Only a packed catalog needs any."""
+        del node, index, changes
+        return ()
 
     def apply_delta(self, delta: CatalogDelta) -> tuple[Topic, ...]:
         """Apply one changed row; see `apply_deltas`."""

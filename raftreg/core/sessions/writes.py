@@ -1,6 +1,6 @@
 """Sessions: creation, and their end by request, by expiry, or through their node or checks."""
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from functools import partial
 
 import msgspec
@@ -61,9 +61,10 @@ def end(state: State, session: Session, cause: Cause, changes: Changes) -> None:
     changes.replaced.append(Caused(cause, [(session, None)]))
     # Sorted, because the order of tombstones is part of the replicated state.
     if keys := sorted(state.kv.held.get(session.id, ())):
+        delay_ms = lock_delay_ms(session)
         with changes.because(cause.leading_to("its session ended")):
             for key in keys:
-                _free_key(state, session, key, changes)
+                _free_key(state, session, key, delay_ms, changes)
 
 
 def end_of_node(state: State, node: str, cause: Cause, changes: Changes) -> None:
@@ -84,9 +85,9 @@ def end_orphaned(state: State, changes: Changes, since: int = 0) -> None:
     if not state.sessions:
         return
     for delta in changes.deltas[since:]:
-        if orphans := sorted(_orphans(state, delta)):
+        if orphans := _orphans(state, delta):
             cause = _loss(state, delta)
-            for session_id in orphans:
+            for session_id in sorted(orphans):
                 end(state, state.sessions[session_id], cause, changes)
 
 
@@ -100,7 +101,7 @@ def _loss(state: State, delta: CatalogDelta) -> Cause:
     return Cause("a check was removed", named, (("session", delta.node),))
 
 
-def _orphans(state: State, delta: CatalogDelta) -> Iterable[str]:
+def _orphans(state: State, delta: CatalogDelta) -> Collection[str]:
     """Return the sessions of a changed row that is missing now, or is a critical check."""
     if delta.kind == "node" and delta.node not in state.catalog.nodes:
         return state.sessions.of_node.get(delta.node, ())
@@ -156,9 +157,9 @@ def lock_delay_ms(session: Session) -> int:
     return int(min(session.lock_delay_s, LOCK_DELAY_S_MAX) * 1000)
 
 
-def _free_key(state: State, session: Session, key: str, changes: Changes) -> None:
+def _free_key(state: State, session: Session, key: str, delay_ms: int, changes: Changes) -> None:
     """Release or delete a key that an ended session has locked, and start its lock delay."""
-    entry, delay_ms = state.kv.rows[key], lock_delay_ms(session)
+    entry = state.kv.rows[key]
     if delay_key := permits.delay_key(state, key):
         permits.start_delay(state, delay_key, delay_ms, changes)
     if session.behavior is SessionBehavior.DELETE:

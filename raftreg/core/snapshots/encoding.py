@@ -24,38 +24,45 @@ _encode = msgspec.msgpack.Encoder().encode
 
 def snapshot(state: State) -> Iterator[bytes]:
     """Copy all tables now, and return an iterator that encodes them in chunks of about 64 KiB."""
-    tables = [(table, list(table.rows(state))) for table in Table if table.rows is not None]
-    return _encode_tables(tables)
+    tables = [(table, table.rows(state)) for table in Table if table.rows is not None]
+    # The last changes are a copy already. Making their rows takes longer than all other copies.
+    return _encode_tables(
+        [(table, rows if table is Table.LAST_CHANGES else list(rows)) for table, rows in tables]
+    )
 
 
-def _encode_tables(tables: list[tuple[Table, list[Any]]]) -> Iterator[bytes]:
+def _encode_tables(tables: list[tuple[Table, Iterable[Any]]]) -> Iterator[bytes]:
     """Encode the magic line, all tables, and the trailer with their numbers of rows."""
     yield MAGIC
+    counts = {}
     for table, rows in tables:
+        sized: Iterable[tuple[int, object]]
         if table is Table.KV:
-            yield from _frames(table, map(_sized_kv_row, rows))
+            sized = map(_sized_kv_row, rows)
         elif table is Table.STAGED:
-            yield from _frames(table, ((len(part), part) for part in rows))
-        elif table is Table.CHECKS:
-            yield from _frames(table, map(_sized_row, map(without_tags, rows)))
+            sized = ((len(part), part) for part in rows)
         else:
-            yield from _frames(table, map(_sized_row, rows))
-    yield _frame(Table.TRAILER, [{table.name: len(rows) for table, rows in tables}])
+            sized = map(_sized_row, map(without_tags, rows) if table is Table.CHECKS else rows)
+        counts[table.name] = 0
+        for batch in _batches(sized):
+            counts[table.name] += len(batch)
+            yield _frame(table, batch)
+    yield _frame(Table.TRAILER, [counts])
 
 
-def _frames(table: Table, sized_rows: Iterable[tuple[int, object]]) -> Iterator[bytes]:
-    """Encode rows in frames of about one chunk. A larger row has its own frame."""
+def _batches(sized_rows: Iterable[tuple[int, object]]) -> Iterator[list[object]]:
+    """Divide rows into frames of about one chunk. A larger row has its own frame."""
     batch: list[object] = []
     room_bytes = CHUNK_BYTES
     for size_bytes, row in sized_rows:
         room_bytes -= size_bytes + _ROW_BYTES
         if batch and room_bytes < 0:
-            yield _frame(table, batch)
+            yield batch
             batch = []
             room_bytes = CHUNK_BYTES - size_bytes - _ROW_BYTES
         batch.append(row)
     if batch:
-        yield _frame(table, batch)
+        yield batch
 
 
 def _sized_row(row: object) -> tuple[int, msgspec.Raw]:

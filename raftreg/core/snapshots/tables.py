@@ -148,9 +148,11 @@ def _load_coordinates(state: State, rows: list[CoordinateRow], tables: _Tables) 
         _require(name in state.catalog.nodes, f"a coordinate is of node {name!r}, which is missing")
 
 
-def _load_last_changes(state: State, rows: Rows, tables: _Tables) -> None:
+def _load_last_changes(state: State, rows: Rows, tables: _Tables) -> Iterator[None]:
     catalog, header = state.catalog, _header(tables)
-    catalog.adopt_last_changes(rows, header.names_gone)
+    for step in _steps(rows) if rows else ([],):
+        catalog.adopt_last_changes(step, header.names_gone)
+        yield
     catalog.index, catalog.index_floor = header.index, header.index_floor
 
 
@@ -280,12 +282,7 @@ class Table(enum.IntEnum):
         lambda s: sorted(each for each in s.lock_delays.items() if each[1] > s.time_ms),
         lambda s, rows, _: s.lock_delays.update(rows),
     )
-    LAST_CHANGES = (
-        10,
-        tuple[str, str, int],
-        lambda s: s.catalog.last_changes()[0],
-        _load_last_changes,
-    )
+    LAST_CHANGES = 10, tuple[str, str, int], lambda s: s.catalog.last_changes(), _load_last_changes
     EVENTS = 15, Event, lambda s: s.events.all(), _load_events
     CONNECT = 16, Authority, lambda s: [s.connect] if s.connect.cluster_id else [], _load_authority
     ACL_SETTINGS = (

@@ -1,5 +1,6 @@
 """Changed rows and configuration entries that servers stream to the views of agents."""
 
+from collections.abc import Iterator
 from typing import Literal
 
 import msgspec
@@ -17,7 +18,7 @@ DeltaKind = Literal["node", "service", "check"]
 Row = Node | ServiceInstance | Check
 
 
-class CatalogDelta(msgspec.Struct, frozen=True, kw_only=True):
+class CatalogDelta(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The present state of a catalog row.
 
     Attributes:
@@ -95,13 +96,13 @@ def decode_config(data: bytes) -> list[ConfigDelta]:
     return _config_decoder.decode(data)
 
 
-def decode_deltas(data: bytes) -> tuple[CatalogDelta, ...]:
-    """Decode a list of the results of `encode_row`.
+def decode_deltas(data: bytes) -> Iterator[CatalogDelta]:
+    """Decode a list of the results of `encode_row`, each row when it is read.
 
     Raises:
         msgspec.DecodeError: The bytes are invalid.
     """
-    return tuple(map(_decoded, _wire_decoder.decode(data)))
+    return map(_decoded, _wire_decoder.decode(data))
 
 
 def decode_delta(data: bytes) -> CatalogDelta:

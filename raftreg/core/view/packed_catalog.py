@@ -13,7 +13,7 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from raftreg.core.catalog.addresses import bucket, canonical
-from raftreg.core.catalog.frozen import frozen_table, writable
+from raftreg.core.catalog.frozen import frozen, frozen_table, writable
 from raftreg.core.catalog.interning import intern_check
 from raftreg.core.catalog.rows import mesh_service
 from raftreg.core.catalog.table import Catalog
@@ -212,24 +212,36 @@ class PackedCatalog(Catalog):
 
     # -- writes ------------------------------------------------------------------------------
 
-    def apply_deltas(self, deltas: Iterable[CatalogDelta]) -> tuple[Topic, ...]:
-        """See `Catalog.apply_deltas`."""
+    def fork(self) -> Self:
+        """Return a copy for writing, with empty caches."""
+        found = frozen(self)
+        vars(found).update(_is_copy=False, _pinned=WeakValueDictionary())
+        found.packed_instances.detach()
+        found.packed_checks.detach()
+        return found
+
+    def applying(self, deltas: Iterable[CatalogDelta]) -> Iterator[Iterable[Topic]]:
+        """See `Catalog.applying`."""
         self._caches = False
         self._pinned.clear()
         try:
-            return super().apply_deltas(_without_implied(deltas))
+            yield from super().applying(_without_implied(deltas))
         finally:
             self._caches = True
 
-    def delete_node(self, name: str, index: int, changes: Changes) -> bool:
-        """See `Catalog.delete_node`. It drops the pages whole, instead of row by row."""
-        for check in self.checks_of_instance(name, ""):
-            self.delete_check(name, check.check_id, index, changes)
-        for row in self.packed_instances.pop(name):
-            self._publish_instance(name, (row,), self._index_instance(name, row, -1), changes)
-        if checks := self.packed_checks.pop(name):
-            self._publish_check(name, checks, changes)
-        return super().delete_node(name, index, changes)
+    def _drop_rows_of(self, node: str, index: int, changes: Changes) -> Iterator[tuple[()]]:
+        """Drop the pages of a node whole, instead of writing them again for each row."""
+        own_checks = self.checks_of_node_itself(node)
+        for row in self.packed_instances.pop(node):
+            self._publish_instance(node, (row,), self._index_instance(node, row, -1), changes)
+            if own_checks:
+                changes.topics["checks", row.name] = None
+            yield ()
+        for check in own_checks:
+            self.delete_check(node, check.check_id, index, changes)
+        for check in self.packed_checks.pop(node):
+            self._publish_check(node, (check,), changes)
+            yield ()
 
     def commit(self, changes: Changes, index: int) -> None:
         """See `Catalog.commit`. The topics of nodes are in `_changed` only meanwhile."""
@@ -338,7 +350,8 @@ def _without_implied(deltas: Iterable[CatalogDelta]) -> list[CatalogDelta]:
 
 def _stored(row: Check) -> Check:
     """Return a check as it is stored: without its tags, if their strings take much memory."""
-    if sum(64 + len(tag) for tag in row.service_tags) <= TAGS_BYTES_MAX:
+    left_bytes = TAGS_BYTES_MAX - 64 * len(row.service_tags)
+    if left_bytes >= 0 and sum(map(len, row.service_tags)) <= left_bytes:
         return row
     return msgspec.structs.replace(row, service_tags=_TAGS_OF_INSTANCE)
 

@@ -110,6 +110,11 @@ class PackedTable[R: ServiceInstance | Check]:
         found.clear_cache()
         return found
 
+    def detach(self) -> None:
+        """Make a `copy` writable: it no longer shares the dictionaries with its original."""
+        self.dictionaries, self._free = self.dictionaries.copy(), self._free.copy()
+        self._numbers, self._uses = self._numbers.copy(), self._uses.copy()
+
     def clear_cache(self) -> None:
         """Drop all unpacked rows."""
         #: Results of `find`.
@@ -187,16 +192,15 @@ class PackedTable[R: ServiceInstance | Check]:
         self._drop_unused()
         return old
 
-    def pop(self, node: str) -> list[R]:
-        """Delete all rows of a node, and return them."""
-        rows = []
+    def pop(self, node: str) -> Iterator[R]:
+        """Delete all rows of a node, and yield them. The caller must read all of them."""
         for page in map(_split, self.nodes.pop(node, _NO_ROWS).pages):
             for data in page:
-                rows.append(self._unpack(node, data)[0])
-                self._evict(node, rows[-1])
+                row = self._unpack(node, data)[0]
+                self._evict(node, row)
                 self._count(data, -1)
+                yield row
         self._drop_unused()
-        return rows
 
     def _count(self, data: bytes, by: int) -> int:
         """Change the number of rows with the dictionary of a packed row, and return its number."""

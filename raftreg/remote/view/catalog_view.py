@@ -32,6 +32,7 @@ from raftreg.http.reads.source_age import AGING_S, CURRENT_S
 from raftreg.http.reads.watch import WatchHub
 from raftreg.remote.view.packed_frames import restore_frame
 from raftreg.runtime.clock import Clock
+from raftreg.runtime.slices import Steps, finish_own, listed
 from raftreg.schema.servers import IDENTITY_PATH, Identity, ListedServer
 from raftreg.schema.view_frames import ACL_ROWS, CAPABILITIES, acl_rows
 
@@ -60,6 +61,8 @@ AT_ONCE_S = 0.05
 #: event loop, which a renewal needs.
 SLICE_BYTES = 32 * 1024
 PAUSE_S = 0.001
+#: Catalog rows of a log entry above this size are applied in slices, to a copy of the catalog.
+AT_ONCE_BYTES_MAX = 64 * 1024
 
 log = structlog.get_logger(__name__)
 
@@ -84,6 +87,22 @@ class Frame(msgspec.Struct):
 
 
 _frames = MsgpackDecoder[Frame](Frame)
+
+
+class _Applied(Frame, kw_only=True):
+    """Stands for a frame of catalog rows that a copy of the catalog has already."""
+
+    catalog: Catalog
+    topics: Iterable[Topic]
+
+
+def _applied(frame: Frame, catalog: Catalog) -> Steps[_Applied]:
+    """Apply the rows of a frame to a catalog that has no readers."""
+    topics: dict[Topic, None] = {}
+    for changed in catalog.applying((yield from listed(decode_deltas(frame.deltas)))):
+        topics.update(dict.fromkeys(changed))
+        yield
+    return _Applied("applied", frame.index, catalog=catalog, topics=topics)
 
 
 class _Content:
@@ -112,15 +131,16 @@ class CatalogView:
         hub: Wakes blocking queries over the view; None: a new one.
 
     Attributes:
-        catalog: The catalog; replaced by a new object when a server sends the whole content.
-        config: Entries of the kinds in `OF_THE_MESH`; replaced likewise.
+        catalog: The catalog; replaced by a new object when a server sends the whole content, or a
+            large log entry.
+        config: Entries of the kinds in `OF_THE_MESH`; replaced with the whole content.
         acl: Tables of access control; replaced likewise.
         hub: Wakes blocking queries when the view changes.
         ready: Set once the view has content.
         address: Server that feeds the view; "" while there is none.
         servers: The members of the cluster, as they were listed last; empty before that.
         servers_from: Server that has sent that list. Both stay when its stream ends.
-        resets_total: Number of times that `catalog` and `config` were replaced.
+        resets_total: Number of times that the whole content was replaced.
         is_complete: False if the next stream must bring the whole content: a frame was half
             applied, or the view was saved by a version before 0.5 and lacks entries.
         refusal: Why the servers refuse to feed this view, if it lacks a permission; "" otherwise.
@@ -294,6 +314,9 @@ class CatalogView:
 
     async def _receive(self, data: bytes, address: str) -> Frame:
         self._take(frame := _frames.decode(data), address)
+        is_large = frame.kind == "deltas" and len(data) > AT_ONCE_BYTES_MAX
+        if is_large and self._entry == [frame] and isinstance(self.catalog, PackedCatalog):
+            self._entry[0] = await finish_own(_applied(frame, self.catalog.fork()))
         return frame
 
     async def _pause_after(self, size_bytes: int) -> None:
@@ -345,6 +368,9 @@ class CatalogView:
 
     def _apply_entry(self) -> None:
         frames, self._entry = self._entry, []
+        if frames and isinstance(first := frames[0], _Applied):
+            self.catalog = first.catalog
+            self.hub.publish(first.topics)
         if rows := [frame.deltas for frame in frames if frame.kind == "deltas"]:
             self._take_deltas([delta for each in rows for delta in decode_deltas(each)])
         for frame in frames:

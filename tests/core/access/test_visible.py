@@ -205,6 +205,7 @@ def test_every_method_that_reads_tables_is_adapted():
     }
     writes = {"commit", "load", "apply_delta", "adopt_last_changes", "last_changes"}
     writes |= {"last_removals", "instance_counts", "check_counts", "own_check_counts"}
+    writes |= {"applying", "newest_change"}
     writes |= {"apply_deltas", "row_counts", "check_count", "count_by_state", "checks_by_state"}
     for name in {*vars(Catalog), *vars(CatalogRows)}:
         if not name.startswith(("_", "put_", "delete_")) and name not in composed | writes:

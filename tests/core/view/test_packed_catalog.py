@@ -101,7 +101,7 @@ def restored(catalog: PackedCatalog) -> PackedCatalog:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_reads_topics_and_indexes_equal_those_of_a_catalog(seed, monkeypatch):
-    """Also in frozen copies and after a restart. Odd seeds reach all limits, and hashes collide."""
+    """Also in copies, forks and after a restart. Odd seeds reach all limits, and hashes collide."""
     if seed % 2:
         monkeypatch.setattr(packed_table, "PAGE_ROWS", 2)
         monkeypatch.setattr(packed_table, "DICTIONARIES_MAX", 2)
@@ -112,13 +112,16 @@ def test_reads_topics_and_indexes_equal_those_of_a_catalog(seed, monkeypatch):
     for _ in range(4):
         kept, scan, before = frozen(packed), packed.scan_checks(None), answers(plain)
         begun, expected = lookups(packed), lookups(plain)
-        for _ in range(20):
+        for number in range(20):
+            if number == 10:
+                original, packed, at_fork = packed, packed.fork(), answers(plain)
             deltas = write(server, rng)
             topics = [set(each.apply_deltas(decode_deltas(deltas))) for each in (packed, plain)]
             assert topics[0] == topics[1]
             assert answers(packed) == answers(plain)
         assert [list(filter(None, each)) for each in begun] == expected
         assert answers(kept) == before
+        assert answers(original) == at_fork
         assert list(filter(None, scan)) == before[None]
         packed, plain = restored(packed), Catalog(plain.index)
         plain.apply_deltas(server.rows())

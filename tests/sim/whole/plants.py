@@ -105,8 +105,8 @@ def snapshot_without_sessions(patch: Patch) -> None:
     """A snapshot does not contain the sessions."""
     real = snapshot._encode_tables
 
-    def encode(tables: list[tuple[Table, list[Any]]], level: int) -> Any:
-        return real([(t, [] if t is Table.SESSIONS else rows) for t, rows in tables], level)
+    def encode(tables: list[tuple[Table, list[Any]]]) -> Any:
+        return real([(t, [] if t is Table.SESSIONS else rows) for t, rows in tables])
 
     patch.setattr(snapshot, "_encode_tables", encode)
 
