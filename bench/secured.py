@@ -12,7 +12,7 @@ import msgspec
 
 from bench.systems import Raftreg, RaftregWithAccess, System
 from raftreg.config.authority import HTTPS_CA
-from raftreg.tls.own_certificates import new_authority
+from raftreg.tls.authority import new_authority
 from raftreg_cli.demo.plan import Host, Plan
 
 HTTPS_PORT: Final = 8501

@@ -40,6 +40,11 @@ KUBERNETES_TIMES = "raftreg/kubernetes/compared/"
 CLUSTER_META = "raftreg-kubernetes-cluster"
 #: Node metadata: seconds from the end of the host's lease until the servers remove the host.
 FORGET_AFTER_META = "raftreg-forget-after-s"
+#: Node metadata: "true" for a node without an agent, whose checks the servers run.
+EXTERNAL_META = "external-node"
+#: Node metadata of an agent that replaces Consul's. A bridge then copies its services to Consul,
+#: although Consul's agent has them, too.
+REPLACES_META = "raftreg-replaces"
 #: The counterpart of `SERF_HEALTH` for a node without an agent.
 EXTERNAL_HEALTH = "externalNodeHealth"
 NODE_MAINTENANCE = "_node_maintenance"

@@ -12,8 +12,8 @@ from raftreg.config.authority import write_authority
 from raftreg.errors import ConfigurationError
 from raftreg.runtime.clock import SystemClock
 from raftreg.tls import own_certificates
-from raftreg.tls.authority import Validity, make_authority
-from raftreg.tls.own_certificates import OwnCertificates, new_authority
+from raftreg.tls.authority import Validity, make_authority, new_authority
+from raftreg.tls.own_certificates import OwnCertificates
 from raftreg.tls.reloading import certificate_files
 from tests.support.waiting import eventually
 

@@ -81,8 +81,8 @@ COMMANDS = {
     "watch": "raftreg_cli.watch.command:watch",
     "why": "raftreg_cli.history.why:why",
 }
-#: Commands that run beside each instance of a service, and whose modules import structlog.
-_PER_INSTANCE = frozenset({"envoy", "proxy", "run"})
+#: Commands whose modules import structlog.
+_LOGGING = frozenset({"bridge", "containers", "doctor", "envoy", "proxy", "run", "template"})
 #: Programs that the image runs in place of a command, as Consul's image does.
 _SHELLS = frozenset({"sh", "/bin/sh", "bash", "/bin/bash"})
 
@@ -165,7 +165,7 @@ class Commands(LazyGroup):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """See `LazyGroup.get_command`."""
-        if cmd_name in _PER_INSTANCE:
+        if cmd_name in _LOGGING:
             imports.load_structlog()
         return super().get_command(ctx, cmd_name)
 

@@ -12,6 +12,10 @@ from raftreg.errors import ConfigurationError
 TOKEN_BYTES_MAX: Final = 4096
 #: Name of the file in which a joined host has its default token, which only reads the catalog.
 LOOKUP_TOKEN: Final = "lookup-token"
+#: File in the data directory that permits one more bootstrap.
+RESET_FILE: Final = "acl-bootstrap-reset"
+#: In that file, it stands for the index of the last bootstrap, whatever it is.
+RESET_LAST: Final = "last"
 
 TokenName = Literal[
     "initial_management",

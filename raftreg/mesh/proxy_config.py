@@ -27,8 +27,6 @@ from raftreg.mesh.settings_reader import service_settings, with_upstream_config
 from raftreg.mesh.types import Instance
 from raftreg.mesh.upstream import MeshTable, UpstreamConfig
 
-#: Greatest number of upstreams of one proxy, registered and requested.
-UPSTREAMS_MAX: Final = 1024
 ERROR_CHARS_MAX: Final = 1024
 _EXPOSED: Final = "exposed:"
 #: Greatest number of concurrent calls to a sidecar. Callers apply the limits of the settings.

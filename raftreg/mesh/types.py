@@ -6,6 +6,10 @@ from typing import Final, Protocol
 
 import msgspec
 
+#: Greatest number of upstreams of one proxy, registered and requested.
+UPSTREAMS_MAX: Final = 1024
+
+
 #: Start of the keys of instances in other datacenters: `@east/node/service id`.
 REMOTE_KEY: Final = "@"
 #: Statuses of a service that is dead, overloaded or hangs.

@@ -14,8 +14,7 @@ from msgspec import Meta as Limit
 
 from raftreg.caches import KIB, Cache, Memo
 from raftreg.core.config.entries.common import DURATION, PREPARE
-from raftreg.core.limits.row_limits import over_limit
-from raftreg.core.limits.rules import WRITTEN_ROWS_MAX
+from raftreg.core.limits.row_limits import WRITTEN_ROWS_MAX, over_limit
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.model import (

@@ -18,11 +18,15 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from raftreg.config.authority import HTTPS_CA, HTTPS_CA_KEY, RAFT_CA, RAFT_CA_KEY
 from raftreg.errors import ConfigurationError
 from raftreg.tls.builder import certificate_builder, common_name
 
 #: Certificates begin a little earlier, for hosts whose clock is behind.
 _BACKDATED: Final = datetime.timedelta(hours=1)
+#: Certificates begin as early as their CA, so that a clock that is behind stops no connection.
+EARLIEST: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
+_LATEST: Final = datetime.datetime(2199, 1, 1, tzinfo=datetime.UTC)
 _SigningKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 
@@ -209,3 +213,15 @@ def loaded(authority: Pair) -> tuple[x509.Certificate, _SigningKey]:
 def _pair(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> Pair:
     secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     return Pair(certificate.public_bytes(Encoding.PEM), secret)
+
+
+def new_authority() -> dict[str, bytes]:
+    """Make the CAs of a new cluster, by file name. They outlast it: agents need no renewal."""
+    validity = Validity(EARLIEST, (_LATEST - EARLIEST).days, datetime.timedelta())
+    https, raft = (make_authority(name, validity) for name in ("raftreg", "raftreg Raft"))
+    return {
+        HTTPS_CA: https.certificate,
+        HTTPS_CA_KEY: https.key,
+        RAFT_CA: raft.certificate,
+        RAFT_CA_KEY: raft.key,
+    }

@@ -29,12 +29,12 @@ from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
 from raftreg.runtime.clock import Clock
 from raftreg.tls.authority import (
+    EARLIEST,
     Pair,
     Role,
     Validity,
     fits,
     limits_names,
-    make_authority,
     make_certificate,
 )
 from raftreg.tls.reloading import certificate_files
@@ -44,24 +44,9 @@ LIFETIME_DAYS: Final = 365
 #: A certificate is replaced when it has less time left. Other clocks may be ahead by that much.
 RENEW_DAYS: Final = 270
 CHECK_EVERY_S: Final = 5.0
-#: Certificates begin as early as their CA, so that a clock that is behind stops no connection.
-_EARLIEST: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
-_LATEST: Final = datetime.datetime(2199, 1, 1, tzinfo=datetime.UTC)
 _DNS_NAME: Final = re.compile(r"(\*\.)?([\w-]{1,63}\.)*[\w-]{1,63}")
 
 _log = structlog.get_logger(__name__)
-
-
-def new_authority() -> dict[str, bytes]:
-    """Make the CAs of a new cluster, by file name. They outlast it: agents need no renewal."""
-    validity = Validity(_EARLIEST, (_LATEST - _EARLIEST).days, datetime.timedelta())
-    https, raft = (make_authority(name, validity) for name in ("raftreg", "raftreg Raft"))
-    return {
-        HTTPS_CA: https.certificate,
-        HTTPS_CA_KEY: https.key,
-        RAFT_CA: raft.certificate,
-        RAFT_CA_KEY: raft.key,
-    }
 
 
 class _Wanted(NamedTuple):
@@ -143,7 +128,7 @@ class OwnCertificates:
         try:
             if fits(present, authority, names, Validity(now, RENEW_DAYS)):
                 return False
-            validity = Validity(now, LIFETIME_DAYS, now - _EARLIEST)
+            validity = Validity(now, LIFETIME_DAYS, now - EARLIEST)
             pair = make_certificate(authority, Role.SERVER, names, validity)
         except ConfigurationError as error:
             ca = Path(self._settings.authority_dir, wanted.ca)

@@ -28,7 +28,7 @@ from raftreg.raft.api import Role
 from raftreg.raft.storage import real_disk
 from raftreg.runtime.clock import SystemClock
 from raftreg.server.history import recorder
-from raftreg.tls.own_certificates import new_authority
+from raftreg.tls.authority import new_authority
 from raftreg_agent.app import AgentApp
 from raftreg_agent.process.reloading import SettingsReloader
 from raftreg_cli.processes import run_server

@@ -13,6 +13,7 @@ from raftreg import config
 from raftreg.client.access.client_file import read_client_file
 from raftreg.client.access.tokens import token_source
 from raftreg.client.tls import TlsOptions
+from raftreg.config.acl import RESET_FILE
 from raftreg.config.authority import read_pem
 from raftreg.config.certificates import client_context
 from raftreg.config.text_files import read_all
@@ -20,7 +21,7 @@ from raftreg.config.tls import TlsSettings
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.raft.network.security import Security
 from raftreg.runtime.clock import SystemClock
-from raftreg.schema.access.joining import Word
+from raftreg.schema.access.joining import Word, read_word
 from raftreg.schema.config.files import read_entries
 from raftreg.server.access import bootstrap_reset
 from raftreg.tls.authority import Role, Validity, make_authority, make_certificate
@@ -28,7 +29,6 @@ from raftreg.tls.reloading import CertificateFiles
 from raftreg_cli.access.rows import rules_of
 from raftreg_cli.commands.definition import read_definitions
 from raftreg_cli.envoy.agent_tls import agent_tls
-from raftreg_cli.setup.join import read_word
 from raftreg_cli.template import spec
 from raftreg_cli.template.engine import Template
 
@@ -148,7 +148,7 @@ def test_another_encoding_is_refused_with_file_and_line(kind: str, tmp_path: Pat
 
 def test_the_file_that_permits_a_bootstrap_is_read_in_every_form(tmp_path: Path) -> None:
     for form, save in FORMS.items():
-        (tmp_path / bootstrap_reset.NAME).write_bytes(save("17\n"))
+        (tmp_path / RESET_FILE).write_bytes(save("17\n"))
         assert bootstrap_reset.BootstrapReset(str(tmp_path)).take(17) == 17, form
 
 

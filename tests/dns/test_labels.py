@@ -3,7 +3,8 @@
 import pytest
 from structlog.testing import capture_logs
 
-from raftreg.dns.labels import NameWarnings, label_fault
+from raftreg.dns.labels import label_fault
+from raftreg.dns.name_warnings import NameWarnings
 
 
 @pytest.mark.parametrize("name", ["web", "Web-2", "a_b", "x" * 63, "0"])

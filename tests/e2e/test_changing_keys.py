@@ -12,8 +12,7 @@ from click.testing import CliRunner
 from raftreg.config.authority import RAFT_CA, RAFT_CA_KEY, write_authority
 from raftreg.raft.network.credentials import Credentials
 from raftreg.runtime.durable import write_durably
-from raftreg.tls.authority import Pair
-from raftreg.tls.own_certificates import new_authority
+from raftreg.tls.authority import Pair, new_authority
 from raftreg_cli.main import cli
 from tests.e2e.api import Api
 from tests.e2e.cluster import PATIENT, Cluster, Member

@@ -21,7 +21,7 @@ import pytest
 from raftreg.config import hcl
 from raftreg.core.config.entries import KINDS
 from raftreg.core.config.entries.common import DURATION
-from raftreg.core.limits.rules import WRITTEN_ROWS_MAX
+from raftreg.core.limits.row_limits import WRITTEN_ROWS_MAX
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.schema.bodies import Rules, also_accepts, convert, text_in
 from raftreg.schema.config.body import config_entry

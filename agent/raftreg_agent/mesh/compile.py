@@ -26,7 +26,6 @@ from raftreg.errors import InvalidRequest
 from raftreg.mesh import outside
 from raftreg.mesh.edge import EdgeListener, listeners_of, port_owners
 from raftreg.mesh.proxy_config import (
-    UPSTREAMS_MAX,
     ConfigRequest,
     InboundBody,
     ProxyConfig,
@@ -52,6 +51,7 @@ from raftreg.mesh.reach.upstreams import (
 )
 from raftreg.mesh.route import compile_routes
 from raftreg.mesh.settings_reader import service_settings, with_upstream_config
+from raftreg.mesh.types import UPSTREAMS_MAX
 from raftreg.model import ServiceInstance
 from raftreg.runtime.slices import Steps
 from raftreg_agent.mesh.inbound import inbound_of

@@ -20,7 +20,7 @@ from raftreg.http.operation import PLAIN, Param, route
 from raftreg.http.params import read_options
 from raftreg.http.request_body import read_body
 from raftreg.http.request_options import query_of
-from raftreg.mesh.proxy_config import UPSTREAMS_MAX, ConfigRequest, ProxyConfig, read_request
+from raftreg.mesh.proxy_config import ConfigRequest, ProxyConfig, read_request
 from raftreg.mesh.reach.endpoints import CoverageJson
 from raftreg.mesh.stats.own_rows import own_rows
 from raftreg.mesh.stats.report import (
@@ -31,6 +31,7 @@ from raftreg.mesh.stats.report import (
     checked,
     decode_unchecked,
 )
+from raftreg.mesh.types import UPSTREAMS_MAX
 from raftreg.runtime import slices
 from raftreg.schema.fields import Duration, name_of
 from raftreg_agent.access.permissions import READ_AGENT

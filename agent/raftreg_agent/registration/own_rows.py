@@ -4,6 +4,7 @@ from raftreg.config import AgentSettings
 from raftreg.model import (
     FORGET_AFTER_META,
     NODE_MAINTENANCE,
+    REPLACES_META,
     SERVICE_MAINTENANCE_PREFIX,
     Node,
     Status,
@@ -12,9 +13,6 @@ from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg.schema.servers import HTTP_META, HTTPS_META
 from raftreg.version import CONSUL_API_VERSION
 
-#: Node metadata of an agent that replaces Consul's. A bridge then copies its services to Consul,
-#: although Consul's agent has them, too.
-REPLACES_META = "raftreg-replaces"
 #: Node metadata with `metrics_port`.
 METRICS_PORT_META = "raftreg-metrics-port"
 

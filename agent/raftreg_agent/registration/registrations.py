@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from raftreg.client.liveness.program_check import owner_of_proxy
 from raftreg.config import AgentSettings
 from raftreg.core.results import quoted
-from raftreg.dns.labels import NameWarnings
+from raftreg.dns.name_warnings import NameWarnings
 from raftreg.errors import ConfigurationError, InvalidRequest, Rejected, TooLarge
 from raftreg.model import ServiceInstance, Status
 from raftreg.problems import Problem

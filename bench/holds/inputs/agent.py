@@ -9,8 +9,8 @@ from bench.holds.request import BODY_BYTES_MAX, Kept, Request, Token, most_value
 from bench.holds.store import Size, write_entry
 from raftreg.core.config.entries.access import SOURCES_MAX
 from raftreg.core.limits.rules import OWN_CHECKS_MAX
-from raftreg.mesh.proxy_config import UPSTREAMS_MAX
 from raftreg.mesh.stats.report import PROXY_REPORT_BYTES_MAX
+from raftreg.mesh.types import UPSTREAMS_MAX
 from raftreg_agent.mesh.xds.resources.messages import LEAF, outbound
 from raftreg_agent.mesh.xds.routes import NAMES_MAX
 

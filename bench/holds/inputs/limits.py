@@ -9,6 +9,7 @@ from bench.holds.store import Size, batches, locks, new_session
 from raftreg.core import txn
 from raftreg.core.limits import row_limits
 from raftreg.core.limits import rules as limits
+from raftreg.core.limits.row_limits import WRITTEN_ROWS_MAX
 
 _REMOVE = Request("PUT /v1/catalog/deregister", {"Node": "full"})
 
@@ -89,11 +90,11 @@ def _full_node(percent: int) -> Iterator[Request]:
     fill = [
         _sync("", **{kind: batch})
         for kind, found in rows.items()
-        for batch in batches(found, limits.WRITTEN_ROWS_MAX)
+        for batch in batches(found, WRITTEN_ROWS_MAX)
     ]
     fill += [new_session("full", "full"), *locks({f"full/{n}": "full" for n in range(held)})]
     about = f"node of {instances} instances"
-    most = [_instance(n) for n in range(limits.WRITTEN_ROWS_MAX)]
+    most = [_instance(n) for n in range(WRITTEN_ROWS_MAX)]
     yield _sync(f"{len(most)} instances", services=most).but(after=[_REMOVE])
     yield Request("GET /v1/catalog/node/full", about=about, before=fill)
     for target in ("health/service/large", "internal/ui/node/full", "health/node/full"):

@@ -7,9 +7,9 @@ from typing import Any
 import click
 
 from raftreg.client.http import TOKEN_HEADER
+from raftreg.config.acl import RESET_FILE, RESET_LAST
 from raftreg.core.access.records import ANONYMOUS_ID, MANAGEMENT_ID
 from raftreg.errors import ConfigurationError, Forbidden
-from raftreg.server.access.bootstrap_reset import LAST, NAME
 from raftreg.wording import counted
 from raftreg_cli.access.rows import Row, token_text
 from raftreg_cli.call import Call, with_client, with_output
@@ -122,12 +122,12 @@ def reset(data_dir: Path, output: Output) -> None:
 
     Run it on the host of a server, as a user who may write into its data directory.
     """
-    file = data_dir / NAME
+    file = data_dir / RESET_FILE
     try:
         # No symbolic link: with one the user of the server could change any file of root.
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW)
         with os.fdopen(descriptor, "w") as opened:
-            opened.write(f"{LAST}\n")
+            opened.write(f"{RESET_LAST}\n")
             os.fchmod(descriptor, 0o644)  # the server may run as another user; there is no secret
     except OSError as problem:
         raise ConfigurationError(f"can't write {file}: {problem.strerror}") from None

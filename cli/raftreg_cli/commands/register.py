@@ -9,6 +9,7 @@ import click
 
 from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE
 from raftreg.config import join_host_port
+from raftreg.dns.labels import label_fault
 from raftreg.errors import InvalidRequest, RaftregError
 from raftreg.model import Check, Status
 from raftreg.schema.definition_files import Defined, DefinitionFile
@@ -130,8 +131,6 @@ async def _addresses(call: Call) -> dict[str, str]:
 
 def _warn_of_names(names: Iterable[str]) -> None:
     """Warn of services whose names are not valid in DNS."""
-    from raftreg.dns.labels import label_fault  # noqa: PLC0415  # loads dnspython
-
     for name in names:
         if fault := label_fault(name):
             click.echo(f"Warning: DNS clients can't find {name!r}: {fault}", err=True)

@@ -11,7 +11,7 @@ import msgspec
 from raftreg.client.options import segment
 from raftreg.errors import ConfigurationError
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Status
-from raftreg.schema.access.joining import InvitationJson, ServicePattern, parse_word
+from raftreg.schema.access.joining import InvitationJson, ServicePattern, parse_word, read_word
 from raftreg.schema.datacenters import (
     DATACENTER_PATH,
     DATACENTERS_PATH,
@@ -174,8 +174,6 @@ async def join(call: Call, /, invitation: str, **terms: Any) -> None:
     of both sides must reach each other (exit code 8 otherwise). No file changes, and nothing
     restarts. A second run resumes an interrupted join.
     """
-    from raftreg_cli.setup.join import read_word  # noqa: PLC0415  # heavy
-
     word = read_word(sys.stdin.buffer, "stdin") if invitation == "-" else parse_word(invitation)
     if not word.datacenter:
         raise ConfigurationError(

@@ -13,7 +13,7 @@ from raftreg.core.config.entries import INGRESS_GATEWAY
 from raftreg.core.config.entries.gateway_effects import EDGE_MARK, closed_because
 from raftreg.errors import Conflict, InvalidRequest
 from raftreg.mesh.edge import EDGE_ADMIN_PORT, canonical_host, listeners_of
-from raftreg.mesh.proxy_config import UPSTREAMS_MAX
+from raftreg.mesh.types import UPSTREAMS_MAX
 from raftreg.wording import listed
 from raftreg_cli.config.draft import Draft, Json
 from raftreg_cli.config.names import dns_name

@@ -14,8 +14,7 @@ from raftreg.core.config.entries import INGRESS_GATEWAY, SERVICE_INTENTIONS
 from raftreg.core.config.entry_table import CHAIN_KINDS
 from raftreg.errors import Forbidden, RaftregError
 from raftreg.mesh.edge import EDGE, EDGE_PORT
-from raftreg.model import Status
-from raftreg.schema.catalog.external_checks import NODE_META
+from raftreg.model import EXTERNAL_META, Status
 from raftreg.wording import listed
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
@@ -243,6 +242,6 @@ async def _owners(call: Call, port: int) -> list[str]:
     """Return the services that use a port on any host of the cluster."""
     fields = "Port", "Proxy.LocalServicePort", "Proxy.Upstreams.LocalBindPort"
     uses = " or ".join(f"Service{field} == {port}" for field in fields)
-    here = f'ServiceKind != "{INGRESS_GATEWAY}" and "{NODE_META}" not in NodeMeta'
+    here = f'ServiceKind != "{INGRESS_GATEWAY}" and "{EXTERNAL_META}" not in NodeMeta'
     names = await call.get("/v1/catalog/services", filter=f"({uses}) and {here}")
     return sorted({name.removesuffix("-sidecar-proxy") for name in names})

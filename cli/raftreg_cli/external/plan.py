@@ -20,8 +20,7 @@ from raftreg.core.config.intentions import matching_destination
 from raftreg.core.config.outside_services import diverted_by, wants_tls
 from raftreg.errors import Conflict, InvalidRequest
 from raftreg.mesh.outside import TLS_MARK, scheme_of
-from raftreg.model import OUTSIDE_NODE_PREFIX
-from raftreg.schema.catalog.external_checks import NODE_META
+from raftreg.model import EXTERNAL_META, OUTSIDE_NODE_PREFIX
 from raftreg_cli.config.draft import Draft, Json
 from raftreg_cli.config.names import dns_name
 
@@ -107,7 +106,7 @@ def is_own(name: str, row: Json) -> bool:
 
 def has_agent(node: Json) -> bool:
     """Return whether a node has an id, as those of agents do, and is not marked as external."""
-    return bool(node.get("ID")) and (node.get("Meta") or {}).get(NODE_META) != "true"
+    return bool(node.get("ID")) and (node.get("Meta") or {}).get(EXTERNAL_META) != "true"
 
 
 def add(draft: Draft, wanted: Wanted, rows: Sequence[Json]) -> None:
@@ -200,7 +199,7 @@ def registration(wanted: Wanted, present: Json | None) -> Json:
     body = {
         "Node": OUTSIDE_NODE_PREFIX + name,
         "Address": target.host,
-        "NodeMeta": {NODE_META: "true"},
+        "NodeMeta": {EXTERNAL_META: "true"},
         "Service": service,
     }
     if wanted.check is None or (is_same and not wanted.check):

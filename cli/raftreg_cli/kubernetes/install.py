@@ -11,7 +11,7 @@ from raftreg.config import token_in
 from raftreg.errors import ConfigurationError, Conflict, Forbidden
 from raftreg.runtime.clock import new_id
 from raftreg.runtime.durable import exists, write_durably
-from raftreg.tls.own_certificates import new_authority
+from raftreg.tls.authority import new_authority
 from raftreg_cli.call import Call, with_output, with_patient_client
 from raftreg_cli.harms import harmless
 from raftreg_cli.kubernetes.rules import node_of, registrar_rules

@@ -11,9 +11,9 @@ from typing import Any, Final
 
 import msgspec
 
+from raftreg.model import REPLACES_META
 from raftreg.schema.bodies import Rules, convert
 from raftreg.schema.catalog.service_definition import InstanceBody, service_port_of
-from raftreg_agent.registration.own_rows import REPLACES_META
 
 Row = dict[str, Any]
 #: An instance's ID and the name of its service.

@@ -11,7 +11,7 @@ from itertools import count
 
 import msgspec
 
-from raftreg_agent.registration.own_rows import REPLACES_META
+from raftreg.model import REPLACES_META
 from raftreg_cli.migration.held import Endpoint, Gaps, held, joined, unreadable
 from raftreg_cli.migration.hosts import (
     Host,

@@ -12,7 +12,7 @@ import click
 from raftreg.client.access import client_file
 from raftreg.config import AgentSettings, Label
 from raftreg.config.values import converted
-from raftreg.schema.access.joining import Word, parse_word
+from raftreg.schema.access.joining import Word, parse_word, read_word
 from raftreg.wording import counted
 from raftreg_cli.call import with_output
 from raftreg_cli.durations import Duration
@@ -21,20 +21,10 @@ from raftreg_cli.output import Output, printable, show
 from raftreg_cli.processes import logs, process
 from raftreg_cli.setup import join as joining
 from raftreg_cli.setup import leave as leaving
-from raftreg_cli.setup.host import Host, Summary
+from raftreg_cli.setup.host import Host, Summary, directory_option
 from raftreg_cli.setup.layout import Layout, Role, explained_files
 from raftreg_cli.setup.person import Person
 from raftreg_cli.setup.texts import SERVICES, Values, parsed_pairs
-
-directory_option = click.option(
-    "--dir",
-    "directory",
-    type=click.Path(path_type=Path, file_okay=False),
-    envvar=client_file.DIRECTORY_VARIABLE,
-    show_envvar=True,
-    metavar="DIR",
-    help="Directory for all files of a host that runs without root and systemd.",
-)
 
 
 def _host_options(command: Callable[..., None]) -> Callable[..., None]:
@@ -178,7 +168,7 @@ def join(
     An invitation for a person needs no root, and writes only ~/.config/raftreg.
     """
     is_piped = invitation == "-"
-    word = joining.read_word(sys.stdin.buffer, "stdin") if is_piped else parse_word(invitation)
+    word = read_word(sys.stdin.buffer, "stdin") if is_piped else parse_word(invitation)
     joining.refuse_datacenter(word)
     if word.user:
         if chosen:

@@ -24,7 +24,8 @@ from raftreg.model import SERVER_SERVICE
 from raftreg.runtime.clock import SystemClock, new_id
 from raftreg.schema.access.joining import InviteBody, Welcome, Word
 from raftreg.server.access.invitations import check_can_admit, new_invitation, new_word
-from raftreg.tls.own_certificates import OwnCertificates, new_authority
+from raftreg.tls.authority import new_authority
+from raftreg.tls.own_certificates import OwnCertificates
 from raftreg_cli.processes.founding import (
     Backup,
     found_cluster,

@@ -30,8 +30,7 @@ from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import CreatingGroup
 from raftreg_cli.output import Output, columns, show
 from raftreg_cli.processes import process
-from raftreg_cli.setup.command import directory_option
-from raftreg_cli.setup.host import Host
+from raftreg_cli.setup.host import Host, directory_option
 from raftreg_cli.setup.layout import PRIVATE, Layout
 
 

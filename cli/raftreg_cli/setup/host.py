@@ -71,6 +71,17 @@ class Summary(msgspec.Struct, kw_only=True):
     ports: tuple[str, ...] = ()
 
 
+directory_option = click.option(
+    "--dir",
+    "directory",
+    type=click.Path(path_type=Path, file_okay=False),
+    envvar=client_file.DIRECTORY_VARIABLE,
+    show_envvar=True,
+    metavar="DIR",
+    help="Directory for all files of a host that runs without root and systemd.",
+)
+
+
 @dataclass(frozen=True)
 class Host:
     """A host that is being set up.

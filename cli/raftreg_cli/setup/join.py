@@ -5,15 +5,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import TYPE_CHECKING, Final
 
 import structlog
 
 from raftreg.client.access.remedies import UNKNOWN_TOKEN
 from raftreg.config import AgentSettings
 from raftreg.config.authority import HTTPS_CA, current_ca
-from raftreg.config.text_files import read_all
-from raftreg.decoding import file_text
 from raftreg.errors import (
     ConfigurationError,
     Conflict,
@@ -25,7 +23,7 @@ from raftreg.errors import (
 )
 from raftreg.runtime.clock import new_id
 from raftreg.runtime.durable import exists, make_directory_durably
-from raftreg.schema.access.joining import WORD_CHARS_MAX, Welcome, Word, parse_word
+from raftreg.schema.access.joining import Welcome, Word, read_word
 from raftreg_cli.processes import process
 from raftreg_cli.setup import copies
 from raftreg_cli.setup.host import Host
@@ -44,14 +42,6 @@ _LOOK_S: Final = 2.0
 _REFUSED_S: Final = 20.0
 
 _log = structlog.get_logger(__name__)
-
-
-def read_word(file: BinaryIO, place: str) -> Word:
-    """Read an invitation from a file. The text of a `ConfigurationError` begins with `place`."""
-    try:
-        return parse_word(file_text(read_all(file, 4 * WORD_CHARS_MAX, "it")))
-    except (ValueError, ConfigurationError) as error:
-        raise ConfigurationError(f"{place}: {error}") from None
 
 
 def refuse_datacenter(word: Word) -> None:

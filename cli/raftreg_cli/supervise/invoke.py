@@ -105,12 +105,15 @@ async def _waited(
 
     Cancelling this call also ends the program, and the programs that it has started.
     """
-    waits = [asyncio.create_task(each.wait()) for each in (process, stop)]
     try:
-        done, _ = await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+        async with asyncio.TaskGroup() as group:
+            waits = [group.create_task(each.wait()) for each in (process, stop)]
+            done, _ = await asyncio.wait(
+                waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
+            )
+            for each in waits:
+                each.cancel()
     finally:
-        for each in waits:
-            each.cancel()
         if process.returncode is None:
             await asyncio.shield(_end_group(process))
     return not done

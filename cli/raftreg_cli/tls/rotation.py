@@ -19,7 +19,7 @@ from raftreg.errors import (
     Unreachable,
 )
 from raftreg.schema.access.authority import AUTHORITY_PATH, Authority
-from raftreg.tls.own_certificates import new_authority
+from raftreg.tls.authority import new_authority
 from raftreg.tls.rotation import STEPS, advanced, rotation_of
 from raftreg_cli.call import Call
 

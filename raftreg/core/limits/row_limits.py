@@ -28,6 +28,9 @@ FIELD_BYTES_MAX: Final = 64 * 1024
 MESH_BYTES_MAX: Final = 256 * 1024
 #: More than valid pairs can have.
 META_BYTES_MAX: Final = 256 * 1024
+#: Instances and checks that one command writes, or one transaction changes. A new name or new
+#: tags of an instance write all its checks.
+WRITTEN_ROWS_MAX: Final = 4_096
 SESSION_CHECKS_MAX: Final = 64
 #: Agents add up to three pairs to the metadata of their node.
 NODE_META_PAIRS_MAX: Final = META_PAIRS_MAX + 3

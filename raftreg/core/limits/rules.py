@@ -36,7 +36,13 @@ from raftreg.core.commands import (
 from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.core.config.entries.access import SOURCES_MAX
 from raftreg.core.config.intentions import peer_of
-from raftreg.core.limits.row_limits import is_small, object_bytes, over_limit, row_refusal
+from raftreg.core.limits.row_limits import (
+    WRITTEN_ROWS_MAX,
+    is_small,
+    object_bytes,
+    over_limit,
+    row_refusal,
+)
 from raftreg.core.results import Refused
 from raftreg.core.state import State
 from raftreg.model import (
@@ -53,9 +59,6 @@ NODE_INSTANCES_MAX: Final = 10_000
 NODE_CHECKS_MAX: Final = 20_000
 #: Checks of one instance, and checks of a node itself.
 OWN_CHECKS_MAX: Final = 256
-#: Instances and checks that one command writes, or one transaction changes. A new name or new
-#: tags of an instance write all its checks.
-WRITTEN_ROWS_MAX: Final = 4_096
 SESSIONS_MAX: Final = 100_000
 NODE_SESSIONS_MAX: Final = 20_000
 #: Locks of all sessions of a node.

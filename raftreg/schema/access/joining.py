@@ -2,12 +2,13 @@
 
 import base64
 import zlib
-from typing import Annotated, Final, Literal
+from typing import Annotated, BinaryIO, Final, Literal
 
 import msgspec
 
 from raftreg.config import Label
-from raftreg.decoding import MsgpackDecoder
+from raftreg.config.text_files import read_all
+from raftreg.decoding import MsgpackDecoder, file_text
 from raftreg.errors import ConfigurationError
 
 PREFIX: Final = "rr1-"
@@ -264,3 +265,11 @@ class ForgetBody(msgspec.Struct, frozen=True, rename="pascal"):
     absent_s: Annotated[int, msgspec.Meta(ge=ABSENT_S_MIN, le=1 << 40)] = msgspec.field(
         name="AbsentSeconds"
     )
+
+
+def read_word(file: BinaryIO, place: str) -> Word:
+    """Read an invitation from a file. The text of a `ConfigurationError` begins with `place`."""
+    try:
+        return parse_word(file_text(read_all(file, 4 * WORD_CHARS_MAX, "it")))
+    except (ValueError, ConfigurationError) as error:
+        raise ConfigurationError(f"{place}: {error}") from None

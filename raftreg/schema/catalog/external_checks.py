@@ -13,7 +13,7 @@ from raftreg.config import split_host_port
 from raftreg.config.addresses import bracketed
 from raftreg.core.catalog.table import Catalog
 from raftreg.errors import ConfigurationError, InvalidRequest
-from raftreg.model import EXTERNAL_HEALTH, Check, Node
+from raftreg.model import EXTERNAL_HEALTH, EXTERNAL_META, Check, Node
 from raftreg.schema.bodies import Rules, convert
 from raftreg.schema.catalog.checks import (
     CatalogDefinitionBody,
@@ -25,7 +25,6 @@ from raftreg.schema.catalog.checks import (
 )
 from raftreg.schema.fields import PORT_MAX, seconds
 
-NODE_META: Final = "external-node"
 PROBE_META: Final = "external-probe"
 PROBE_PORT_META: Final = "external-probe-port"
 #: Check of the node itself; the counterpart of `serfHealth` for nodes with an agent.
@@ -49,7 +48,7 @@ _KINDS: Final = frozenset(
 
 def is_external(node: Node | None) -> bool:
     """Return whether a node has no agent."""
-    return node is not None and node.meta.get(NODE_META) == "true"
+    return node is not None and node.meta.get(EXTERNAL_META) == "true"
 
 
 def external_definition(check: Check, address: str = "") -> CheckDefinition | None:

@@ -1,8 +1,8 @@
 """The file that permits one more bootstrap of access control, after all management tokens are lost.
 
 A user who can write into the data directory of a server may become the administrator. Name and
-format of the file are Consul's: the index of the last bootstrap. `raftreg acl reset` writes `LAST`
-instead.
+format of the file are Consul's: the index of the last bootstrap. `raftreg acl reset` writes
+`RESET_LAST` instead.
 """
 
 from pathlib import Path
@@ -10,12 +10,10 @@ from typing import Final
 
 import structlog
 
+from raftreg.config.acl import RESET_FILE, RESET_LAST
 from raftreg.decoding import file_text
 from raftreg.errors import RaftregError
 
-NAME: Final = "acl-bootstrap-reset"
-#: Stands for the index of the last bootstrap, whatever it is.
-LAST: Final = "last"
 _BYTES_MAX: Final = 64
 
 _log = structlog.get_logger(__name__)
@@ -29,7 +27,7 @@ class BootstrapReset:
     """
 
     def __init__(self, data_dir: str) -> None:
-        self._file = Path(data_dir) / NAME
+        self._file = Path(data_dir) / RESET_FILE
 
     def take(self, last_index: int) -> int:
         """Return the index of the bootstrap that may be repeated; 0 without a file.
@@ -45,12 +43,12 @@ class BootstrapReset:
         try:
             with self._file.open("rb") as opened:
                 text = file_text(opened.read(_BYTES_MAX)).strip()
-            if text not in (LAST, str(last_index)):
+            if text not in (RESET_LAST, str(last_index)):
                 return 0
             self._file.unlink()
         except FileNotFoundError, ValueError:
             return 0
         except OSError as problem:
             _log.warning("bootstrap_reset_unusable", path=str(self._file), reason=problem.strerror)
-            raise RaftregError(f"can't use the file {NAME}; see the server's log") from None
+            raise RaftregError(f"can't use the file {RESET_FILE}; see the server's log") from None
         return last_index

@@ -6,10 +6,10 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.outside_services import listed_services
 from raftreg.mesh.remedies import command
-from raftreg.model import OUTSIDE_NODE_PREFIX, SERF_HEALTH, Check, Node
+from raftreg.model import EXTERNAL_META, OUTSIDE_NODE_PREFIX, SERF_HEALTH, Check, Node
 from raftreg.problems import SETTLE_S, Found, Problem
 from raftreg.schema.catalog.checks import CheckKind
-from raftreg.schema.catalog.external_checks import NODE_META, external_definition, is_external
+from raftreg.schema.catalog.external_checks import external_definition, is_external
 
 #: Service of Consul's external service monitor, which runs such checks in place of the servers.
 MONITOR: Final = "consul-esm"
@@ -70,7 +70,7 @@ def _problem(node: Node, row: Check, *, is_off: bool, is_listed: bool) -> Proble
         remedy = _ENABLE
     else:
         why = "its host has no agent, and is not marked as external"
-        remedy = f'Register the host with "NodeMeta": {{"{NODE_META}": "true"}}.'
+        remedy = f'Register the host with "NodeMeta": {{"{EXTERNAL_META}": "true"}}.'
         remedy += f" {_ENABLE}" if is_off else ""
     service = row.service_name
     if service and not is_listed:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
-from raftreg.dns.labels import NameWarnings
+from raftreg.dns.name_warnings import NameWarnings
 from raftreg.errors import NotFound
 from raftreg.http.access.early_refusal import refuse_early, writes_on_node
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of

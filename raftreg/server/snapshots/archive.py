@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import IO, Any, cast
+from typing import IO, TYPE_CHECKING, Any, cast
 
 import msgspec
 
@@ -27,8 +27,10 @@ from raftreg.core.snapshots.decoding import SnapshotError, header, summary
 from raftreg.core.snapshots.layout import FORMAT
 from raftreg.core.snapshots.source import Source
 from raftreg.errors import InvalidRequest, TooLarge
-from raftreg.raft.api import ReplicaStatus
 from raftreg.runtime.clock import pause as pause_thread
+
+if TYPE_CHECKING:  # commands read archives without PySyncObj
+    from raftreg.raft.api import ReplicaStatus
 
 COPY_BYTES = 256 * 1024
 #: Has room for all files of `authority_dir` in base64.

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -11,9 +11,11 @@ from raftreg.core.snapshots.lineage import lineage_in
 from raftreg.core.snapshots.source import Source
 from raftreg.core.state import State
 from raftreg.model import ConfigEntry
-from raftreg.raft.api import ReplicaStatus
 from raftreg.schema.snapshots import ClusterJson
 from raftreg.server.snapshots.archive import members_in
+
+if TYPE_CHECKING:  # commands read archives without PySyncObj
+    from raftreg.raft.api import ReplicaStatus
 
 
 def running_cluster(state: State, status: ReplicaStatus) -> ClusterJson:

@@ -10,7 +10,6 @@ from raftreg.core.commands import ConfigSet
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.local_upstreams import parse_upstream
 from raftreg.mesh.proxy_config import (
-    UPSTREAMS_MAX,
     ConfigRequest,
     Endpoint,
     ExposedPath,
@@ -20,6 +19,7 @@ from raftreg.mesh.proxy_config import (
     outbound_table,
     read_config,
 )
+from raftreg.mesh.types import UPSTREAMS_MAX
 from raftreg.model import ConfigEntry, Node, ServiceInstance
 from raftreg.runtime.slices import at_once
 from raftreg_agent.mesh.compile import Compiled, Compiler

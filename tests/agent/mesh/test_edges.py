@@ -4,7 +4,7 @@ import pytest
 
 from raftreg.core.commands import Register
 from raftreg.mesh.edge import EdgeListener, listeners_of, port_owners
-from raftreg.mesh.proxy_config import UPSTREAMS_MAX
+from raftreg.mesh.types import UPSTREAMS_MAX
 from raftreg.model import ServiceInstance
 from tests.agent.mesh.test_compile import HERE, Mesh
 

@@ -8,10 +8,10 @@ import pytest
 from click.testing import CliRunner
 
 from raftreg.config import AccessSettings
+from raftreg.config.acl import RESET_FILE
 from raftreg.core.access.records import ANONYMOUS_ID
 from raftreg.errors import Conflict, NoLeader
 from raftreg.runtime.clock import SystemClock
-from raftreg.server.access.bootstrap_reset import NAME
 from raftreg_cli.access.rows import find
 from raftreg_cli.main import cli
 from tests.cli.conftest import Ran
@@ -140,7 +140,7 @@ def test_a_reset_follows_no_link(tmp_path):
     """Root runs it in a directory of the server's user, who could name any file of the host."""
     other = tmp_path / "other"
     other.write_text("kept")
-    (tmp_path / NAME).symlink_to(other)
+    (tmp_path / RESET_FILE).symlink_to(other)
     ran = CliRunner().invoke(cli, ["acl", "reset", "--data-dir", str(tmp_path)])
     assert (ran.exit_code, "can't write" in ran.stderr) == (2, True)
     assert other.read_text() == "kept"

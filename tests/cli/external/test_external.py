@@ -12,7 +12,8 @@ from raftreg.core.access.records import Mode
 from raftreg.core.config.outside_services import listed_services
 from raftreg.errors import InvalidRequest, NoLeader
 from raftreg.mesh import outside
-from raftreg.tls.own_certificates import HTTPS_CA, new_authority
+from raftreg.tls.authority import new_authority
+from raftreg.tls.own_certificates import HTTPS_CA
 from raftreg_cli.external import plan
 from tests.cli.access.test_commands import Shell
 from tests.cli.mesh_shell import sh  # noqa: F401

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftreg_agent.registration.own_rows import REPLACES_META
+from raftreg.model import REPLACES_META
 from raftreg_cli.migration.held import HOLD_S, Endpoint, Gaps, returning
 from raftreg_cli.migration.hosts import BRIDGE_META, SOURCE_META, hosts_of, own_nodes
 from raftreg_cli.migration.plan import Plan, Side, compare

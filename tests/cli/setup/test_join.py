@@ -23,7 +23,8 @@ from raftreg.errors import ConfigurationError, Conflict, Forbidden, RaftregError
 from raftreg.runtime.clock import SystemClock
 from raftreg.schema.access.joining import parse_word
 from raftreg.server.access.recent_counts import REFUSALS_MAX
-from raftreg.tls.own_certificates import OwnCertificates, new_authority
+from raftreg.tls.authority import new_authority
+from raftreg.tls.own_certificates import OwnCertificates
 from raftreg_cli.setup import join
 from raftreg_cli.setup.host import Host
 from raftreg_cli.setup.layout import Layout, Role

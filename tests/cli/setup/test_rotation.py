@@ -24,9 +24,9 @@ from raftreg.runtime.clock import SystemClock
 from raftreg.schema.access.authority import AUTHORITY_PATH, HISTORY_PATH
 from raftreg.server.access import wiring
 from raftreg.server.access.authority import AuthorityRoutes
-from raftreg.tls.authority import signing_certificate
+from raftreg.tls.authority import new_authority, signing_certificate
 from raftreg.tls.fingerprints import fingerprints
-from raftreg.tls.own_certificates import OwnCertificates, new_authority
+from raftreg.tls.own_certificates import OwnCertificates
 from raftreg.tls.reloading import certificate_files
 from raftreg.tls.rotation import FORMER_MAX, STEPS, advanced, pairs, rotation_of
 from raftreg.tls.succession import followed

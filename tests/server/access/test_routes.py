@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from raftreg.config import AccessSettings
+from raftreg.config.acl import RESET_FILE, RESET_LAST
 from raftreg.core.access.builtin import TEMPLATES
 from raftreg.core.access.records import ANONYMOUS_ID, MANAGEMENT_ID
 from raftreg.core.access.rules import parse_rules
 from raftreg.runtime.clock import ManualClock
-from raftreg.server.access.bootstrap_reset import LAST, NAME
 from raftreg.server.access.recent_secrets import KEPT_S
 from tests.server.conftest import Running, running
 from tests.support.waiting import eventually
@@ -71,11 +71,11 @@ async def test_there_is_one_bootstrap_until_a_reset(acl: Acl, tmp_path: Path) ->
     index = acl.api.machine.state.index
     assert await nobody.ask("PUT bootstrap") == (403, refused)
     assert acl.api.machine.state.index == index  # nothing was written for an unknown caller
-    (tmp_path / NAME).write_text("3")
+    (tmp_path / RESET_FILE).write_text("3")
     assert (await nobody.ask("PUT bootstrap"))[0] == 403
-    for content in (LAST, "index"):
+    for content in (RESET_LAST, "index"):
         index = str(table.settings.bootstrap_index)
-        (tmp_path / NAME).write_text(index if content == "index" else content)
+        (tmp_path / RESET_FILE).write_text(index if content == "index" else content)
         made = await nobody.get("PUT bootstrap", {"BootstrapSecret": ""})
         assert made["ID"] == made["SecretID"]
         assert (await nobody.ask("PUT bootstrap"))[0] == 403
