@@ -140,8 +140,7 @@ def _store(folder: Folder, parcel: Parcel) -> None:
         raise Busy("the history has too many gaps to split one")
     folder.ages.add(parcel.marks)
     file.begin(rules.after(done))
-    for record, former in parcel.records:
-        file.add(record, former)
+    file.add(parcel.records)
     file.cover(span)
     file.partial.pop(span.last, None)
     if parcel.records and (oldest := parcel.records[-1][0]).index == span.after:

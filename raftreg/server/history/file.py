@@ -130,22 +130,29 @@ class HistoryFile:
         """Prepare for records to which these erasures were not applied yet."""
         self._erased = Erased(erasures) if erasures else None
 
-    def add(self, record: Record, former: bytes | None) -> None:
-        """Add a record, without a value that must not be kept."""
-        if record.index <= self.head.floor:
-            return
-        if former and record.kind == "key":
-            if record.name.startswith(self.head.skipped):
-                former = b""
-            elif record.index <= self.head.expired_index or (
-                self._erased and record in self._erased
-            ):
-                former = None
-        elif self._erased and record.kind != "key" and record in self._erased:
-            record, former = without_outputs(record), None if former else former
-        self.table.add(record, former)
-        if self.table.uncommitted_bytes > self._wal_bytes // 4:
+    def add(self, rows: Iterable[Stored]) -> None:
+        """Add records, without the values that must not be kept. Many are committed in parts."""
+        kept = self._kept(rows)
+        while self.table.add(kept, self._wal_bytes // 4):
             self._commit()
+
+    def _kept(self, rows: Iterable[Stored]) -> Iterator[Stored]:
+        head, erased, skipped = self.head, self._erased, self.head.skipped
+        for row in rows:
+            record, former = row
+            if record.index <= head.floor:
+                continue
+            if record.kind != "key":
+                is_erased = erased and record in erased
+                yield (without_outputs(record), None if former else former) if is_erased else row
+            elif not former:
+                yield row
+            elif skipped and record.name.startswith(skipped):
+                yield record, b""
+            elif record.index <= head.expired_index or (erased and record in erased):
+                yield record, None
+            else:
+                yield row
 
     def cover(self, span: Span) -> None:
         """Commit the added records, which are all that a span has."""

@@ -6,6 +6,8 @@ removes nothing: `Recorder` then stops recording, and reports it.
 
 import shutil
 from collections.abc import Iterator, Sequence
+from itertools import chain, groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Final
 
@@ -138,14 +140,16 @@ class Folder:
         for run in self._runs(commands):
             for part, file in files.items():
                 file.begin(self.rules.of(part).after(run[0][0]))
+            records = chain.from_iterable(
+                records_of(index, origin_of(command) or unknown, replaced, keeps_values)
+                for _, index, command, replaced, keeps_values in run
+            )
             is_empty = True
-            for _, index, command, replaced, keeps_values in run:
-                origin = origin_of(command) or unknown
-                for part, record, former in records_of(index, origin, replaced, keeps_values):
-                    files[part].add(record, former)
-                    is_empty = False
-            first = origin_of(run[0][2]) or unknown
-            span = Span(run[0][0], run[-1][1], first.time_ms, origin.time_ms)
+            for part, rows in groupby(records, itemgetter(0)):
+                files[part].add(map(itemgetter(1, 2), rows))
+                is_empty = False
+            first, last = (origin_of(run[at][2]) or unknown for at in (0, -1))
+            span = Span(run[0][0], run[-1][1], first.time_ms, last.time_ms)
             if is_empty:
                 self._empty = joined(self._empty, span)
                 for file in files.values():

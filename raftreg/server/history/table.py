@@ -183,18 +183,32 @@ class Table:
 
     # -- writes --------------------------------------------------------------------------------
 
-    def add(self, record: Record, former: bytes | None) -> None:
-        """Add a record, unless the file has it."""
-        name, node, mark = (record.name, 0, 0) if record.kind == "key" else _search_columns(record)
-        # `sqlite3` binds a bytearray directly, but looks for an adapter for bytes and None.
-        body = bytearray(_encode(record))
-        row = bytearray(b"\0" if former is None else _encode((crc32(former), former)))
-        self.uncommitted_bytes += len(body) + len(row)
-        values, block = self._values, self._count // _BLOCK_RECORDS
-        values += (record.index, record.position, record.time_ms, block, name, record.born)
-        values += (node, mark, body, row)
-        if len(values) >= self._inserts[0] * _COLUMNS:
-            self._insert()
+    def add(self, rows: Iterable[Stored], bytes_max: int) -> bool:
+        """Add the records that the file lacks.
+
+        Returns:
+            True if it has stopped since `uncommitted_bytes` are above a limit: rows may be left.
+        """
+        values, size_bytes = self._values, self.uncommitted_bytes
+        block, values_max = self._count // _BLOCK_RECORDS, self._inserts[0] * _COLUMNS
+        for record, former in rows:
+            if record.kind == "key":
+                name, node, mark = record.name, 0, 0
+            else:
+                name, node, mark = _search_columns(record)
+            # `sqlite3` binds a bytearray directly, but looks for an adapter for bytes and None.
+            body = bytearray(_encode(record))
+            row = bytearray(b"\0" if former is None else _encode((crc32(former), former)))
+            values += (record.index, record.position, record.time_ms, block, name, record.born)
+            values += (node, mark, body, row)
+            size_bytes += len(body) + len(row)
+            if size_bytes > bytes_max:
+                break
+            if len(values) >= values_max:
+                self._insert()
+                values, block = self._values, self._count // _BLOCK_RECORDS
+        self.uncommitted_bytes = size_bytes
+        return size_bytes > bytes_max
 
     def _insert(self) -> None:
         values, self._values = self._values, []
@@ -365,7 +379,7 @@ def check_sqlite() -> None:
         failure = f"SQLite {table.run('SELECT sqlite_version()')[0]} fails a test in memory"
         try:
             table.open()
-            table.add(*stored)
+            table.add([stored], PAGE_BYTES)
             table.commit(b"")
             where = between((1, 0), (3, 0)) & of_keys(("\0", ""))
             found, _ = table.select(where, "by_name", "name", 2, PAGE_BYTES)
