@@ -7,7 +7,7 @@ out, and lets the caller pause. `Groups` is a list that is encoded many rows at 
 Bytes are written as base64, and floats that are not finite as null.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -37,7 +37,7 @@ class Members(NamedTuple):
 class Groups(NamedTuple):
     """A list whose rows are made on demand, in groups. Each group is small, and not empty."""
 
-    groups: Iterable[list[msgspec.Struct]]
+    groups: Iterable[Sequence[msgspec.Struct | str]]
 
 
 def dumps(value: object, *, pretty: bool = False) -> bytes:
@@ -76,7 +76,7 @@ def _pieces(value: Any, newline: bytes) -> Iterator[bytes]:
     return iter((_indented(_encode(value), newline),))
 
 
-def _groups(groups: Iterable[list[msgspec.Struct]], newline: bytes) -> Iterator[bytes]:
+def _groups(groups: Iterable[Sequence[object]], newline: bytes) -> Iterator[bytes]:
     """Encode the rows of a list, a group at a time."""
     before = b"["
     for group in groups:

@@ -1,9 +1,9 @@
 """`raftreg kv undo`: reverts the keys of some writes, by check-and-set transactions."""
 
-import asyncio
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import aclosing
+from functools import partial
 from itertools import chain
 from typing import Any, Final
 from urllib.parse import quote
@@ -16,9 +16,9 @@ from raftreg.client.cluster import kv_op
 from raftreg.client.history.records import FormerKey
 from raftreg.client.records import txn_outcome
 from raftreg.errors import Conflict, NotFound
-from raftreg.model import TXN_OPERATIONS_MAX, KVEntry
+from raftreg.model import KVEntry
 from raftreg.schema.config.author import AUTHOR_HEADER, UNDO_AUTHOR
-from raftreg_cli.batches import batches
+from raftreg_cli.batches import write_keys
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.harms import harmless
 from raftreg_cli.history.reading import note, reads_history
@@ -27,8 +27,6 @@ from raftreg_cli.output import printable, progress
 
 _CHANGED: Final = "it has changed since"
 _NAMED_MAX: Final = 20
-#: Concurrent transactions share a sync of the log. More of them would delay other clients.
-_CONCURRENT: Final = 4
 
 
 class _Undo(msgspec.Struct):
@@ -48,31 +46,24 @@ class _Undo(msgspec.Struct):
     async def revert(self, client: RegistryClient, page: Sequence[FormerKey]) -> None:
         """Revert the keys of a page."""
         self.skipped |= {former.key: former.skip for former in page if former.skip}
-        groups = batches((former for former in page if not former.skip), TXN_OPERATIONS_MAX)
+        await write_keys((each for each in page if not each.skip), partial(self._revert, client))
 
-        async def work() -> None:
-            for group in groups:
-                await self._write(client, await self._due(client, group))
-
-        async with asyncio.TaskGroup() as tasks:
-            for _ in range(_CONCURRENT):
-                tasks.create_task(work())
-
-    async def _due(self, client: RegistryClient, group: Sequence[FormerKey]) -> list[FormerKey]:
-        """Return the keys that are still as the write left them, and count the others."""
-        present = {entry.key: entry for entry in await get_all(client, [f.key for f in group])}
-        due = []
+    async def _revert(self, client: RegistryClient, group: Sequence[FormerKey]) -> None:
+        """Revert the keys that are still as the write left them, and count the others."""
+        found = await get_all(client, [former.key for former in group if not former.missing])
+        present, due, unchanged = {entry.key: entry for entry in found}, [], 0
         for former in group:
             entry = present.get(former.key)
             if entry is not None and entry.session:
                 self.skipped[former.key] = "it has a lock"
             elif _is_as_before(former, entry):
-                self.unchanged += 1
+                unchanged += 1
             elif (entry.modify_index if entry else 0) != former.cas:
                 self.skipped[former.key] = _CHANGED
             else:
                 due.append(former)
-        return due
+        await self._write(client, due)
+        self.unchanged += unchanged  # only now: the group may be repeated in halves
 
     async def _write(self, client: RegistryClient, due: list[FormerKey]) -> None:
         """Revert keys in one transaction, and repeat it without the keys that it refuses."""

@@ -1,9 +1,11 @@
 """Export and import of keys, in the format of Consul's commands."""
 
-import asyncio
 import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
+from itertools import batched, groupby
+from operator import attrgetter, itemgetter
+from os.path import commonprefix
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
@@ -18,9 +20,8 @@ from raftreg.client.records import kv_entry
 from raftreg.config.text_files import read_all
 from raftreg.decoding import JsonDecoder, file_text
 from raftreg.errors import Conflict, InvalidRequest, RaftregError, TooLarge
-from raftreg.model import TXN_OPERATIONS_MAX, KVEntry
-from raftreg.runtime.futures import outcome_of
-from raftreg_cli.batches import batches
+from raftreg.model import KVEntry
+from raftreg_cli.batches import BATCH_KEYS_MAX, batches, halves, write_keys
 from raftreg_cli.harms import confirm
 from raftreg_cli.history.reading import read_past
 from raftreg_cli.kv import etcd
@@ -34,6 +35,9 @@ if TYPE_CHECKING:
     from raftreg.client.history.api import Moment
 
 FILE_BYTES_MAX = 1 << 30
+#: With values of usual size, a list of more keys is over the client's limit for a response.
+_LIST_KEYS_MAX = 250_000
+_KEY = attrgetter("key")
 _EMPTY = b"[\n]\n"
 
 
@@ -70,31 +74,53 @@ def _confirm_export(client: RegistryClient, prefix: str, count: int) -> None:
 
 async def _entries_under(
     client: RegistryClient, prefix: str, at: Moment | None
-) -> AsyncIterator[KVEntry]:
-    """Yield the entries of an export. Keys that were deleted in the meantime are missing."""
+) -> AsyncIterator[Sequence[KVEntry]]:
+    """Yield the entries of an export in parts. Keys that were deleted meanwhile are missing."""
     if at is not None:
         past = await read_past(client.history.tree, prefix, at, read=DEFAULT_READ)
         _confirm_export(client, prefix, len(past))
-        for entry in past:
-            yield entry
+        yield past
         return
     keys = await client.kv.keys(prefix)
     _confirm_export(client, prefix, len(keys))
     with progress("exporting keys", len(keys)) as advance:
-        for group in batches(keys, TXN_OPERATIONS_MAX):
-            for entry in await get_all(client, group):
-                yield entry
-            advance(len(group))
+        async for part in _listed(client, keys):
+            yield part
+            advance(len(part))
 
 
-async def _export_to(file: IO[bytes], entries: AsyncIterator[KVEntry]) -> int:
+async def _listed(client: RegistryClient, keys: Sequence[str]) -> AsyncIterator[list[KVEntry]]:
+    """Yield the entries of a prefix in parts, given all its keys in order.
+
+    One request lists them. If its response is too large or too slow for the client, an agent or
+    another datacenter, the keys are split by their next character.
+    """
+    if len(keys) <= BATCH_KEYS_MAX:
+        yield await get_all(client, keys)
+        return
+    prefix, found = commonprefix((keys[0], keys[-1])), None  # noqa: RUF071 - keys are no paths
+    with suppress(RaftregError, MemoryError):  # a lasting error returns with the first small part
+        found = await client.kv.list(prefix) if len(keys) <= _LIST_KEYS_MAX else None
+    if found is None:
+        for _, group in groupby(keys, itemgetter(slice(len(prefix) + 1))):
+            async for part in _listed(client, [*group]):
+                yield part
+        return
+    # A list also lacks, without an error, the keys that the token may no longer read.
+    for missing in batches(set(keys).difference(map(_KEY, found)), BATCH_KEYS_MAX):
+        found += await get_all(client, missing)
+    yield sorted(found, key=_KEY)
+
+
+async def _export_to(file: IO[bytes], parts: AsyncIterator[Sequence[KVEntry]]) -> int:
     """Write entries to an open file; return their number."""
     count = 0
-    async for entry in entries:
-        shape = Entry(entry.key, entry.flags, entry.value, entry.ttl_ms or msgspec.UNSET)
-        file.write(b",\n" if count else b"[\n")
-        file.write(msgspec.json.encode(shape))
-        count += 1
+    async for part in parts:
+        for some in batched(part, BATCH_KEYS_MAX, strict=False):
+            rows = [Entry(e.key, e.flags, e.value, e.ttl_ms or msgspec.UNSET) for e in some]
+            file.write(b",\n" if count else b"[\n")
+            file.write(b",\n".join(map(msgspec.json.encode, rows)))
+            count += len(rows)
     file.write(b"\n]\n" if count else _EMPTY)
     return count
 
@@ -103,19 +129,19 @@ async def get_all(client: RegistryClient, keys: Sequence[str]) -> list[KVEntry]:
     """Return the entries of these keys, without keys that were deleted in the meantime.
 
     One transaction reads all keys. If keys are missing, it is repeated without them. It fails when
-    large values make its response too large, and it leaves out keys that the token may no longer
-    read. The keys are then read one by one.
+    it or its response is too large, and it leaves out keys that the token may no longer read. The
+    keys are then read in halves, and a single key by itself.
     """
+    if len(keys) <= 1:
+        return [entry for key in keys if (entry := await client.kv.get(key))]
     with suppress(TooLarge):
         outcome = await client.txn.run([kv_op("get", key) for key in keys])
         if outcome.ok and len(outcome.results) == len(keys):
             return [kv_entry(result["KV"]) for result in outcome.results]
         missing = {at for at, reason in outcome.errors if reason.endswith("doesn't exist")}
-        others = [key for at, key in enumerate(keys) if at not in missing]
-        if len(others) < len(keys):
-            return await get_all(client, others) if others else []
-    found = [await client.kv.get(key) for key in keys]
-    return [entry for entry in found if entry is not None]
+        if missing:
+            return await get_all(client, [key for at, key in enumerate(keys) if at not in missing])
+    return [entry for half in halves(keys) for entry in await get_all(client, half)]
 
 
 def read_entries(source: str, prefix: str) -> etcd.Converted:
@@ -168,7 +194,7 @@ def _entries(data: bytes, name: str, prefix: str) -> Iterator[Entry]:
 async def refuse_emptying(client: RegistryClient, entries: Sequence[Entry]) -> None:
     """Raise `Conflict` if an entry without a value names a key that has a value."""
     keys = [entry.key for entry in entries if isinstance(entry, BareKey)]
-    for group in batches(keys, TXN_OPERATIONS_MAX):
+    for group in batches(keys, BATCH_KEYS_MAX):
         for present in await get_all(client, group):
             if present.value:
                 raise Conflict(
@@ -180,7 +206,7 @@ async def refuse_emptying(client: RegistryClient, entries: Sequence[Entry]) -> N
 async def plan(client: RegistryClient, entries: Sequence[Entry]) -> Tally:
     """Return the effect that an import would have now."""
     tally = Tally()
-    for group in batches(_last_of_each(entries), TXN_OPERATIONS_MAX):
+    for group in batches(_last_of_each(entries), BATCH_KEYS_MAX):
         found = await get_all(client, [entry.key for entry in group])
         present = {each.key: (each.value, each.flags, each.ttl_ms) for each in found}
         for entry in group:
@@ -194,40 +220,31 @@ async def plan(client: RegistryClient, entries: Sequence[Entry]) -> Tally:
 async def import_entries(
     client: RegistryClient, entries: Sequence[Entry], advance: Advance, tally: Tally | None = None
 ) -> None:
-    """Set all entries, group by group, and count them in `tally`.
+    """Set all entries by concurrent transactions, and count them in `tally`.
 
     Raises:
-        Conflict: A group was refused; the text says how far the import came.
+        Conflict: A transaction was refused; the text says how far the import came.
     """
-    done = 0
-    for group in batches(_last_of_each(entries), TXN_OPERATIONS_MAX):
-        step = _import_group(client, group, done, tally or Tally())
-        write = asyncio.create_task(step)  # noqa: TID251  # awaited here on every path
+    done, counts = 0, tally or Tally()
+
+    async def write(group: Sequence[Entry]) -> None:
+        nonlocal done
+        sets = [kv_op("set", e.key, e.value, flags=e.flags, ttl_s=_ttl_s(e)) for e in group]
         try:
-            await outcome_of(write)
-        except asyncio.CancelledError:  # after Ctrl-C, the undo needs the index of this group
-            with suppress(RaftregError):
-                await write
+            outcome = await client.txn.run(sets)
+        except RaftregError as error:
+            counts.unknown += [] if error.definite else [entry.key for entry in group]
             raise
+        for index, reason in outcome.errors:
+            raise Conflict(f"{group[index].key!r} was refused: {reason}")
+        counts.add(outcome)
         done += len(group)
         advance(len(group))
 
-
-async def _import_group(
-    client: RegistryClient, group: Sequence[Entry], done: int, tally: Tally
-) -> None:
-    sets = [kv_op("set", e.key, e.value, flags=e.flags, ttl_s=_ttl_s(e)) for e in group]
     try:
-        outcome = await client.txn.run(sets)
-    except RaftregError as error:
-        tally.unknown = () if error.definite else [entry.key for entry in group]
-        raise
-    if not outcome.ok:
-        index, reason = outcome.errors[0]
-        raise Conflict(
-            f"{group[index].key!r} was refused: {reason}; {done} keys before it are imported"
-        )
-    tally.add(outcome)
+        await write_keys(_last_of_each(entries), write)
+    except Conflict as refusal:
+        raise Conflict(f"{refusal.message}; {done} other keys are imported") from None
 
 
 def _last_of_each(entries: Sequence[Entry]) -> list[Entry]:

@@ -105,7 +105,7 @@ async def import_(
 
 async def _import_file(call: Call, source: str, prefix: str, *, dry_run: bool) -> None:
     found = kv_bulk.read_entries(source, prefix)
-    entries = [replace(entry, key=bare(entry.key)) for entry in found.entries]
+    entries = [replace(e, key=bare(e.key)) if e.key[0] == "/" else e for e in found.entries]
     await kv_bulk.refuse_emptying(call.client, entries)
     report(found.left_out)
     last = {entry.key: entry for entry in entries}
@@ -115,7 +115,7 @@ async def _import_file(call: Call, source: str, prefix: str, *, dry_run: bool) -
         show_plan(call, await kv_bulk.plan(call.client, entries))
         return
     confirm_losses(found.left_out)
-    if renamed := [entry.key for entry in found.entries if entry.key != bare(entry.key)]:
+    if renamed := [old.key for old, new in zip(found.entries, entries, strict=True) if old != new]:
         confirm(f"Without --keep-slash, {listed(renamed)} would lose the leading slash.")
     async with reported(call) as tally:
         with progress("importing keys", len(entries)) as advance:

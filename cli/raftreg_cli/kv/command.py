@@ -269,9 +269,11 @@ async def _delete_tree(call: Call, key: str) -> None:
             own = [key]
     with suppress(Forbidden, TooLarge):
         names = own + await call.client.kv.keys(prefix, separator="/")
+        has_folders = any(name.endswith("/") for name in names)
         with suppress(RaftregError, TimeoutError):
             async with asyncio.timeout(_COUNT_S):
-                amount = counted(len(own + await call.client.kv.keys(prefix)), "key")
+                keys = own + await call.client.kv.keys(prefix) if has_folders else names
+                amount = counted(len(keys), "key")
     if not key:
         confirm(f"This would delete ALL keys of {call.client.datacenter or 'the registry'}.")
     elif names == [] and key != prefix and not key[-1].isalnum():  # `job-` was meant as a pattern

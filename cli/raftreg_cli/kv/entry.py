@@ -18,6 +18,7 @@ from raftreg.schema.fields import fold
 
 _NAMES: Final = "key flags value ttl_ms TTL Session LockIndex CreateIndex ModifyIndex"
 _FIELDS: Final = {fold(name): name for name in (*_NAMES.split(), "Namespace", "Partition")}
+_KNOWN: Final = frozenset(_FIELDS.values())
 
 
 class Entry(msgspec.Struct, frozen=True):
@@ -39,12 +40,14 @@ def entry_of(row: dict[str, Any]) -> Entry:
     Raises:
         InvalidRequest, msgspec.ValidationError: The row is invalid or ambiguous.
     """
-    given = {_FIELDS.get(fold(name), name): value for name, value in row.items()}
-    if len(given) < len(row):
-        raise InvalidRequest("it has a field twice, in different spellings")
+    given = row
+    if not _KNOWN.issuperset(row):
+        given = {_FIELDS.get(fold(name), name): value for name, value in row.items()}
+        if len(given) < len(row):
+            raise InvalidRequest("it has a field twice, in different spellings")
+        if unknown := [name for name, value in given.items() if value and name not in _KNOWN]:
+            raise InvalidRequest(f"it has the unknown field {unknown[0][:64]!r}")
     fields = {name: value for name, value in given.items() if value is not None}
-    if unknown := [name for name, value in row.items() if value and fold(name) not in _FIELDS]:
-        raise InvalidRequest(f"it has the unknown field {unknown[0][:64]!r}")
     if fields.get("TTL"):
         fields.setdefault("ttl_ms", round(parse_duration(str(fields["TTL"])) * 1000))
     # The API writes null for an empty value. Elsewhere it may be what jq makes of a wrong name.

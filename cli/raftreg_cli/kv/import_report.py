@@ -1,7 +1,7 @@
 """The keys that an import has created and replaced, and the command that reverts it."""
 
 import shlex
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import msgspec
@@ -19,22 +19,25 @@ class Tally(msgspec.Struct):
 
     Attributes:
         indexes: Indexes of the transactions that changed a key.
-        unknown: Keys of a transaction whose outcome is unknown.
+        replacing: Those of `indexes` that replaced a key.
+        unknown: Keys of the transactions whose outcome is unknown.
     """
 
     created: list[str] = []
     replaced: list[str] = []
     unchanged: int = 0
     indexes: list[int] = []
-    unknown: Sequence[str] = ()
+    replacing: list[int] = []
+    unknown: list[str] = []
 
     def add(self, outcome: TxnOutcome) -> None:
         """Count the keys of a transaction; not if the response has no index, as Consul's."""
         rows = [result["KV"] for result in outcome.results if outcome.index]
         written = [row for row in rows if row["ModifyIndex"] == outcome.index]
-        for row in written:
-            is_new = row["CreateIndex"] == outcome.index
-            (self.created if is_new else self.replaced).append(row["Key"])
+        replaced = [row["Key"] for row in written if row["CreateIndex"] != outcome.index]
+        self.created += [row["Key"] for row in written if row["CreateIndex"] == outcome.index]
+        self.replaced += replaced
+        self.replacing += [outcome.index] if replaced else []
         self.unchanged += len(rows) - len(written)
         self.indexes += [outcome.index] if written else []
 
@@ -42,7 +45,7 @@ class Tally(msgspec.Struct):
         """Return the numbers that are not 0, and the first replaced keys."""
         parts = (
             self.created and f"{len(self.created)} created",
-            self.replaced and f"{len(self.replaced)} replaced ({listed(self.replaced)})",
+            self.replaced and f"{len(self.replaced)} replaced ({listed(sorted(self.replaced))})",
             self.unchanged and f"{self.unchanged} unchanged",
         )
         return printable(", ".join(str(part) for part in parts if part))
@@ -57,7 +60,8 @@ async def reported(call: Call) -> AsyncIterator[Tally]:
     finally:
         if text := tally.text():
             note(f"Keys: {text}.")
-        await offer_undo(call, tally.indexes, {*tally.created, *tally.replaced}.__contains__)
+        is_own = {*tally.created, *tally.replaced}.__contains__
+        await offer_undo(call, sorted(tally.indexes), is_own, {*tally.indexes} - {*tally.replacing})
         if keys := tally.unknown:
             note(
                 f"{counted(len(keys), 'further key')} may have been written: {listed(keys)}. To "

@@ -2,7 +2,7 @@
 
 import asyncio
 import itertools
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence, Set
 from contextlib import aclosing
 from typing import Final
 
@@ -16,19 +16,30 @@ from raftreg_cli.output import printable
 _CHECK_S: Final = 3.0
 
 
-async def offer_undo(call: Call, indexes: Sequence[int], is_own: Callable[[str], bool]) -> None:
+async def offer_undo(
+    call: Call,
+    indexes: Sequence[int],
+    is_own: Callable[[str], bool],
+    creating: Set[int] = frozenset(),
+) -> None:
     """Print the command that undoes the writes at these indexes, and the keys that it would skip.
 
     `is_own` tells the keys of the writes. An index with other keys is one of Consul, which owns the
     keys during a migration.
+
+    The writes at the indexes `creating` have only created keys, and need no former value. They are
+    not checked if they lie between the first and the last write.
     """
     if not indexes or not all(indexes) or call.client.datacenter:
         return
     command = undo_command("kv", "undo", _ranges_text(indexes))
     unverified = f"To undo: {command}  # not verified: --dry-run shows whether that is possible"
+    sure = creating - {indexes[0], indexes[-1]}
+    skips: list[tuple[str, str]] = []
     try:
         async with asyncio.timeout(_CHECK_S):
-            skips = [skip for index in indexes for skip in await _skips(call, index, is_own)]
+            for index in indexes:
+                skips += [("", "")] if index in sure else await _skips(call, index, is_own)
     except asyncio.CancelledError:  # Ctrl-C must not lose the indexes
         note(unverified)
         raise

@@ -113,7 +113,8 @@ class Past[T](msgspec.Struct, frozen=True):
 class FormerKey(_Json, frozen=True):
     """A key before it was "created", "changed" or "deleted". `skip` says why undo is impossible.
 
-    `cas` is the index for the check-and-set that undoes the change.
+    `cas` is the index for the check-and-set that undoes the change. `missing` is True if the server
+    knows that the key does not exist now.
     """
 
     key: str
@@ -122,6 +123,7 @@ class FormerKey(_Json, frozen=True):
     flags: int = 0
     skip: str = ""
     cas: int = 0
+    missing: bool = False
 
 
 class UndoPage(_Json, frozen=True):

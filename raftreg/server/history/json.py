@@ -110,7 +110,10 @@ class WhyJson(TypedDict):
 
 
 class UndoKeyJson(TypedDict):
-    """A changed key with its former value in base64. `Skip` tells why it can't be restored."""
+    """A changed key with its former value in base64. `Skip` tells why it can't be restored.
+
+    `Missing` is true if the key is known not to exist now.
+    """
 
     Key: str
     Action: Action
@@ -118,6 +121,7 @@ class UndoKeyJson(TypedDict):
     Flags: int
     Skip: str
     Cas: int
+    Missing: bool
 
 
 class UndoJson(TypedDict):

@@ -24,10 +24,11 @@ from raftreg.http.access.permissions import BY_HANDLER, Authorization
 from raftreg.http.operation import Param, Unsigned, describe, operation_of, route
 from raftreg.http.params import parse_uint
 from raftreg.http.reads.catalog_queries import health_service_query
-from raftreg.http.reply import TEXT, Reply, header
+from raftreg.http.reply import TEXT, Reply, header, json_reply
 from raftreg.http.request_options import query_of
 from raftreg.model import KVEntry
 from raftreg.runtime.slices import finish, listed
+from raftreg.schema.json import dumps
 from raftreg.server.handlers import ReadRequest
 from raftreg.server.history import past
 from raftreg.server.history.endpoints import GONE, MOMENT, HistoryEndpoints
@@ -185,22 +186,30 @@ class PastRoutes(HistoryEndpoints):
             "Keys": await finish(listed(self._undo_json(access, later, *row) for row in shown)),
             "Cursor": f"{index}-{rows[-1][0].position}" if has_more else "",
         }
-        return reading.reply(present.index, body)
+        page = dumps(body, pretty=reading.options.pretty)  # it is short enough for one step
+        return json_reply(request, page, reading.head(present.index))
 
     def _undo_json(
         self, access: Authorization, later: dict[str, int | None], record: Record, row: bytes | None
     ) -> UndoKeyJson:
         """Return a key of an undo; `later` is the result of `past.undone_since`."""
         left = 0 if record.action == "deleted" else record.index
-        cas = later.get(record.name, left)
+        cas, state = later.get(record.name, left), self._context.machine.state
+        is_missing = record.name not in state.kv.rows
         out = UndoKeyJson(
-            Key=record.name, Action=record.action, Value=None, Flags=0, Skip="", Cas=cas or left
+            Key=record.name,
+            Action=record.action,
+            Value=None,
+            Flags=0,
+            Skip="",
+            Cas=cas or left,
+            Missing=is_missing and is_local(state),
         )
         if not access.rights.allows(Resource.KEY, record.name, Level.WRITE):
             out["Skip"] = "the token may not write it"
         elif record.detail not in ("", "ttl"):
             out["Skip"] = "it had a lock"
-        elif cas is None and not (left or record.name in self._context.machine.state.kv.rows):
+        elif cas is None and not left and is_missing:
             out["Skip"] = "it has changed since"  # a check-and-set with 0 would not notice
         elif record.action != "created":
             entry = past.former_entry(record, row, self._now_ms())

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Hashable, Iterator
+from itertools import batched
 from urllib.parse import unquote_to_bytes
 
 from aiohttp import web
@@ -24,7 +25,7 @@ from raftreg.http.request_body import read_body
 from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
 from raftreg.runtime.slices import awaited, then
 from raftreg.schema.fields import Duration
-from raftreg.schema.json import dumps, pieces
+from raftreg.schema.json import Groups, dumps, pieces
 from raftreg.server.context import Context
 from raftreg.server.handlers import ReadRequest, StoreEndpoints
 from raftreg.server.kv.json import KVJson, kv_json, kv_list_json
@@ -46,6 +47,8 @@ EXPIRES_IN_HEADER = "X-Raftreg-Expires-In"
 SHARED_BYTES_MAX = 4 * 1024 * 1024
 #: Length of a row in a response, besides its key and value.
 _ROW_BYTES = 100
+#: Names that are encoded in one step.
+_GROUP_NAMES = 64
 NOSNIFF = b"X-Content-Type-Options: nosniff\r\n"
 
 
@@ -159,7 +162,8 @@ class KV(StoreEndpoints):
         found = await self._find_tree(reading, prefix)
         if prefix and not found.value:
             return Reply(b"", 404, TEXT, reading.head(found.index))
-        return reading.reply(found.index, found.value.names(prefix, separator))
+        names = batched(found.value.names(prefix, separator), _GROUP_NAMES, strict=False)
+        return reading.reply(found.index, Groups(names))
 
     async def _find_tree(self, reading: ReadRequest, prefix: str) -> Found[Selection]:
         topics = reads.topics_kv_prefix(prefix)

@@ -41,7 +41,7 @@ _READ_VERBS = frozenset(
     }
 )
 _KEYLESS_VERBS = frozenset({KVVerb.GET_TREE, KVVerb.DELETE_TREE})
-_SET = KVVerb.SET
+_SET, _CAS = KVVerb.SET, KVVerb.CAS
 _STORING = frozenset({KVVerb.SET, KVVerb.CAS, KVVerb.LOCK, KVVerb.UNLOCK})
 #: The verbs that use a field, with its attribute in `KVOp`.
 _USED_BY = {
@@ -132,7 +132,7 @@ def _usual_operation(item: _UsualOperation) -> KVOp:
         session=sent.session,
         ttl_ms=0 if sent.ttl is None else key_ttl_ms_of(parse_duration(sent.ttl), sent.ttl),
     )
-    if sent.verb is not _SET or sent.index or sent.session:
+    if sent.session or (sent.verb is not _CAS and (sent.verb is not _SET or sent.index)):
         _refuse_unused(operation, 0)
     return operation
 

@@ -64,16 +64,16 @@ async def test_a_concurrent_write_wins(shell, client, monkeypatch):
 
 
 async def test_an_undo_that_stopped_can_be_finished(shell, client, monkeypatch):
-    async def failing(own, keys):
-        if "a/99" in keys:
+    async def failing(self, own, due):
+        if any(former.key == "a/99" for former in due):
             raise NoLeader
-        return await get_all(own, keys)
+        await write(self, own, due)
 
-    words = await deleted(shell, client, 400)
-    monkeypatch.setattr(undo, "get_all", failing)
+    words, write = await deleted(shell, client, 400), undo._Undo._write
+    monkeypatch.setattr(undo._Undo, "_write", failing)
     ran = await shell.run(*words)
     assert (ran.code, "Repeat the command" in ran.err) == (6, True)
-    monkeypatch.setattr(undo, "get_all", get_all)
+    monkeypatch.setattr(undo._Undo, "_write", write)
     await shell.run(*words)
     assert len(await client.kv.keys("a/")) == 400
 

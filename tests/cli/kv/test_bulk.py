@@ -11,8 +11,9 @@ from hypothesis import strategies as st
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.records import TxnOutcome
+from raftreg.core.txn import OPERATIONS_MAX
 from raftreg.errors import Conflict, InvalidRequest, TooLarge
-from raftreg.model import KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, KVEntry
+from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
 from raftreg_cli.batches import BATCH_BYTES_MAX
 from raftreg_cli.kv import bulk as kv_bulk
 from raftreg_cli.kv.entry import Entry
@@ -56,15 +57,15 @@ async def test_every_entry_is_sent_once_and_in_order(sizes: list[int]) -> None:
     assert sum(done) == len(entries)
     for group in txn.groups:
         size = sum(len(base64.b64decode(kv["Value"])) for kv in group)
-        assert len(group) <= TXN_OPERATIONS_MAX
+        assert len(group) <= OPERATIONS_MAX
         assert size <= BATCH_BYTES_MAX or len(group) == 1
 
 
 async def test_a_refused_group_reports_the_progress() -> None:
     """The error has the key, the reason, and the number of imported keys."""
-    entries = [Entry(f"k{i}") for i in range(TXN_OPERATIONS_MAX + 3)]
-    with pytest.raises(Conflict, match=f"'k65'.*not this one; {TXN_OPERATIONS_MAX} keys"):
-        await kv_bulk.import_entries(_client(_FakeTxn(refuse="k65")), entries, lambda steps: None)
+    entries = [Entry(f"k{i}") for i in range(OPERATIONS_MAX + 3)]
+    with pytest.raises(Conflict, match=f"'k129'.*not this one; {OPERATIONS_MAX} other keys"):
+        await kv_bulk.import_entries(_client(_FakeTxn(refuse="k129")), entries, lambda steps: None)
 
 
 def test_reads_exports_of_consul(tmp_path: Path) -> None:

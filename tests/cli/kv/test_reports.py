@@ -28,8 +28,10 @@ async def values(client):
 
 @pytest.fixture
 async def file(client, tmp_path):
-    """An export that creates 20 keys, replaces 436, and leaves a whole batch unchanged."""
-    old = [Entry(key, 0, b"new" if 64 <= at < 128 else b"old") for at, key in enumerate(KEYS[:500])]
+    """An export that creates 20 keys, replaces 372, and leaves a whole batch unchanged."""
+    old = [
+        Entry(key, 0, b"new" if 128 <= at < 256 else b"old") for at, key in enumerate(KEYS[:500])
+    ]
     await bulk.import_entries(client, old, lambda _: None)
     rows = [{"key": key, "value": b64encode(b"new").decode()} for key in [*KEYS, KEYS[0]]]
     (tmp_path / "keys.json").write_text(json.dumps(rows))
@@ -46,17 +48,17 @@ async def test_one_command_reverts_an_import_and_no_other_write(shell, client, f
         return await run(self, operations)
 
     plan = await shell.row("kv", "import", file, "--dry-run")
-    assert (plan["created"], len(plan["replaced"]), plan["unchanged"]) == (KEYS[500:], 436, 64)
+    assert (plan["created"], len(plan["replaced"]), plan["unchanged"]) == (KEYS[500:], 372, 128)
     assert await values(client) == before
     with monkeypatch.context() as patch:
         patch.setattr(TxnAPI, "run", beside_another_writer)
         ran = await shell.run("kv", "import", file)
     assert ran.out == "Imported 521 keys.\n"
-    assert ran.err.startswith("Keys: 20 created, 436 replaced (k/000, k/001, ")
-    assert "64 unchanged.\nTo undo: " in ran.err
+    assert ran.err.startswith("Keys: 20 created, 372 replaced (k/000, k/001, ")
+    assert "128 unchanged.\nTo undo: " in ran.err
     assert (await shell.run("kv", "import", file)).err == "Keys: 520 unchanged.\n"
     undone = await shell.row(*undo_of(ran))
-    assert (undone["restored"], undone["deleted"]) == (436, 20)
+    assert (undone["restored"], undone["deleted"]) == (372, 20)
     assert await values(client) == before | dict.fromkeys(others, b"x")
 
 
@@ -79,7 +81,8 @@ async def test_half_an_import_is_reverted(shell, client, file, monkeypatch, fail
         ran = await shell.run("kv", "import", file)
     assert ran.code
     assert ("may have been written" in ran.err) == (failure is UnknownOutcome)
-    assert (await shell.row(*undo_of(ran)))["restored"] == (192 if failure else 256)
+    written = sum(before.get(key, value) != value for key, value in (await values(client)).items())
+    assert (await shell.row(*undo_of(ran)))["restored"] == written == (128 if failure else 372)
     assert await values(client) == before
 
 
@@ -92,7 +95,7 @@ async def test_an_undo_that_cannot_be_verified_is_not_lost(shell, file, monkeypa
     monkeypatch.setattr("raftreg_cli.kv.undo_offer._skips", failing)
     ran = await shell.run("kv", "import", file)
     assert "# not verified" in ran.err
-    assert (await shell.row(*undo_of(ran), "--dry-run"))["restored"] == 436
+    assert (await shell.row(*undo_of(ran), "--dry-run"))["restored"] == 372
 
 
 def interruptible(run):
