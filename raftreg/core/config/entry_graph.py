@@ -5,8 +5,7 @@ example by a restored snapshot, do not block other changes.
 """
 
 import math
-from collections.abc import Collection, Iterable, Iterator, Mapping, Set
-from itertools import islice
+from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Set
 from typing import Final
 
 import msgspec
@@ -88,8 +87,8 @@ class _Budget:
 
 def replace_rows(
     table: ConfigTable, rows: NewRows, steps_max: float = math.inf
-) -> BrokenChain | None:
-    """Put new entries into the table, unless this breaks a discovery chain.
+) -> Generator[None, None, BrokenChain | None]:
+    """Put new entries into the table, unless this breaks a discovery chain; a chain in each step.
 
     Deleted entries are only deactivated; the caller removes them. The chains of the written entries
     must be valid afterwards, even if they were broken before.
@@ -102,7 +101,7 @@ def replace_rows(
     """
     old = {key: table.get(key) for key in rows}
     try:
-        broken_chain = _first_broken(table, old, rows, _Budget(steps_max))
+        broken_chain = yield from _first_broken(table, old, rows, _Budget(steps_max))
     except TooManySteps:
         _revert(table, old)
         raise
@@ -113,7 +112,7 @@ def replace_rows(
 
 def _first_broken(
     table: ConfigTable, old: NewRows, rows: NewRows, budget: _Budget
-) -> BrokenChain | None:
+) -> Generator[None, None, BrokenChain | None]:
     """Write entries, and return the first chain that this breaks; None if there is none."""
     own = {key[1]: None for key, row in rows.items() if row is not None}
     reshaped = [key for key, row in rows.items() if _is_reshaped(table, key, row)]
@@ -121,27 +120,26 @@ def _first_broken(
     suspects = concerned if len(reshaped) == len(rows) else _affected_services(table, reshaped)
     protocol = table.default_protocol()
     _put_rows(table, rows)
+    yield
     concerned |= _affected_services(table, rows)
     if suspects is not concerned:
         suspects |= _affected_services(table, reshaped)
-    listeners = table.derived(INGRESS_GATEWAY, _listeners)
     at_risk = {_lookup_name(table, name) for name in suspects}
     if table.default_protocol() != protocol:
+        listeners = table.derived(INGRESS_GATEWAY, _listeners)
         at_risk |= _bound_to_default(table, protocol, concerned, listeners)
     first = [name for name in own if name in concerned]
-    for name, error in _chain_errors(table, first, listeners, budget):
+    for name, error in (yield from _chain_errors(table, first, budget, 1)).items():
         return _explain(table, rows, name, error)
     # In a defined order, so that all servers return the same error.
     others = sorted(
         name for name in concerned if name not in own and _lookup_name(table, name) in at_risk
     )
-    errors = _chain_errors(table, others, listeners, budget)
-    count = 1
+    left, count = iter(others), 1
     # A chain that is broken now was most probably valid before, so a few errors are enough.
-    while after := dict(islice(errors, count)):
+    while after := (yield from _chain_errors(table, left, budget, count)):
         _put_rows(table, old)
-        former = table.derived(INGRESS_GATEWAY, _listeners)
-        before = dict(_chain_errors(table, after, former, budget))
+        before = yield from _chain_errors(table, after, budget, count)
         _put_rows(table, rows)
         for name, error in after.items():
             if name not in before:
@@ -286,14 +284,19 @@ def _listeners(table: ConfigTable, kind: str) -> dict[str, set[str]]:
 
 
 def _chain_errors(
-    table: ConfigTable, names: Iterable[str], listeners: Mapping[str, Set[str]], budget: _Budget
-) -> Iterator[tuple[str, ChainError]]:
-    """Iterate over the services whose chains have an error, and compile them meanwhile."""
+    table: ConfigTable, names: Iterable[str], budget: _Budget, count: int
+) -> Generator[None, None, dict[str, ChainError]]:
+    """Compile the chains of services until `count` have an error; return these by service."""
+    listeners: Mapping[str, Set[str]] = table.derived(INGRESS_GATEWAY, _listeners)
+    errors = {}
     for name in names:
         wanted = listeners.get(_lookup_name(table, name), frozenset())
-        error = _chain_error(table, name, wanted, budget)
-        if error is not None:
-            yield name, error
+        if (error := _chain_error(table, name, wanted, budget)) is not None:
+            errors[name] = error
+            if len(errors) == count:
+                break
+        yield
+    return errors
 
 
 def _lookup_name(table: ConfigTable, service: str) -> str:

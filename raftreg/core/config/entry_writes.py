@@ -5,7 +5,7 @@ All changes are applied, then validated together, and reverted if a discovery ch
 """
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
 
 import msgspec
 
@@ -23,6 +23,7 @@ from raftreg.core.config.outside_services import lost_tls
 from raftreg.core.former_rules import NO_FORMER_RULES, FormerRules
 from raftreg.core.results import Refused, quoted
 from raftreg.core.state import State
+from raftreg.core.steps import finished
 from raftreg.model import ConfigEntry
 
 ENTRIES_MAX = 20_000
@@ -63,6 +64,12 @@ def write(state: State, command: ConfigSet | ConfigDelete, changes: Changes) -> 
 
 def run_batch(state: State, command: ConfigBatch, changes: Changes) -> bool | Refused:
     """Apply all operations, or none. A refusal names the position of the failed one, from 0."""
+    return finished(_batch(state, command, changes))
+
+
+def _batch(
+    state: State, command: ConfigBatch, changes: Changes
+) -> Generator[None, None, bool | Refused]:
     if len(command.operations) > OPERATIONS_MAX:
         return Refused("too_large", f"more than {OPERATIONS_MAX} entries at once", 413)
     planned: list[Change] = []
@@ -78,14 +85,17 @@ def run_batch(state: State, command: ConfigBatch, changes: Changes) -> bool | Re
             return _with_position(number, found)
         if isinstance(found, Change):
             planned.append(found)
-    outcome = _write_all(state, planned, command.stamp, changes)
+        yield
+    outcome = yield from _write_all(state, planned, command.stamp, changes)
     if isinstance(outcome, BrokenChain):
         return _with_position(positions[outcome.key], Refused("graph", outcome.text, 400))
     return outcome
 
 
-def dry_run(state: State, command: ConfigBatch) -> tuple[State, bool | Refused]:
-    """Apply a batch to a copy.
+def dry_run(
+    state: State, command: ConfigBatch
+) -> Generator[None, None, tuple[State, bool | Refused]]:
+    """Apply a batch to a copy of the entries, in steps.
 
     Returns:
         A state with the resulting entries and their history, and the result of the batch.
@@ -93,7 +103,7 @@ def dry_run(state: State, command: ConfigBatch) -> tuple[State, bool | Refused]:
     trial = State()
     trial.index, trial.level = state.index + 1, state.level
     trial.config, trial.catalog = state.config.fork(), state.catalog
-    return trial, run_batch(trial, command, Changes())
+    return trial, (yield from _batch(trial, command, Changes()))
 
 
 def entry_form_refusal(entry: ConfigEntry, former: FormerRules = NO_FORMER_RULES) -> Refused | None:
@@ -168,13 +178,13 @@ def _entry(state: State, operation: ConfigSet | ConfigDelete) -> ConfigEntry | N
 
 def _write_one(state: State, planned: Change, stamp: Stamp, changes: Changes) -> bool | Refused:
     """Apply a single change. A broken chain is a refusal."""
-    outcome = _write_all(state, (planned,), stamp, changes)
+    outcome = finished(_write_all(state, (planned,), stamp, changes))
     return Refused("graph", outcome.text, 400) if isinstance(outcome, BrokenChain) else outcome
 
 
 def _write_all(
     state: State, planned: Sequence[Change], stamp: Stamp, changes: Changes
-) -> bool | Refused | BrokenChain:
+) -> Generator[None, None, bool | Refused | BrokenChain]:
     """Apply all changes, unless there is a `_refusal` or a chain would break.
 
     Successful changes are recorded in the history and published.
@@ -185,7 +195,7 @@ def _write_all(
         return refused
     packed = {key: table.packed(key) for key in rows}
     try:
-        broken_chain = replace_rows(table, rows, _steps_max(state))
+        broken_chain = yield from replace_rows(table, rows, _steps_max(state))
     except TooManySteps:
         return _TOO_MANY_STEPS
     if broken_chain is not None:

@@ -12,6 +12,7 @@ from raftreg.core.snapshots.layout import FORMAT, FRAME, FRAME_BYTES_MAX, MAGIC,
 from raftreg.core.snapshots.source import Source
 from raftreg.core.snapshots.tables import Rows, Table
 from raftreg.core.state import State
+from raftreg.core.steps import finished
 from raftreg.errors import RaftregError
 
 _INDEX_MAX = 1 << 62
@@ -56,13 +57,7 @@ def restore(chunks: Iterable[bytes], cluster_level: int = NEWEST) -> State:
         SnapshotError: It is truncated, damaged or of an unknown format, it needs a higher level, or
             its rows are inconsistent.
     """
-    steps = restoring(chunks, cluster_level)
-    try:
-        while True:
-            next(steps)
-    except StopIteration as end:
-        state: State = end.value
-        return state
+    return finished(restoring(chunks, cluster_level))
 
 
 def restoring(chunks: Iterable[bytes], cluster_level: int) -> Generator[None, None, State]:

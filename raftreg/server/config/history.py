@@ -27,7 +27,7 @@ from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of, with_shown_actor
-from raftreg.runtime.slices import pause
+from raftreg.runtime.slices import finish
 from raftreg.schema.bodies import Rules, convert
 from raftreg.schema.config.body import known_kind
 from raftreg.schema.json import dumps
@@ -367,8 +367,7 @@ class ConfigHistory(Endpoints):
         """Apply operations, or only try them; return their changes and the response's head."""
         command = ConfigBatch(operations=batch)
         if is_trial:
-            await pause()  # after reading the operations
-            trial, result = dry_run(self._context.reads.state, command)
+            trial, result = await finish(dry_run(self._context.reads.state, command))
             if isinstance(result, Refused):
                 raise RefusedByRules(result)
             found = _batch_json(trial, batch, trial.index)

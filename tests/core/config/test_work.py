@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from raftreg.core import levels
 from raftreg.core.commands import ConfigBatch, ConfigDelete, ConfigSet, IntentionSet
-from raftreg.core.config import entry_graph, intentions
+from raftreg.core.config import entry_graph, entry_writes, intentions
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.limits import rules as limits
 from raftreg.core.results import Refused
@@ -94,6 +94,15 @@ def test_the_chains_of_one_write_have_a_budget() -> None:
     registry.state.level = levels.NEWEST
     for write in row:
         assert registry.run(ConfigDelete(kind=write.entry.kind, name=write.entry.name)) is True
+
+
+def test_a_dry_run_compiles_one_chain_in_each_step(
+    mesh: Registry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    compiled = calls_of(monkeypatch, entry_graph, "compile_chain")
+    writes = tuple(put("defaults", f"s{number}", Protocol="http") for number in range(200))
+    steps = entry_writes.dry_run(mesh.state, ConfigBatch(operations=writes))
+    assert {len(compiled) for _ in steps} == set(range(201))
 
 
 def test_intentions_are_found_without_reading_others(monkeypatch: pytest.MonkeyPatch) -> None:
