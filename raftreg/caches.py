@@ -24,26 +24,33 @@ KIB: Final = 1 << 10
 MIB: Final = 1 << 20
 #: Memory of an entry in the tables of its cache.
 ENTRY_BYTES: Final = 220
-_SHARED: Final = (type, ModuleType, FunctionType, MethodType, Enum, bool, type(None))
 _ABSENT: Final[Any] = object()
-
-
 _caches: Final[weakref.WeakValueDictionary[int, Cache[Any, Any]]] = weakref.WeakValueDictionary()
 
 
+class Shared:
+    """Base class of the parts of a `Pool`'s values. Entries that refer to them don't count them."""
+
+    __slots__ = ()
+
+
+_NOT_OWNED: Final = (Shared, type, ModuleType, FunctionType, MethodType, Enum, bool, type(None))
+
+
 def weigh(*values: object) -> int:
-    """Return the memory of values and of all that they refer to, except code and enums.
+    """Return the memory of values and of all that they refer to, except code, enums and `Shared`.
 
     It takes about 0.5 µs for each object. Estimate the size of large values, of values that refer
-    to the rest of the process, and where misses are frequent.
+    to the rest of the process, and where misses are frequent (tests/caches checks it).
     """
     todo, seen, size_bytes = list(values), set(), 0
+    given = {id(each) for each in values if isinstance(each, Shared)}
     for each in todo:
-        if id(each) not in seen and not isinstance(each, _SHARED):
+        if id(each) not in seen and (not isinstance(each, _NOT_OWNED) or id(each) in given):
             seen.add(id(each))
             size_bytes += sys.getsizeof(each) + 8  # the allocator rounds up to 16
             todo += gc.get_referents(each)
-            if type(each) is dict:
+            if isinstance(each, dict):
                 todo += each  # keys that are texts are no referents
     return size_bytes
 
@@ -106,6 +113,11 @@ class Cache[K: Hashable, V]:
     def bytes_max(self) -> int:
         """The present limit of `size_bytes`."""
         return self._limit if isinstance(self._limit, int) else self._limit()
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory for its metric."""
+        return self.size_bytes
 
     def __len__(self) -> int:
         return len(self._young) + len(self._old)
@@ -192,6 +204,36 @@ class Cache[K: Hashable, V]:
         self.size_bytes = sum([entry[1] for entry in young.values()])
 
 
+class Pool[K: Hashable, V: Shared](Cache[K, V]):
+    """A cache of values that entries of other caches refer to. Each exists once, and counts once.
+
+    An evicted value can be found as long as it exists. The users of the values must evict their
+    entries while `held_bytes` is above the limit. For the arguments see `Memo`.
+    """
+
+    def __init__(
+        self, name: str, bytes_max: int, compute: Callable[[K], V], size: Callable[[K, V], int]
+    ) -> None:
+        super().__init__(name, bytes_max)
+        self._compute, self._size = compute, size
+        self._alive = weakref.WeakValueDictionary[K, V]()
+        self._alive_bytes = Counter[str]()  # finalizers must not refer to the pool
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory of all values that exist."""
+        return self._alive_bytes.total()
+
+    def __getitem__(self, key: K) -> V:
+        found = self.get(key) or self._alive.get(key)
+        if found is None:
+            found = self._alive[key] = self._compute(key)
+            self.put(key, found, size_bytes := self._size(key, found))
+            self._alive_bytes.update(counted := {self.name: size_bytes + 3 * ENTRY_BYTES})
+            weakref.finalize(found, self._alive_bytes.subtract, counted).atexit = False
+        return found
+
+
 class Memo[K: Hashable, V](dict[K, V]):
     """Cached results of a function: `results[key]` calls it unless the result is stored.
 
@@ -265,5 +307,5 @@ def sizes_bytes() -> Counter[str]:
     """Return the memory of the caches of this process, by name."""
     sizes: Counter[str] = Counter()
     for cache in all_caches():
-        sizes[cache.name] += cache.size_bytes
+        sizes[cache.name] += cache.held_bytes
     return sizes

@@ -1,15 +1,15 @@
 """Principals: tokens with the rights that follow from their policies, roles and identities."""
 
 import operator
-from collections.abc import Callable, Iterator
+import sys
+from collections.abc import Callable
 from functools import partial
-from typing import Final
-from weakref import WeakValueDictionary
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
-from raftreg.caches import BY_CLIENTS, KIB, MIB, Cache
+from raftreg.caches import BY_CLIENTS, KIB, MIB, Cache, Pool, weigh
 from raftreg.core.access.builtin import expanded, is_valid_in
 from raftreg.core.access.records import (
     ANONYMOUS_ID,
@@ -22,17 +22,28 @@ from raftreg.core.access.records import (
     hash_secret,
     row_topic,
 )
-from raftreg.core.access.rights import NOTHING_RULES, Level, Resource, Rights, Rule
+from raftreg.core.access.rights import NOTHING_RULES, Level, Rights, Rule, RuleSet
 from raftreg.core.access.rules import parse_rules
 from raftreg.core.access.table import AclTable
 from raftreg.core.changes import Topic
 from raftreg.errors import InvalidRequest
 
 ACCEPTED_MAX: Final = 1000
-#: Memory of a principal with rights of its own, and of a parsed rule.
-_PRINCIPAL_BYTES: Final = 6000
-_RULE_BYTES: Final = 200
+#: Sets of rules up to this size are merged, so that a usual decision looks into one table.
+MERGED_RULES_MAX: Final = 32
+#: The largest sets of a token that stay apart. Each adds a lookup to a decision.
+APART_SETS_MAX: Final = 16
+_TOKENS_BYTES_MAX: Final = BY_CLIENTS.limit(384 * KIB, 256 * MIB)
+_POLICIES_BYTES_MAX: Final = 32 * MIB
+#: Memory of a principal without its rights, and of its link to a row.
+_PRINCIPAL_BYTES, _ROW_BYTES = 700, 120
+#: Memory of a table of rules, and of a rule without its name.
+_TABLE_BYTES, _RULE_BYTES = 600, 130
+_NOTHING: Final = Rights(NOTHING_RULES, Level.DENY)
 _ANONYMOUS_HASH: Final = hash_secret(ANONYMOUS_SECRET)
+_Source = str | frozenset[Rule]
+#: Own rules, shared rules, the default, and the rights of a parent.
+_RightsKey = tuple[frozenset[Rule], frozenset[RuleSet], Level, Rights | None]
 _Rows = tuple[AclSettings | AclToken | AclRole | AclPolicy | None, ...]
 
 
@@ -128,12 +139,12 @@ class Principals:
         self.accepted: dict[bytes, str] = {}
         self._find_table = table
         self._datacenter = datacenter
-        self._known: Cache[str, _Known] = Cache("tokens", BY_CLIENTS.limit(384 * KIB, 256 * MIB))
-        #: Text and rules of policies by id.
-        self._rules: Cache[str, tuple[str, frozenset[Rule]]] = Cache("policies", 32 * MIB)
-        self._rights: WeakValueDictionary[tuple[frozenset[Rule], Level], Rights] = (
-            WeakValueDictionary()
-        )
+        #: The rules of policies by their text, and other large sets by their rules.
+        self._rules = Pool("policies", _POLICIES_BYTES_MAX, _rule_set, _rule_set_bytes)
+        #: Only finds and counts the rights that principals keep.
+        self._rights = Pool("tokens", 0, _rights, weigh)
+        limit = partial(_tokens_bytes_max, self._rules, self._rights)
+        self._known: Cache[str, _Known] = Cache("tokens", limit)
 
     def find(self, secret: str, now_ms: int) -> Principal | None:
         """Return the principal of a secret; None if no token has it, or if the token has expired.
@@ -171,7 +182,7 @@ class Principals:
         rows = _rows_of(table, token)
         if known is None or not _are_same(known.rows, rows):
             known = _Known(self._made(table, token, rows), rows, table.generation)
-            self._known.put(token.accessor, known, _PRINCIPAL_BYTES)
+            self._known.put(token.accessor, known, _PRINCIPAL_BYTES + _ROW_BYTES * len(rows))
             self.accepted[token.secret_hash] = token.accessor
             if len(self.accepted) > ACCEPTED_MAX:
                 del self.accepted[next(iter(self.accepted))]
@@ -202,58 +213,75 @@ class Principals:
 
     def _writes_sessions(self, table: AclTable, token: AclToken) -> bool:
         policies = filter(None, map(table.policies.get, _policy_ids(table, token)))
-        rules = (rule for policy in policies for rule in self.rules_of(policy))
-        return any(
-            each.resource is Resource.SESSION and each.level is Level.WRITE for each in rules
-        )
+        sets = [self._rules[each.rules] for each in policies if self._is_valid(each)]
+        return any(each.writes_sessions for each in sets)
 
     def _rights_of(self, table: AclTable, token: AclToken, other: str = "") -> Rights:
         """Return the rights of a token in the datacenter `other`; "" is this one."""
-        grants = _grants_of(table, token)
-        parts = [rules for each in grants for rules in self._granted(table, each, other)]
-        # The set of a single policy keeps its hash, so a change of a long policy that thousands of
-        # tokens link to costs little.
-        rules = parts[0] if len(parts) == 1 else frozenset[Rule]().union(*parts)
+        own, shared = self._sets_of(table, token, other)
         default = Level.WRITE if table.settings.allow_by_default else Level.DENY
+        most = None
         if token.origin.parent:
             parent = table.tokens.get(token.origin.parent)
-            most = (
-                Rights(NOTHING_RULES, default)
-                if parent is None
-                else self._rights_of(table, parent, other)
-            )
-            rules = frozenset(Rights(rules, default).common_rules(most))
-        found = self._rights.get((rules, default))
-        if found is None:
-            found = self._rights[rules, default] = Rights(rules, default)
-        return found
+            most = _NOTHING if parent is None else self._rights_of(table, parent, other)
+        return self._rights[own, frozenset(shared), default, most]
 
-    def _granted(self, table: AclTable, grants: Grants, other: str) -> Iterator[frozenset[Rule]]:
-        """Return the rules of grants, those of each policy apart."""
-        if own := frozenset(expanded(grants, *self._names(other), is_own=not other)):
-            yield own
-        for policy_id in grants.policies:
-            policy = table.policies.get(policy_id)
-            if policy is not None:
-                yield self.rules_of(policy, other)
+    def _sets_of(
+        self, table: AclTable, token: AclToken, other: str
+    ) -> tuple[frozenset[Rule], list[RuleSet]]:
+        """Return the rules of a token: a few for its rights to copy, and sets to share."""
+        policies = filter(None, map(table.policies.get, _policy_ids(table, token)))
+        texts = sorted({each.rules for each in policies if self._is_valid(each, other)})
+        sets = list(map(self._rules.__getitem__, texts))
+        own: frozenset[Rule] = frozenset()
+        for grants in _grants_of(table, token):
+            rules = frozenset(expanded(grants, *self._names(other), is_own=not other))
+            if len(rules) > MERGED_RULES_MAX:
+                sets.append(self._rules[rules])
+            else:
+                own |= rules
+        sets.sort(key=lambda each: -len(each.rules))
+        shared = [each for each in sets[:APART_SETS_MAX] if len(each.rules) > MERGED_RULES_MAX]
+        own = own.union(*(each.rules for each in sets[len(shared) :]))
+        if len(own) > MERGED_RULES_MAX:
+            return frozenset(), [*shared, self._rules[own]]
+        return own, shared
 
     def _names(self, other: str = "") -> tuple[str, ...]:
         return (other,) if other else (self._datacenter, self._find_table().settings.datacenter)
 
-    def rules_of(self, policy: AclPolicy, other: str = "") -> frozenset[Rule]:
-        """Return the rules of a policy if it is valid in the datacenter `other`; "" is this one."""
-        if not is_valid_in(policy.datacenters, *self._names(other)):
-            return frozenset()
-        text, rules = self._rules.get(policy.id) or (None, NOTHING_RULES)
-        if text == policy.rules:
-            return rules
-        try:
-            rules = frozenset(parse_rules(policy.rules))
-        except InvalidRequest:
-            rules = NOTHING_RULES  # fail closed: the text may have denied something
-        size_bytes = len(policy.rules) + _RULE_BYTES * (1 + len(rules))
-        self._rules.put(policy.id, (policy.rules, rules), size_bytes)
-        return rules
+    def _is_valid(self, policy: AclPolicy, other: str = "") -> bool:
+        return is_valid_in(policy.datacenters, *self._names(other))
+
+    def rules_of(self, policy: AclPolicy) -> frozenset[Rule]:
+        """Return the rules of a policy; none unless it is valid in this datacenter."""
+        return self._rules[policy.rules].rules if self._is_valid(policy) else frozenset()
+
+
+def _rule_set(source: _Source) -> RuleSet:
+    try:
+        return RuleSet(parse_rules(source) if isinstance(source, str) else source)
+    except InvalidRequest:
+        return RuleSet(NOTHING_RULES)  # fail closed: the text may have denied something
+
+
+def _rule_set_bytes(source: _Source, found: RuleSet) -> int:
+    """Estimate the memory, since to weigh it would take longer than to parse the rules."""
+    names_bytes = sum(map(sys.getsizeof, map(operator.attrgetter("name"), found.rules)))
+    tables_bytes = _TABLE_BYTES * (1 + len(found.tables)) + _RULE_BYTES * len(found.rules)
+    return sys.getsizeof(source) + tables_bytes + 2 * names_bytes
+
+
+def _rights(key: _RightsKey) -> Rights:
+    own, shared, default, most = key
+    found = Rights(own, default, shared)
+    return found if most is None else found & most
+
+
+def _tokens_bytes_max(*pools: Pool[Any, Any]) -> int:
+    """Return the limit of the cache of principals, which give way to the values that they keep."""
+    excess_bytes = sum(max(each.held_bytes - each.bytes_max, 0) for each in pools)
+    return max(_TOKENS_BYTES_MAX() - excess_bytes, 16 * KIB)
 
 
 def _grants_of(table: AclTable, token: AclToken) -> list[Grants]:

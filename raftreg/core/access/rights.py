@@ -6,13 +6,23 @@ applies, except for access control itself: as in Consul, only a rule for `acl` p
 """
 
 import enum
-import hashlib
 from collections.abc import Iterable, Iterator
+from copy import copy
+from functools import cached_property
 from itertools import chain, zip_longest
 from typing import Final
 
 import msgspec
 
+from raftreg.caches import MIB, Cache, Shared
+from raftreg.core.access.name_levels import (
+    NameLevels,
+    SharedTable,
+    Weak,
+    digest_of,
+    table_of,
+    union,
+)
 from raftreg.core.changes import fold
 from raftreg.core.kv.key_ranges import KeyRange, key_range, prefix_range
 
@@ -45,6 +55,7 @@ class Resource(enum.Enum):
     __hash__ = object.__hash__
 
 
+_RESOURCES: Final = tuple(Resource)
 _DIGEST_CHARS: Final = 16
 #: Resources as a whole, without names. Their rules have the name "".
 UNNAMED: Final = frozenset({Resource.ACL, Resource.KEYRING, Resource.MESH, Resource.OPERATOR})
@@ -78,102 +89,100 @@ class Rule(msgspec.Struct, frozen=True, order=False):
     is_weak: bool = False
 
 
-class _Rules:
-    """The rules for one resource.
-
-    Attributes:
-        lengths: Lengths of the prefixes, longest first.
-        least, most: No name has a lower level, or a higher one. They decide most requests.
-    """
-
-    __slots__ = ("default", "exact", "least", "lengths", "most", "prefixes")
-
-    def __init__(self, default: Level) -> None:
-        self.default = self.least = self.most = default
-        self.exact: dict[str, Level] = {}
-        self.prefixes: dict[str, Level] = {}
-        self.lengths: tuple[int, ...] = ()
-
-    def summarize(self) -> None:
-        """Set `lengths`, `least` and `most`, after all rules have been added."""
-        self.lengths = tuple(sorted(set(map(len, self.prefixes)), reverse=True))
-        levels = {self.level_of_prefix(""), *self.exact.values(), *self.prefixes.values()}
-        self.least, self.most = min(levels), max(levels)
-
-    def level_of_prefix(self, name: str) -> Level:
-        """Return the level by the longest prefix rule that covers a name."""
-        for length in self.lengths:
-            found = self.prefixes.get(name[:length])  # all of a shorter name, which covers it too
-            if found is not None:
-                return found
-        return self.default
+def _tables_of(rules: Iterable[Rule]) -> dict[tuple[Resource, bool], dict[str, int]]:
+    """Return the tables of rules, by resource and `is_prefix`."""
+    groups: dict[tuple[Resource, bool], list[tuple[str, int]]] = {}
+    for rule in rules:
+        name = fold(rule.name) if rule.resource in FOLDED else rule.name
+        level = _WEAK[rule.level] if rule.is_weak else rule.level
+        groups.setdefault((rule.resource, rule.is_prefix), []).append((name, level))
+    return {key: table_of(group) for key, group in groups.items()}
 
 
-class Rights:
+class RuleSet(Shared):
+    """Rules, such as those of a policy, with tables that all rights may share."""
+
+    def __init__(self, rules: Iterable[Rule]) -> None:
+        self.rules = frozenset(rules)
+        self.tables = {key: SharedTable(table) for key, table in _tables_of(self.rules).items()}
+
+    @cached_property
+    def writes_sessions(self) -> bool:
+        """Whether one of the rules lets sessions be written."""
+        return any(it.resource is Resource.SESSION and it.level is Level.WRITE for it in self.rules)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, RuleSet) and self.rules == other.rules
+
+    def __hash__(self) -> int:
+        return hash(self.rules)
+
+
+_LEVELS: Final = tuple(Level)
+_WEAK: Final = tuple(Weak)
+_NO_RULES: Final = {level: NameLevels(level, {}, {}) for level in Level}
+#: Results of `Rights.readable_keys`, by the digest of the rules for keys.
+_key_ranges: Final[Cache[str, list[KeyRange]]] = Cache("key_ranges", 64 * MIB)
+
+
+class Rights(Shared):
     """The decisions of a set of rules.
 
-    Equal sets of rules should share one object (`raftreg.core.access.table`), which then identifies
-    cached answers.
+    Equal sets of rules should share one object (`raftreg.core.access.principals`), which then
+    identifies cached answers.
 
     Args:
         rules: The rules, in any order.
         default: Level without a matching rule: `DENY`, or `WRITE` if everything else is allowed. It
             does not count for `acl`.
+        shared: Further rules. They are not copied, but a decision looks into each set.
 
     Attributes:
         reads_nodes: The rules allow reading all nodes.
         reads_catalog: They allow reading all services and nodes.
     """
 
-    __slots__ = ("__weakref__", "_digest", "_key_ranges", "_rules", "reads_catalog", "reads_nodes")
+    __slots__ = ("__weakref__", "_digest", "_keys_digest", "_rules", "reads_catalog", "reads_nodes")
 
-    def __init__(self, rules: Iterable[Rule], default: Level) -> None:
-        self._digest = ""
-        self._key_ranges: list[KeyRange] | None = None
-        self._rules = {resource: _Rules(default) for resource in Resource}
-        self._rules[Resource.ACL].default = Level.DENY  # else everybody could create tokens
-        weak: dict[tuple[Resource, bool, str], Level] = {}
-        for rule in rules:
-            of_resource = self._rules[rule.resource]
-            table = of_resource.prefixes if rule.is_prefix else of_resource.exact
-            name = fold(rule.name) if rule.resource in FOLDED else rule.name
-            if rule.is_weak:
-                key = (rule.resource, rule.is_prefix, name)
-                weak[key] = min(weak.get(key, rule.level), rule.level)
-            else:
-                table[name] = _stronger(table.get(name), rule.level)
-        for (resource, is_prefix, name), level in weak.items():
-            of_resource = self._rules[resource]
-            (of_resource.prefixes if is_prefix else of_resource.exact).setdefault(name, level)
-        mesh = self._rules[Resource.MESH]
-        if not mesh.exact:  # as in Consul, the rule for the operator covers the mesh
-            mesh.exact = self._rules[Resource.OPERATOR].exact
-        for of_resource in self._rules.values():
-            of_resource.summarize()
-        self.reads_nodes = self.allows_below(Resource.NODE, "", Level.READ)
-        self.reads_catalog = self.reads_nodes and self.allows_below(
-            Resource.SERVICE, "", Level.READ
-        )
+    def __init__(
+        self, rules: Iterable[Rule], default: Level, shared: Iterable[RuleSet] = ()
+    ) -> None:
+        tables: dict[Resource, tuple[list[dict[str, int]], ...]] = {}
+        of_sets = (each.tables.items() for each in shared)
+        for (resource, is_prefix), table in chain(_tables_of(rules).items(), *of_sets):
+            tables.setdefault(resource, ([], []))[is_prefix].append(table)
+        if Resource.OPERATOR in tables:  # as in Consul, the rule for the operator covers the mesh
+            mesh = tables.setdefault(Resource.MESH, ([], []))[0]
+            mesh[:] = mesh or tables[Resource.OPERATOR][0]
+        levels = dict.fromkeys(_RESOURCES, _NO_RULES[default])
+        levels[Resource.ACL] = _NO_RULES[Level.DENY]  # else everybody could create tokens
+        for resource, (exact, prefixes) in tables.items():
+            levels[resource] = NameLevels(levels[resource].default, union(exact), union(prefixes))
+        self._set(levels)
+
+    def _set(self, levels: dict[Resource, NameLevels]) -> None:
+        self._rules = levels
+        self._digest = self._keys_digest = ""
+        self.reads_nodes = levels[Resource.NODE].least >= Level.READ
+        self.reads_catalog = self.reads_nodes and levels[Resource.SERVICE].least >= Level.READ
+
+    def __and__(self, other: Rights) -> Rights:
+        """Return the rights that allow exactly what both allow."""
+        found = copy(self)
+        found._set({each: rules & other._rules[each] for each, rules in self._rules.items()})
+        return found
 
     @property
     def default(self) -> Level:
         """See the argument."""
-        return self._rules[Resource.KEY].default
+        return _LEVELS[self._rules[Resource.KEY].default]
 
     @property
     def digest(self) -> str:
         """Short text that is the same in all processes for equal sets of rules."""
         if not self._digest:
-            rules = [
-                (
-                    each.value,
-                    found.default,
-                    sorted(found.exact.items()),
-                    sorted(found.prefixes.items()),
-                )
-                for each, found in self._rules.items()
-            ]
-            self._digest = hashlib.sha256(msgspec.json.encode(rules)).hexdigest()[:_DIGEST_CHARS]
+            rules = [(each.value, *found.described()) for each, found in self._rules.items()]
+            self._digest = digest_of(rules)[:_DIGEST_CHARS]
         return self._digest
 
     def allows(self, resource: Resource, name: str, level: Level) -> bool:
@@ -200,7 +209,7 @@ class Rights:
         elif resource in UNNAMED:
             name = ""
         found = rules.exact.get(name)
-        return (rules.level_of_prefix(name) if found is None else found) >= level
+        return (rules.of_prefix(name) if found is None else found) >= level
 
     def allows_below(self, resource: Resource, prefix: str, level: Level) -> bool:
         """Return whether the rules allow access to all names with a prefix, existing or not.
@@ -212,18 +221,17 @@ class Rights:
         rules = self._rules[resource]
         if resource in FOLDED:
             prefix = fold(prefix)
-        return rules.level_of_prefix(prefix) >= level and all(
-            found >= level
-            for table in (rules.exact, rules.prefixes)
-            for name, found in table.items()
-            if name.startswith(prefix)
+        return rules.least >= level or (
+            rules.of_prefix(prefix) >= level and not rules.has_lower(level, prefix)
         )
 
     @property
     def readable_keys(self) -> list[KeyRange]:
         """The ranges of keys that the rules allow reading."""
-        if self._key_ranges is None:
-            rules = self._rules[Resource.KEY]
+        rules = self._rules[Resource.KEY]
+        self._keys_digest = self._keys_digest or digest_of(rules.described())
+        found = _key_ranges.get(self._keys_digest)
+        if found is None:
             named = (*map(key_range, rules.exact), *map(prefix_range, rules.prefixes))
             # No rule begins or ends between two of these keys, so the first one decides for all.
             turns, allowed = [], False
@@ -231,29 +239,19 @@ class Rights:
                 if self.allows(Resource.KEY, start, Level.READ) != allowed:
                     turns.append(start)
                     allowed = not allowed
-            self._key_ranges = list(zip_longest(turns[::2], turns[1::2], fillvalue=""))
-        return self._key_ranges
+            found = list(zip_longest(turns[::2], turns[1::2], fillvalue=""))
+            _key_ranges.put(self._keys_digest, found)
+        return found
 
     def allows_any(self, resource: Resource, level: Level) -> bool:
         """Return whether the rules allow access to at least one name."""
         return self._rules[resource].most >= level
 
-    def common_rules(self, other: Rights) -> Iterator[Rule]:
-        """Return rules that allow exactly what both rights allow, given the lower default."""
-        for resource in Resource:
-            both = first, second = self._rules[resource], other._rules[resource]
-            for name in first.prefixes | second.prefixes:
-                yield Rule(resource, name, True, min(each.level_of_prefix(name) for each in both))
-            for name in first.exact | second.exact:
-                level = min(each.exact.get(name, each.level_of_prefix(name)) for each in both)
-                yield Rule(resource, name, False, level)
-
-
-def _stronger(old: Level | None, new: Level) -> Level:
-    """Return the level that wins between two rules for the same name."""
-    if old is None:
-        return new
-    return Level.DENY if Level.DENY in (old, new) else max(old, new)
+    def rules(self) -> Iterator[Rule]:
+        """Return rules that give the same decisions, with the same default."""
+        for resource, found in self._rules.items():
+            for is_prefix, table in ((True, found.prefixes), (False, found.exact)):
+                yield from (Rule(resource, name, is_prefix, _LEVELS[table[name]]) for name in table)
 
 
 #: Rights to everything.

@@ -31,7 +31,7 @@ def packed(rights: Rights, *, only_lookups: bool) -> str:
 
 @memo("remote_rights", 8 * MIB)
 def _packed(rights: Rights, only_lookups: bool) -> str:
-    rules = rights.common_rules(_LOOKUPS if only_lookups else rights)
+    rules = (rights & _LOOKUPS if only_lookups else rights).rules()
     rows = [(rule.resource.value, rule.name, rule.is_prefix, rule.level) for rule in rules]
     plain = msgspec.msgpack.encode((Level.DENY if only_lookups else rights.default, sorted(rows)))
     data = zlib.compress(plain)
@@ -67,7 +67,7 @@ def within(most: Rights, header: str) -> Rights:
         raise InvalidRequest("the forwarded rules are malformed or too large") from error
     if _are_many(rows):
         raise InvalidRequest("too many rules were forwarded")
-    return Rights(Rights((Rule(*row) for row in rows), default).common_rules(most), Level.DENY)
+    return Rights((Rule(*row) for row in rows), default) & most
 
 
 def _are_many(rows: Sequence[tuple[object, str, bool, Level]]) -> bool:

@@ -117,5 +117,5 @@ def _require_services(access: Authorization, datacenter: str) -> None:
 
 @memo("remote_rights", MIB)
 def _denies_no_service(rights: Rights) -> bool:
-    rules = (*rights.common_rules(rights), Rule(Resource.SERVICE, "", True, Level.READ))
+    rules = (*rights.rules(), Rule(Resource.SERVICE, "", True, Level.READ))
     return Rights(rules, Level.DENY).allows_below(Resource.SERVICE, "", Level.READ)

@@ -90,7 +90,7 @@ _RULES = st.lists(
 @given(_RULES, _RULES, st.sampled_from([Level.DENY, Level.WRITE]), st.text("aA", max_size=3))
 def test_common_rules_allow_what_both_rights_allow(first, second, default, name):
     first, second = Rights(first, default), Rights(second, default)
-    both = Rights(first.common_rules(second), default)
+    both = first & second
     for asked in ((r, name, level) for r in _RESOURCES for level in (Level.READ, Level.WRITE)):
         assert both.allows(*asked) == (first.allows(*asked) and second.allows(*asked))
 
