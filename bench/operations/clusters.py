@@ -89,6 +89,7 @@ async def fill(site: Site) -> None:
     Raises:
         BenchFailure: A request was refused.
     """
+    site.kept["server"] = site.server
     for stage in stages(site.size):
         requests = [each for each in stage if site.token or "/v1/acl/" not in each.line]
         if site.is_consul:

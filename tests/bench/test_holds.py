@@ -1,48 +1,23 @@
 """The inputs of the scenario `holds` cover all routes, and its results name the worst of them."""
 
-import re
-from random import Random
 from types import SimpleNamespace
 
 import pytest
 from aiohttp import ClientSession, web
-from aiohttp.test_utils import TestServer, make_mocked_request
+from aiohttp.test_utils import TestServer
 
 from bench.holds.inputs import inputs
 from bench.holds.request import Request
 from bench.holds.runner import Outcome, Runner
 from bench.holds.store import QUICK
 from bench.scenarios.holds import summary
-from raftreg.config import AgentSettings
-from raftreg.runtime.clock import SystemClock
-from raftreg_agent.app import AgentApp
+from tests.bench.routes import agent_application, reached, routes_of
 from tests.openapi.document import application
 
 
 @pytest.fixture(scope="module")
 def requests() -> list[Request]:
     return [each for each in inputs(QUICK) if not each.line.startswith("DNS ")]
-
-
-def routes_of(app: web.Application) -> set[str]:
-    """Return the routes, but not those that refuse the other methods of a path."""
-    named = {(route.method, route.resource.canonical) for route in app.router.routes()}
-    paths = {path for method, path in named if method != "*"}
-    return {
-        f"{method} {path}"
-        for method, path in named
-        if method != "HEAD" and not (method == "*" and path in paths)
-    }
-
-
-async def reached(app: web.Application, requests: list[Request]) -> set[str]:
-    """Return the routes that the requests lead to."""
-    found = set()
-    for line in {re.sub(r"\{.*?\}", "1", each.line.partition("?")[0]) for each in requests}:
-        route = (await app.router.resolve(make_mocked_request(*line.split(" ", 1)))).route
-        assert route.resource is not None, f"no route for {line}"
-        found.add(f"{route.method} {route.resource.canonical}")
-    return found
 
 
 async def test_every_route_of_a_server_has_an_input(requests: list[Request]) -> None:
@@ -53,8 +28,7 @@ async def test_every_route_of_a_server_has_an_input(requests: list[Request]) -> 
 
 
 async def test_every_route_of_an_agent_has_an_input(requests: list[Request]) -> None:
-    agent = AgentApp(AgentSettings(node="n1"), SystemClock(), Random(1))
-    app = agent.application
+    app = agent_application()
     assert routes_of(app) - await reached(app, [each for each in requests if each.agent]) == set()
 
 

@@ -209,6 +209,21 @@ def test_every_input_of_holds_gets_its_status(tmp_path: Path, data: Path) -> Non
     assert "| agent: GET /v1/agent/self | 200 |" in out
 
 
+def test_every_operation_succeeds(tmp_path: Path, data: Path) -> None:
+    file = tmp_path / "figures.json"
+    code, _, err = _bench(
+        "--quick",
+        "--only=operations",
+        f"--consul={data / 'none'}",
+        f"--json={file}",
+        f"--dir={data}",
+    )
+    assert code == 0, err
+    first, *_ = msgspec.json.decode(file.read_bytes(), type=Report).rows
+    assert [(cells[0], cells[-1]) for cells in first.details.rows if cells[-1]] == []
+    assert all(cells[3] for cells in first.details.rows)
+
+
 def test_a_busy_host_is_flooded_by_each_transport(tmp_path: Path, data: Path) -> None:
     file = tmp_path / "figures.json"
     code, _, err = _bench(

@@ -142,7 +142,8 @@ def _gateways() -> Iterator[Request]:
     yield _delete("ingress-gateway", "gate")
 
 
-def _certificate_request(kept: Kept) -> dict[str, str]:
+def certificate_request(kept: Kept) -> dict[str, str]:
+    """Return the body that asks for a certificate of `web` in the kept trust domain."""
     uri = x509.UniformResourceIdentifier(f"spiffe://{kept['domain']}/ns/default/dc/dc1/svc/web")
     request = (
         x509.CertificateSigningRequestBuilder()
@@ -156,7 +157,7 @@ def _certificate_request(kept: Kept) -> dict[str, str]:
 def _authority() -> Iterator[Request]:
     roots = Request("GET /v1/connect/ca/roots", keep=("domain", "TrustDomain"))
     yield roots
-    yield Request("PUT /v1/internal/connect/sign", _certificate_request, before=[roots])
+    yield Request("PUT /v1/internal/connect/sign", certificate_request, before=[roots])
     yield Request("GET /v1/connect/ca/configuration")
     yield Request("PUT /v1/connect/ca/configuration", {"Rotate": True})
     yield Request("PUT /v1/connect/ca/trust-domain")
