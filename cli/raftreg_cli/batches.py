@@ -1,4 +1,7 @@
-"""Splits rows into requests that keep the limits of a registry, in number and in bytes."""
+"""Splits rows into requests that keep the limits of a registry, in number and in bytes.
+
+`write_keys` also sends them.
+"""
 
 import asyncio
 from collections import deque

@@ -75,9 +75,10 @@ async def import_(
     """Write all entries of SOURCE, a FILE or @FILE made by `kv export` (default: stdin).
 
     Existing keys are overwritten; the command counts them, and prints the undo. All entries are
-    checked first, and then written in batches; a batch that is refused changes nothing. SOURCE may
-    also be the response of `/v1/kv/?recurse`, or the output of `etcdctl get --prefix KEY -w json`.
-    A leading slash of etcd's keys is removed, and those with a lease are not imported.
+    checked first, and then written in concurrent batches; a batch that is refused changes nothing.
+    SOURCE may also be the response of `/v1/kv/?recurse`, or the output of
+    `etcdctl get --prefix KEY -w json`. A leading slash of etcd's keys is removed, and those with a
+    lease are not imported.
     """
     if follow and dry_run:
         raise click.UsageError("--follow and --dry-run exclude each other")

@@ -1,0 +1,25 @@
+"""The recorder's work for each key of a large deletion."""
+
+from contextlib import closing
+
+import pytest
+
+from raftreg.config.history import HistorySettings
+from raftreg.core.changes import DeletedTree
+from raftreg.core.history.rules import HistoryRules
+from raftreg.model import KVEntry
+from raftreg.server.history.folder import Folder
+from tests.speed.counter import count
+
+NOW_MS = 1_800_000_000_000
+
+
+@pytest.mark.parametrize("keys", [500, 5000])
+def test_bytecodes_of_a_deleted_key(tmp_path, keys):
+    entries = [KVEntry(key=f"k/{number}", value=bytes(300)) for number in range(keys)]
+    command = (1, 2, b"", [DeletedTree("k/", entries)], True)
+    with closing(Folder(tmp_path / "history", HistorySettings(), "a")) as folder:
+        folder.measure(0, NOW_MS)
+        folder.prepare(HistoryRules(), 0, 1, NOW_MS, 0)
+        assert count(lambda: folder.write([command])).total() < 240 * keys
+        assert folder.files["keys"].table.run("SELECT count(*) FROM records") == (keys,)
