@@ -7,6 +7,7 @@ versions, and lists and maps may be null.
 
 import base64
 import binascii
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
@@ -463,14 +464,20 @@ def health_entries(response: Response) -> list[HealthEntry]:
 
 def query_result(response: Response) -> QueryResult:
     """Read the response of /v1/query/:name/execute."""
+    result, entries = query_parts(response)
+    return msgspec.structs.replace(result, entries=tuple(entries))
+
+
+def query_parts(response: Response) -> tuple[QueryResult, Iterator[HealthEntry]]:
+    """Read the same response: the result without entries, and the entries, made on demand."""
     found: _Executed = response.json(_Executed)
-    return QueryResult(
+    result = QueryResult(
         service=found.service,
-        entries=tuple(one.row() for one in found.nodes or ()),
         dns_ttl=found.dns.ttl,
         datacenter=found.datacenter,
         failovers=found.failovers,
     )
+    return result, (one.row() for one in found.nodes or ())
 
 
 def node_coordinates(response: Response) -> list[NodeCoordinate]:

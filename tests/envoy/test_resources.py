@@ -85,6 +85,13 @@ def inbound(protocol: str = "http", **fields: Any) -> InboundBody:
     )
 
 
+@pytest.mark.parametrize("protocol", ["http", "tcp"])
+def test_the_rules_of_many_intentions_are_built_in_steps(protocol: str) -> None:
+    rules = tuple(Intention(source=f"s{n}", destination="web", action="allow") for n in range(100))
+    given = msgspec.structs.replace(everything(), inbound=inbound(protocol, intentions=rules))
+    assert len(list(resources(given, None, SOURCE, NOW))) > len(rules)
+
+
 def everything(**fields: Any) -> ProxyConfig:
     """Return a configuration that uses all features."""
     found = config(

@@ -23,6 +23,7 @@ from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.http.request_origin import FORWARDED_HEADER
 from raftreg.remote.view.catalog_view import CATALOG, CatalogView
+from raftreg.runtime.slices import finish, listed
 
 DEADLINE_S = 2.0
 #: Last answers with rows, and those without. So unknown names evict no instances.
@@ -99,10 +100,18 @@ class PreparedQueryClient:
             RaftregError: No server answers.
         """
         headers = {AGENT_HEADER: quote(self._node), FORWARDED_HEADER: source_address}
-        found = await self._client.query.execute(
-            name, read=self._read, headers=headers | self._identity(), deadline_s=DEADLINE_S
+        response = await self._client.request(
+            "GET",
+            f"/v1/query/{segment(name)}/execute",
+            params=self._read.params(),
+            headers=headers | self._identity(),
+            deadline_s=DEADLINE_S,
+            accept=(200, 404),
         )
-        return None if found is None else answer_of(found)
+        if response.status == 404:
+            return None
+        found, entries = records.query_parts(response)
+        return answer_of(found, await _rows(entries))
 
     def _identity(self) -> dict[str, str]:
         token = self._token()
@@ -117,12 +126,12 @@ class PreparedQueryClient:
             self._empty.put(key, answer)
 
 
-def answer_of(found: records.QueryResult) -> QueryAnswer:
+def answer_of(found: records.QueryResult, rows: tuple[QueryRow, ...]) -> QueryAnswer:
     """Convert the result of a query for the DNS server. The TTL has at most 31 bits (RFC 2181)."""
     seconds = parse_duration(found.dns_ttl) if found.dns_ttl else None
     return QueryAnswer(
         service=found.service,
-        rows=_rows(found.entries),
+        rows=rows,
         ttl_s=None if seconds is None else min(int(seconds), TTL_MAX_S),
         datacenter=found.datacenter,
     )
@@ -140,7 +149,7 @@ class IngressGatewayClient(PreparedQueryClient):
             headers=self._identity(),
             deadline_s=DEADLINE_S,
         )
-        rows = _rows(records.health_entries(response))
+        rows = await _rows(records.health_entries(response))
         return QueryAnswer(service=name, rows=rows) if rows else None
 
 
@@ -172,10 +181,9 @@ def backends_elsewhere(
     return of
 
 
-def _rows(entries: Iterable[records.HealthEntry]) -> tuple[QueryRow, ...]:
-    return tuple(
-        QueryRow(node=entry.node, instance=entry.service, status=entry.status) for entry in entries
-    )
+async def _rows(entries: Iterable[records.HealthEntry]) -> tuple[QueryRow, ...]:
+    rows = (QueryRow(node=it.node, instance=it.service, status=it.status) for it in entries)
+    return tuple(await finish(listed(rows)))
 
 
 class _NewestIndex(msgspec.Struct):

@@ -16,6 +16,7 @@ from raftreg.http.access.authorizer import Authorizer, Token
 from raftreg.http.access.permissions import UNCHECKED, Authorization
 from raftreg.http.error_responses import NoPathToDatacenter
 from raftreg.model import PreparedQuery, QueryFailover
+from raftreg.runtime.slices import finish, listed
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.prepared_queries.json import ttl_s
 from raftreg.server.prepared_queries.templates import render
@@ -189,12 +190,12 @@ class QueryRunner:
         if done is None:
             return None
         seconds = ttl_s(done.query)
+        rows = (
+            QueryRow(node=it.node, instance=it.service, status=it.status) for it in done.entries
+        )
         return QueryAnswer(
             service=done.service,
-            rows=tuple(
-                QueryRow(node=entry.node, instance=entry.service, status=entry.status)
-                for entry in done.entries
-            ),
+            rows=tuple(await finish(listed(rows))),
             ttl_s=None if seconds is None else min(int(seconds), DNS_TTL_MAX_S),
             datacenter=done.datacenter,
         )

@@ -21,6 +21,7 @@ from raftreg.core.config.entries.common import HeaderMatch
 from raftreg.core.config.intentions import WILDCARD, Intention, rank
 from raftreg.mesh.intention import SOURCE_DATACENTER_HEADER, SOURCE_HEADER, CallerRules
 from raftreg.mesh.proxy_config import InboundBody, ProxyConfig, caller_datacenters
+from raftreg.runtime.slices import Steps
 from raftreg_agent.mesh.xds.resources.matching import one_of, path_matcher, value_matcher
 from raftreg_agent.mesh.xds.resources.messages import FILTERS, SPIFFE, Json, typed
 
@@ -74,12 +75,12 @@ def plaintext_filter() -> Json:
     return {"name": _PLAIN, "typed_config": denies}
 
 
-def intentions_of(inbound: InboundBody, config: ProxyConfig) -> dict[str, Json]:
+def intentions_of(inbound: InboundBody, config: ProxyConfig) -> Steps[dict[str, Json]]:
     """Return the rules of an HTTP service, by the names of the filters."""
 
-    def rules(path: str) -> Json:
+    def rules(path: str) -> Steps[Json]:
         # Also without a grant: routes and the listener with its roots change at different times.
-        matcher = _only_granted(config, _rules(inbound, config, path))
+        matcher = _only_granted(config, (yield from _rules(inbound, config, path)))
         return typed(
             f"{_HTTP}.RBACPerRoute",
             rbac={"matcher": matcher, "shadow_matcher": _datacenters(config)},
@@ -87,9 +88,10 @@ def intentions_of(inbound: InboundBody, config: ProxyConfig) -> dict[str, Json]:
 
     plain = typed(f"{_HTTP}.RBACPerRoute", rbac={"matcher": _tree((), _unknown(inbound))})
     if not any(each.permissions for each in inbound.intentions):
-        return {NAME: rules(""), _PLAIN: plain}
+        return {NAME: (yield from rules("")), _PLAIN: plain}
     on = typed(f"{_LUA}.LuaPerRoute", filter_context={})
-    return {_PATHS: on, NAME: rules(PATH_HEADER), _READ: rules(READ_HEADER), _PLAIN: plain}
+    sent, read = (yield from rules(PATH_HEADER)), (yield from rules(READ_HEADER))
+    return {_PATHS: on, NAME: sent, _READ: read, _PLAIN: plain}
 
 
 def caller_intentions_of(own: CallerRules) -> dict[str, Json]:
@@ -109,9 +111,9 @@ def caller_intentions_of(own: CallerRules) -> dict[str, Json]:
     return {_PATHS: on, NAME: rules(PATH_HEADER), _READ: rules(READ_HEADER)}
 
 
-def connection_filter(inbound: InboundBody, config: ProxyConfig) -> Json:
+def connection_filter(inbound: InboundBody, config: ProxyConfig) -> Steps[Json]:
     """Return the filter of a TCP listener, which decides about connections with TLS."""
-    rules = _rules(inbound, config, "")
+    rules = yield from _rules(inbound, config, "")
     return _network_filter(_only_granted(config, rules) if config.callers else rules)
 
 
@@ -150,8 +152,8 @@ def _only_granted(config: ProxyConfig, rules: Json) -> Json:
     return _tree([row, *rules.get("matcher_list", {}).get("matchers", ())], rules["on_no_match"])
 
 
-def _rules(inbound: InboundBody, config: ProxyConfig, path: str) -> Json:
-    """Build a tree of rules that decides about every caller.
+def _rules(inbound: InboundBody, config: ProxyConfig, path: str) -> Steps[Json]:
+    """Build a tree of rules that decides about every caller, a source in each step.
 
     Args:
         inbound: Inbound configuration of the service.
@@ -171,6 +173,7 @@ def _rules(inbound: InboundBody, config: ProxyConfig, path: str) -> Json:
         for peer, group in _by_peer(domains, covering).items():
             ruling = _rulings([it for it in covering if it.peer in ("", peer)], default, path)
             rows.append({"predicate": _caller(source, group), "on_match": ruling})
+        yield
     return _tree(rows, _unknown(inbound))
 
 

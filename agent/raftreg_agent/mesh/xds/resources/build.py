@@ -83,7 +83,7 @@ def resources(
     for name in sorted(config.upstreams):
         builder.add_upstream(name, table, unix_s)
         yield
-    builder.add_inbound(revoked)
+    yield from builder.add_inbound(revoked)
     yield
     if certificates is not None:
         builder.by_kind[Kind.SECRET] |= secrets(certificates, config)
@@ -145,7 +145,7 @@ class _Builder:
             denied = ",".join(id_ for id_, each in rules if each.shut_out(config.service))
             self._add(Kind.LISTENER, drained_for(listener, denied), needs)
 
-    def add_inbound(self, revoked: str) -> None:
+    def add_inbound(self, revoked: str) -> Steps[None]:
         """Add the resources of the proxy's own service and its exposed paths, if it has one."""
         config, inbound = self._config, self._config.inbound
         if inbound is None:
@@ -154,8 +154,8 @@ class _Builder:
         self._add(Kind.CLUSTER, local_cluster(inbound, table.settings[inbound.service]))
         needs = frozenset({INBOUND})
         if inbound.protocol != "tcp":
-            self._add(Kind.ROUTES, inbound_routes(config, table), needs)
-        listener = inbound_listener(inbound, config, table, self._source, self._log_path)
+            self._add(Kind.ROUTES, (yield from inbound_routes(config, table)), needs)
+        listener = yield from inbound_listener(inbound, config, table, self._source, self._log_path)
         self._add(Kind.LISTENER, drained_for(listener, revoked), needs)
         for each in inbound.exposed:
             settings = table.settings[exposed_at(each.port)]

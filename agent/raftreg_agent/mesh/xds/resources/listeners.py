@@ -12,6 +12,7 @@ from raftreg.mesh.proxy_config import InboundBody, ProxyConfig, UpstreamBody, ex
 from raftreg.mesh.resilience.retry_on import UNBEGUN_HEADER
 from raftreg.mesh.types import Failure, Reason
 from raftreg.mesh.upstream import MeshTable
+from raftreg.runtime.slices import Steps
 from raftreg_agent.mesh.xds.resources.access import (
     CLAIMS,
     connection_filter,
@@ -118,7 +119,7 @@ def outbound_listener(
 
 def inbound_listener(
     inbound: InboundBody, config: ProxyConfig, table: MeshTable, source: Json, log_path: str = ""
-) -> Json:
+) -> Steps[Json]:
     """Build the listener for other services of the mesh.
 
     With `inbound.plain` (mutual TLS is permissive) it also accepts connections without TLS. Their
@@ -128,7 +129,8 @@ def inbound_listener(
     remote = remote_logs(log_path, config)
     if inbound.protocol == "tcp":
         idle_s = partial(table.upstreams[inbound.service].tcp_idle_s, settings)
-        filters = [connection_filter(inbound, config), _tcp(INBOUND, idle_s(is_peer=True), remote)]
+        intentions = yield from connection_filter(inbound, config)
+        filters = [intentions, _tcp(INBOUND, idle_s(is_peer=True), remote)]
         strange = [plaintext_connection_filter(inbound), _tcp(INBOUND, idle_s(is_peer=False))]
     else:
         own = [peer_filter(), rate_limit_filter()]

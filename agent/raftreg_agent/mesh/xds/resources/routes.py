@@ -19,6 +19,7 @@ from raftreg.mesh.resilience.retry_on import IDEMPOTENT, UNBEGUN_HEADER
 from raftreg.mesh.route import Routed
 from raftreg.mesh.settings import DEFAULTS, ServiceSettings, retries_of_route, timeouts_of_route
 from raftreg.mesh.upstream import MeshTable
+from raftreg.runtime.slices import Steps
 from raftreg_agent.mesh.xds.resources.access import (
     CLAIMS,
     DATACENTER_HEADER,
@@ -91,12 +92,12 @@ def outbound_routes(
     return _route_table(outbound(upstream), routes, filters)
 
 
-def inbound_routes(config: ProxyConfig, table: MeshTable) -> Json:
+def inbound_routes(config: ProxyConfig, table: MeshTable) -> Steps[Json]:
     """Build the routes of the proxy's own service: for edges, and for all other callers."""
     inbound = config.inbound
     assert inbound is not None
     settings = table.settings[inbound.service]
-    filters = intentions_of(inbound, config)
+    filters = yield from intentions_of(inbound, config)
     if settings.rate_limit is not None:
         filters |= rate_limit_of(settings.rate_limit, config, inbound=True)
     # The caller's proxy knows the route and its timeout. It ends the call by closing the stream.
