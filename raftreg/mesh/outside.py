@@ -15,11 +15,10 @@ Requests to an HTTPS API carry secrets, and these rules keep these from any othe
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.core.config.chain import is_http
 from raftreg.core.config.entries import TERMINATING_GATEWAY
@@ -28,6 +27,9 @@ from raftreg.core.config.entry_table import CHAIN_KINDS, ConfigTable
 from raftreg.core.config.outside_services import listed_services, wants_tls
 from raftreg.mesh.intention import CallerRules
 from raftreg.model import OUTSIDE_NODE_PREFIX
+
+if TYPE_CHECKING:  # commands need no catalog
+    from raftreg.core.catalog.table import Catalog
 
 #: Key in the metadata of an instance that may only be called with verified TLS.
 TLS_MARK: Final = "raftreg-tls"

@@ -55,6 +55,16 @@ def _example(param: click.Parameter, file: Path) -> str:
     return "10s" if kind.name == "duration" else "1" if param.name == "index" else "x"
 
 
+def example_line(name: str, file: Path) -> list[str]:
+    """The words of a command, with all arguments and options that it requires."""
+    words = name.split()
+    for param in LEAVES[name].params:
+        if param.required:
+            words += [param.opts[0]] if isinstance(param, click.Option) else []
+            words += [_example(param, file)] * max(param.nargs, 1)
+    return words
+
+
 @pytest.mark.parametrize("name", ALL)
 def test_help_has_complete_sentences(name: str) -> None:
     """The help of no command is cut off."""
@@ -119,13 +129,7 @@ def test_without_a_server_every_command_exits_with_8(
     monkeypatch.setattr("raftreg_cli.call.CONNECT_S_MAX", 60.0)
     file = tmp_path / "file.json"
     file.write_text("{}")
-    words = [*name.split(), "--http-addr", NOBODY]
-    for param in LEAVES[name].params:
-        if not param.required:
-            continue
-        words += [param.opts[0]] if isinstance(param, click.Option) else []
-        words += [_example(param, file)] * max(param.nargs, 1)
-    ran = CliRunner().invoke(cli, words)
+    ran = CliRunner().invoke(cli, [*example_line(name, file), "--http-addr", NOBODY])
     assert ran.exit_code == 8, ran.output
     sentence, advice = ran.stderr.splitlines()
     assert sentence == f"Error: can't connect to {NOBODY}: Connection refused"

@@ -3,8 +3,6 @@
 import re
 from typing import Final
 
-from yarl import URL
-
 from raftreg.dns.labels import label_fault
 from raftreg.errors import InvalidRequest
 
@@ -17,11 +15,7 @@ def dns_name(text: str) -> str:
     Raises:
         InvalidRequest: The text is no host name.
     """
-    try:
-        name = text.lower() if text.isascii() else URL.build(host=text).raw_host or ""
-    except ValueError as error:
-        raise InvalidRequest("the host is no valid international name") from error
-    name = name.removesuffix(".")
+    name = (text.lower() if text.isascii() else _in_punycode(text)).removesuffix(".")
     if len(name) > _HOST_CHARS_MAX:
         raise InvalidRequest(f"a host name has at most {_HOST_CHARS_MAX} characters")
     for label in name.split("."):
@@ -30,6 +24,15 @@ def dns_name(text: str) -> str:
         if fault := label_fault(label):
             raise InvalidRequest(f"invalid host name: {fault}")
     return name
+
+
+def _in_punycode(host: str) -> str:
+    from yarl import URL  # noqa: PLC0415  # heavy; only for international names
+
+    try:
+        return URL.build(host=host).raw_host or ""
+    except ValueError as error:
+        raise InvalidRequest("the host is no valid international name") from error
 
 
 def service_name(text: str, what: str) -> str:

@@ -1,25 +1,9 @@
 """Tells a copy of a joined host, as from an image, from the original. Both have the same token."""
 
-import hashlib
-import socket
-from contextlib import suppress
-from pathlib import Path
-from typing import Final
-
 from raftreg.client.api import RegistryClient
 from raftreg.config.processes import ProcessSettings
 from raftreg_agent.registration.node_claim import registered_as, valid_lease
-from raftreg_cli.setup.layout import MACHINE, Layout
-
-_MACHINE_ID: Final = Path("/etc/machine-id")
-
-
-def machine_text() -> str:
-    """Return the host name, and a hash of the machine's id, which machine-id(5) calls secret."""
-    machine_id = b""
-    with suppress(OSError):
-        machine_id = _MACHINE_ID.read_bytes()
-    return f"{socket.gethostname()}\n{hashlib.sha256(b'raftreg' + machine_id).hexdigest()}\n"
+from raftreg_cli.setup.layout import MACHINE, Layout, machine_text
 
 
 def is_other_machine(layout: Layout) -> bool:

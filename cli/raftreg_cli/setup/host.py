@@ -39,8 +39,17 @@ from raftreg.runtime.durable import exists
 from raftreg.schema.access.joining import Welcome
 from raftreg.schema.catalog.proxies import SIDECAR_PORT_MAX
 from raftreg_cli.output import printable
-from raftreg_cli.setup import copies, systemd, texts
-from raftreg_cli.setup.layout import KEY_FILE, MACHINE, PRIVATE, PROCESS, PUBLIC, Layout, Role
+from raftreg_cli.setup import systemd, texts
+from raftreg_cli.setup.layout import (
+    KEY_FILE,
+    MACHINE,
+    PRIVATE,
+    PROCESS,
+    PUBLIC,
+    Layout,
+    Role,
+    machine_text,
+)
 
 #: Time in which a started host must work. A new server first gets all data.
 START_S_MAX: Final = 300.0
@@ -182,7 +191,7 @@ class Host:
             systemd.create_user(layout)
         layout.write(client_file.NAME, texts.client_text(layout, self.role, settings), PUBLIC)
         if layout.has_systemd:
-            layout.write(MACHINE, copies.machine_text(), PUBLIC)
+            layout.write(MACHINE, machine_text(), PUBLIC)
         self.write_tokens(secret)
 
     def write_tokens(self, secret: str) -> None:

@@ -3,8 +3,10 @@
 import enum
 import fcntl
 import grp
+import hashlib
 import os
 import pwd
+import socket
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -63,6 +65,9 @@ class Role(enum.Enum):
         """Names of all its files but `client.toml`."""
         keys = (*AUTHORITY_FILES, KEY_FILE) if self is Role.SERVER else (HTTPS_CA,)
         return (self.settings_file, self.token_file, LOOKUP_TOKEN, MACHINE, *keys)
+
+
+_MACHINE_ID: Final = Path("/etc/machine-id")
 
 
 @dataclass(frozen=True)
@@ -207,3 +212,11 @@ def explained_files() -> Iterator[None]:
         raise ConfigurationError(
             f"{error.filename or 'a file'}: {error.strerror}; mend that, and run this command again"
         ) from error
+
+
+def machine_text() -> str:
+    """Return the host name, and a hash of the machine's id, which machine-id(5) calls secret."""
+    machine_id = b""
+    with suppress(OSError):
+        machine_id = _MACHINE_ID.read_bytes()
+    return f"{socket.gethostname()}\n{hashlib.sha256(b'raftreg' + machine_id).hexdigest()}\n"

@@ -5,9 +5,8 @@ lists only the services for which it demands TLS. `raftreg.mesh.outside` says ho
 """
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entries import PROXY_DEFAULTS, SERVICE_DEFAULTS, TERMINATING_GATEWAY
@@ -16,6 +15,9 @@ from raftreg.core.config.entries.gateways import LinkedService, TerminatingGatew
 from raftreg.core.config.entry_table import CHAIN_KINDS, ConfigTable, Key, reference_fields
 from raftreg.core.results import Refused, quoted
 from raftreg.model import ConfigEntry
+
+if TYPE_CHECKING:  # commands need no catalog
+    from raftreg.core.catalog.table import Catalog
 
 _TLS_FIELDS: Final = ("SNI", "CAFile", "CertFile")
 _ELSEWHERE: Final = ("Datacenter", "Datacenters", "Peer", "SamenessGroup")
