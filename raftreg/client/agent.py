@@ -62,9 +62,11 @@ class AgentAPI:
         found: dict[str, Any] = response.json(dict[str, Any])
         return found
 
-    async def checks(self) -> dict[str, Check]:
-        """Return the agent's checks by id."""
-        return records.agent_checks(await self._client.request("GET", "/v1/agent/checks"))
+    async def checks(self, *, filter_: str = "") -> dict[str, Check]:
+        """Return the agent's checks by id: all, or those that a filter expression selects."""
+        params = {"filter": filter_ or None}
+        response = await self._client.request("GET", "/v1/agent/checks", params=params)
+        return records.agent_checks(response)
 
     async def register_service(
         self, definition: dict[str, Any], *, replace_existing_checks: bool = False

@@ -104,6 +104,11 @@ def segment(name: str) -> str:
     return name.replace(".", "%2E") if name in {".", ".."} else quote(name, safe="")
 
 
+def equals(field: str, value: str) -> str:
+    """Return the filter expression that selects the rows with a value in a field."""
+    return f"{field} == {msgspec.json.encode(value).decode()}"
+
+
 def key_path(key: str) -> str:
     """Percent-encode a key of the KV store.
 

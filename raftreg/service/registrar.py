@@ -24,6 +24,7 @@ import psutil
 
 from raftreg.client.access.defaults import ADDRESS_VARIABLES, find_target
 from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE, address_check_id, port_check
+from raftreg.client.options import equals
 from raftreg.client.records import duration_text
 from raftreg.client.registration import CONFIRM_EVERY_S
 from raftreg.client.sync import RegistryClient
@@ -263,7 +264,8 @@ class Registrar:
 
     def _confirm_port(self, client: RegistryClient) -> None:
         """Warn once for each registration if the agent can't connect to the port."""
-        check = client.agent.checks().get(self._unconfirmed) if self._unconfirmed else None
+        id_ = self._unconfirmed
+        check = client.agent.checks(filter_=equals("CheckID", id_)).get(id_) if id_ else None
         if check and check.output:
             self._unconfirmed = ""
             if check.status is Status.CRITICAL:

@@ -5,6 +5,7 @@ import pytest
 from raftreg.client import RegistryClient
 from raftreg.core.access.records import Mode
 from raftreg_cli import call
+from raftreg_cli.config import editing
 from raftreg_cli.external import listing
 from tests.agent.registry import registry
 from tests.cli.access.test_commands import Shell
@@ -60,8 +61,9 @@ async def test_outside_services(server, shell, monkeypatch, rules, code, is_anon
         await let_anonymous(server, rules)
     shell.env["CONSUL_HTTP_TOKEN"] = "" if is_anonymous else await token(server, rules)
     runs = [await shell.run("external", "list")]
-    for limit in ("_PATTERN_BYTES_MAX", 0), ("BY_NAME_MAX", 100):
-        monkeypatch.setattr(listing, *limit)
+    limits = [(editing, "_PATTERN_BYTES_MAX", size) for size in (30, 0)]
+    for limit in *limits, (listing, "BY_NAME_MAX", 100):
+        monkeypatch.setattr(*limit)
         runs.append(await shell.run("external", "list"))
     assert {(ran.code, ran.out) for ran in runs} == {(code, runs[-1].out)}
     assert code == 0 or {ran.err for ran in runs} == {runs[-1].err}

@@ -4,7 +4,7 @@ import click
 
 from raftreg.client.options import Read
 from raftreg_cli import output
-from raftreg_cli.access.rows import find, holders, policy_text, rules_of
+from raftreg_cli.access.rows import fetched, holders, policy_text, rules_of
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
@@ -64,9 +64,8 @@ async def list_(call: Call, read: Read) -> None:
 @with_client
 async def read(call: Call, policy: str) -> None:
     """Show a policy with its rules."""
-    row = find(await call.client.acl.policies(), policy, "policy")
-    shown = await call.client.acl.policy(row["ID"]) or row
-    call.show(shown, policy_text(shown))
+    row = await fetched(call, "policy", policy)
+    call.show(row, policy_text(row))
 
 
 @policy.command("update")
@@ -86,8 +85,7 @@ async def update(
     datacenters: tuple[str, ...],
 ) -> None:
     """Update a policy. Fields that are not given keep their values."""
-    stub = find(await call.client.acl.policies(), policy, "policy")
-    row = await call.client.acl.policy(stub["ID"]) or stub
+    row = await fetched(call, "policy", policy)
     given = {
         "Name": name,
         "Rules": None if rules is None else rules_of(rules),
@@ -109,7 +107,7 @@ async def update(
 @with_client
 async def delete(call: Call, policy: str) -> None:
     """Delete a policy. Tokens and roles lose its permissions."""
-    row = find(await call.client.acl.policies(), policy, "policy")
+    row = await fetched(call, "policy", policy)
     linked = await holders(
         token=lambda: call.client.acl.tokens(policy=row["ID"]),
         role=lambda: call.client.acl.roles(policy=row["ID"]),

@@ -4,7 +4,7 @@ import click
 
 from raftreg.client.options import Read
 from raftreg_cli.access.grants import change_options, changed, completed, with_grants
-from raftreg_cli.access.rows import Row, find, holders, report_removed, role_text, summary
+from raftreg_cli.access.rows import Row, fetched, holders, report_removed, role_text, summary
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
@@ -44,7 +44,7 @@ async def list_(call: Call, read: Read) -> None:
 @with_client
 async def read(call: Call, role: str) -> None:
     """Show a role."""
-    row = find(await call.client.acl.roles(), role, "role")
+    row = await fetched(call, "role", role)
     call.show(row, role_text(row))
 
 
@@ -70,7 +70,7 @@ async def update(
     Each option that grants permissions replaces the current ones of its kind: --policy replaces all
     policies.
     """
-    row = find(await call.client.acl.roles(), role, "role")
+    row = await fetched(call, "role", role)
     body = changed(row, await completed(call, grants), add=add, only=only)
     body["Name"] = name or row["Name"]
     body["Description"] = row["Description"] if description is None else description
@@ -85,7 +85,7 @@ async def update(
 @with_client
 async def delete(call: Call, role: str) -> None:
     """Delete a role. Tokens lose its permissions."""
-    row = find(await call.client.acl.roles(), role, "role")
+    row = await fetched(call, "role", role)
     linked = await holders(token=lambda: call.client.acl.tokens(role=row["ID"]))
     await call.client.acl.delete_role(row["ID"])
     call.show({"Deleted": row["ID"]}, f"Deleted role {row['Name']}.")

@@ -13,10 +13,12 @@ from typing import Any, Final
 
 import click
 
+from raftreg.client.options import segment
 from raftreg.config.text_files import read_all, read_text, text_in
 from raftreg.core.access.rules import RULES_BYTES_MAX, parse_rules
-from raftreg.errors import InvalidRequest, NotFound, RaftregError
+from raftreg.errors import Forbidden, InvalidRequest, NotFound, RaftregError
 from raftreg.wording import counted, with_and
+from raftreg_cli.call import Call
 from raftreg_cli.output import printable
 
 Row = dict[str, Any]
@@ -38,9 +40,24 @@ GRANTS: Final = MappingProxyType(
 _NEVER: Final = "1970-"
 
 
-def find(rows: Sequence[Row], given: str, kind: str) -> Row:
-    """Return one row, as `find_each`."""
-    return next(find_each(rows, [given], kind))
+async def fetched(call: Call, kind: str, given: str) -> Row:
+    """Read the row with a name, id or start of an id. See `find_each` for kinds and errors.
+
+    The list of all rows is read only if no row has exactly this name or id.
+    """
+    path = f"/v1/acl/{kind.replace(' ', '-')}"
+    exact = [f"name/{segment(given)}"] if given and kind in {"policy", "role"} else []
+    for each in exact + [given] * is_id(given):
+        with suppress(NotFound, Forbidden, InvalidRequest):  # the list tells what is wrong
+            return dict(await call.get(f"{path}/{each}"))
+    rows = await call.get("/v1/acl/policies" if kind == "policy" else f"{path}s")
+    [row] = find_each(rows, [given], kind)
+    return dict(await call.get(f"{path}/{_id_of(row)}"))  # lists leave out some fields
+
+
+def is_id(given: str) -> bool:
+    """Return whether a text is a whole id."""
+    return len(given) == 36 and bool(_ID.match(given))
 
 
 def find_each(rows: Sequence[Row], wanted: Iterable[str], kind: str) -> Iterator[Row]:
@@ -49,7 +66,7 @@ def find_each(rows: Sequence[Row], wanted: Iterable[str], kind: str) -> Iterator
     Args:
         rows: All rows.
         wanted: The names or ids.
-        kind: "token", "policy" or "role".
+        kind: "token", "policy", "role" or "binding rule".
 
     Raises:
         NotFound: There is none; the text suggests a similar name.
@@ -80,9 +97,7 @@ def _id_of(row: Row) -> str:
 
 def links(given: Iterable[str]) -> list[Row]:
     """Return links to policies or roles that are named by id or name."""
-    return [
-        {"ID": each} if len(each) == 36 and _ID.match(each) else {"Name": each} for each in given
-    ]
+    return [{"ID": each} if is_id(each) else {"Name": each} for each in given]
 
 
 def service_identities(given: Iterable[str]) -> list[Row]:

@@ -9,8 +9,9 @@ from raftreg.durations import format_duration
 from raftreg_cli.access.grants import change_options, changed, completed, with_grants
 from raftreg_cli.access.rows import (
     Row,
-    find,
+    fetched,
     find_each,
+    is_id,
     links,
     report_removed,
     summary,
@@ -100,7 +101,7 @@ async def create(  # noqa: PLR0913 (options of the command)
 @with_client
 async def clone(call: Call, accessor: str, description: str) -> None:
     """Create a token with the permissions of another one."""
-    row = find(await call.client.acl.tokens(), accessor, "token")
+    row = await fetched(call, "token", accessor)
     _show_new(call, await call.client.acl.clone_token(row["AccessorID"], description))
 
 
@@ -137,11 +138,7 @@ async def list_(call: Call, method: str | None, unused_s: float | None, read: Re
 @with_client
 async def read(call: Call, accessor: str) -> None:
     """Show a token; without ID the one that this command uses."""
-    if accessor:
-        row = find(await call.client.acl.tokens(), accessor, "token")
-        row = await call.client.acl.token(row["AccessorID"]) or row
-    else:
-        row = await call.client.acl.own_token()
+    row = await (fetched(call, "token", accessor) if accessor else call.client.acl.own_token())
     call.show(row, token_text(row))
 
 
@@ -167,7 +164,7 @@ async def update(
     Each option that grants permissions replaces the current ones of its kind: --policy replaces all
     policies.
     """
-    row = find(await call.client.acl.tokens(), accessor, "token")
+    row = await fetched(call, "token", accessor)
     given = await completed(call, {**grants, **({"Roles": links(roles)} if roles else {})})
     body = changed(row, given, add=add, only=only)
     body["Description"] = row["Description"] if description is None else description
@@ -182,8 +179,10 @@ async def update(
 @with_client
 async def delete(call: Call, accessors: tuple[str, ...]) -> None:
     """Delete tokens. Requests with them are refused at once."""
-    rows = await call.client.acl.tokens()
-    found = list(find_each(rows, accessors, "token"))
+    if all(map(is_id, accessors)):
+        found = [await fetched(call, "token", each) for each in accessors]
+    else:
+        found = list(find_each(await call.client.acl.tokens(), accessors, "token"))
     for row in found:
         await call.client.acl.delete_token(row["AccessorID"])
     ids = [row["AccessorID"] for row in found]

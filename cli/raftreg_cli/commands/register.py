@@ -8,6 +8,7 @@ from typing import Any, Final
 import click
 
 from raftreg.client.liveness.port_check import FOLLOWS_INSTANCE
+from raftreg.client.options import equals
 from raftreg.config import join_host_port
 from raftreg.dns.labels import label_fault
 from raftreg.errors import InvalidRequest, RaftregError
@@ -82,13 +83,8 @@ async def _settle_port_check(
     with suppress(RaftregError, TimeoutError):
         async with asyncio.timeout(service.check_timeout_s + 1):
             while True:
-                checks = (await agent.checks()).values()
-                own = [
-                    c
-                    for c in checks
-                    if c.service_id == service.id
-                    and (c.notes == FOLLOWS_INSTANCE or c.check_id in former)
-                ]
+                checks = (await agent.checks(filter_=equals("ServiceID", service.id))).values()
+                own = [c for c in checks if c.notes == FOLLOWS_INSTANCE or c.check_id in former]
                 if all(each.output for each in own if each.check_id in ids):
                     break
                 await asyncio.sleep(_POLL_S)

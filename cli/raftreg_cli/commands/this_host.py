@@ -62,9 +62,10 @@ async def maint(call: Call, enable: bool, disable: bool, service: str, reason: s
 
 async def _in_maintenance(call: Call) -> dict[str, str]:
     """Return the reasons of maintenance by the id of the instance; "" is the host itself."""
+    found = await call.client.agent.checks(filter_='"_maintenance" in CheckID')
     return {
         check.service_id: "" if check.notes.startswith(_NO_REASON) else check.notes
-        for check_id, check in sorted((await call.client.agent.checks()).items())
+        for check_id, check in sorted(found.items())
         if check_id in (NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX + check.service_id)
     }
 

@@ -1,9 +1,12 @@
 """Reads entries into a `Draft`, and writes it; again, if another writer came first."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+import re
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from random import SystemRandom
 from typing import Final
+
+import msgspec
 
 from raftreg.client.options import Read, segment
 from raftreg.core.config.entries import PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_INTENTIONS
@@ -19,6 +22,8 @@ from raftreg_cli.output import printable
 
 _ATTEMPTS_MAX: Final = 20
 _PAUSE_S: Final = 0.05
+#: A filter may have 10,000 instructions; a pattern has up to four for each byte.
+_PATTERN_BYTES_MAX: Final = 2_000
 
 
 async def entry_of(call: Call, kind: str, name: str, read: Read | None = None) -> Json:
@@ -32,6 +37,19 @@ async def entry_of(call: Call, kind: str, name: str, read: Read | None = None) -
 async def entries_of(call: Call, *keys: Key) -> dict[Key, Json]:
     """Return entries, as `entry_of`."""
     return {key: await entry_of(call, *key) for key in dict.fromkeys(keys)}
+
+
+def name_filter(names: Collection[str]) -> str | None:
+    """Return a filter that selects at least the rows with these names, in any letter case.
+
+    Of many names, only the beginnings fit into a filter. None if not even the first letters do.
+    """
+    for chars in (256, 32, 16, 8, 4, 2, 1):
+        starts = {re.escape(name[:chars]) + "$" * (len(name) < chars) for name in names}
+        pattern = msgspec.json.encode(f"(?i)^({'|'.join(sorted(starts))})")
+        if len(pattern) <= _PATTERN_BYTES_MAX:
+            return f"Name matches {pattern.decode()}"
+    return None
 
 
 def keys_of(service: str) -> tuple[Key, ...]:

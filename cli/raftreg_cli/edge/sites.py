@@ -161,10 +161,10 @@ async def _read(
     needed: set[str] = set()
     if leaving:
         staying = {fold(s.service) for s in plan.sites_of(edge, entry) if s not in leaving}
-        routed = {
-            fold(e["Name"]) for kind in CHAIN_KINDS for e in await call.get(f"/v1/config/{kind}")
-        }
-        for each in routed & {*staying, fold(service)}:
+        staying.add(fold(service))
+        only = editing.name_filter(staying)
+        lists = [await call.get(f"/v1/config/{kind}", filter=only) for kind in CHAIN_KINDS]
+        for each in staying & {fold(entry["Name"]) for found in lists for entry in found}:
             needed.update(await _targets(call, each))
     return Draft({(INGRESS_GATEWAY, edge): entry, **read}), sites, needed
 

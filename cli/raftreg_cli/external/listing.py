@@ -1,10 +1,7 @@
 """Describes outside services, for `raftreg external list` and `raftreg why`."""
 
-import re
 from collections.abc import Collection, Sequence
 from typing import Any, Final
-
-import msgspec
 
 from raftreg.client.options import Read, segment
 from raftreg.core.changes import fold
@@ -22,8 +19,6 @@ from raftreg_cli.permissions import denied
 _STATUSES: Final = ("critical", "warning", "passing")
 #: Up to this many services are read by name: a list costs a server more than a few requests.
 BY_NAME_MAX: Final = 8
-#: A filter may have 10,000 instructions; a pattern has about one for each byte.
-_PATTERN_BYTES_MAX: Final = 3_000
 #: Stands for the health entries of a service, beside the kinds of its configuration entries.
 _HEALTH: Final = "health"
 #: What was read, by the kind and the folded name of a service.
@@ -68,8 +63,7 @@ async def _from_lists(call: Call, names: Sequence[str], read: Read) -> _Known:
     A list hides rows silently. So a row counts as missing only if the token may read it. Otherwise
     the result has no key for it, and the read by name reports the missing permission.
     """
-    pattern = msgspec.json.encode(f"(?i)^({'|'.join(map(re.escape, names))})$")
-    only = f"Name matches {pattern.decode()}" if len(pattern) <= _PATTERN_BYTES_MAX else None
+    only = editing.name_filter(names)
     known: _Known = {}
     for kind in (SERVICE_DEFAULTS, SERVICE_INTENTIONS):
         for entry in await call.get(f"/v1/config/{kind}", **read.params(filter=only)):
@@ -86,8 +80,9 @@ async def _from_lists(call: Call, names: Sequence[str], read: Read) -> _Known:
         )
         if (kind, name) not in known
     }
-    for need in await denied(call.client, "read", missing):
-        del missing[need]
+    if call.client.was_filtered or not call.client.present_token():  # only tokens are told
+        for need in await denied(call.client, "read", missing):
+            del missing[need]
     return known | {(kind, name): [] if kind == _HEALTH else {} for kind, name in missing.values()}
 
 

@@ -6,7 +6,7 @@ from typing import Any, Final
 import click
 
 from raftreg.client.options import Read
-from raftreg_cli.access.rows import Row, fields_text, find, templated_policies
+from raftreg_cli.access.rows import Row, fetched, fields_text, templated_policies
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
@@ -72,7 +72,7 @@ async def create(call: Call, /, **given: Any) -> None:
 @with_client
 async def update(call: Call, /, rule: str, **given: Any) -> None:
     """Change a binding rule. Existing tokens keep their rights."""
-    row = await _find(call, rule)
+    row = await fetched(call, "binding rule", rule)
     await _write(call, f"{_PATH}/{row['ID']}", row, given)
 
 
@@ -92,7 +92,7 @@ async def list_(call: Call, method: str | None, read: Read) -> None:
 @with_client
 async def read(call: Call, rule: str) -> None:
     """Show a binding rule."""
-    _show(call, await _find(call, rule))
+    _show(call, await fetched(call, "binding rule", rule))
 
 
 @binding_rule.command("delete")
@@ -101,13 +101,9 @@ async def read(call: Call, rule: str) -> None:
 @with_client
 async def delete(call: Call, rule: str) -> None:
     """Delete a binding rule. Existing tokens keep their rights."""
-    rule = (await _find(call, rule))["ID"]
+    rule = (await fetched(call, "binding rule", rule))["ID"]
     await call.client.request("DELETE", f"{_PATH}/{rule}")
     call.show({"Deleted": rule}, f"Deleted binding rule {rule}.")
-
-
-async def _find(call: Call, rule: str) -> Row:
-    return find(await call.get(f"{_PATH}s"), rule, "binding rule")
 
 
 async def _write(call: Call, path: str, old: Row, given: Row) -> None:

@@ -12,9 +12,9 @@ from raftreg.client.access.remedies import UNKNOWN_TOKEN
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import transient
 from raftreg.client.liveness import program_check
-from raftreg.client.options import segment
+from raftreg.client.options import equals, segment
 from raftreg.errors import NotFound, RaftregError, Rejected
-from raftreg.model import Status
+from raftreg.model import Check, Status
 from raftreg.problems import installation
 from raftreg.runtime.clock import new_id
 from raftreg_cli.commands.definition import ServiceOptions, definition
@@ -121,7 +121,7 @@ class Instance:
         with suppress(TimeoutError):
             async with asyncio.timeout(DEREGISTER_TIMEOUT_S):
                 try:
-                    if own := (await self._client.agent.checks()).get(self._check_id):
+                    if own := await self._own_check():
                         await self._client.agent.deregister_service(own.service_id)
                 except RaftregError as error:
                     _log.warning("not_deregistered", service=self.id, reason=error.message)
@@ -161,10 +161,13 @@ class Instance:
         )
         return bool(response.json(bool))
 
+    async def _own_check(self) -> Check | None:
+        found = await self._client.agent.checks(filter_=equals("CheckID", self._check_id))
+        return found.get(self._check_id)
+
     async def _register(self) -> None:
         """Register under the first free id of `web`, `web.2`, `web.3` and so on."""
-        checks = await self._client.agent.checks()
-        if own := checks.get(self._check_id):  # the response to an earlier attempt was lost
+        if own := await self._own_check():  # the response to an earlier attempt was lost
             self.id = own.service_id
             return
         for number in count(1):

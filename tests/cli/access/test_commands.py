@@ -12,7 +12,7 @@ from raftreg.config.acl import RESET_FILE
 from raftreg.core.access.records import ANONYMOUS_ID
 from raftreg.errors import Conflict, NoLeader
 from raftreg.runtime.clock import SystemClock
-from raftreg_cli.access.rows import find
+from raftreg_cli.access.rows import find_each
 from raftreg_cli.main import cli
 from tests.cli.conftest import Ran
 from tests.server.conftest import running
@@ -186,10 +186,10 @@ async def test_an_empty_cluster_needs_an_option_for_the_tokens_of_another(shell,
 def test_ids_can_be_cut_short():
     """Unless two rows begin alike."""
     rows = [{"AccessorID": f"abcd-{n}"} for n in "12"] + [{"AccessorID": "ffff-1"}]
-    assert find(rows, "FFFF", "token") == rows[2]
-    assert find(rows, "abcd-1", "token") == rows[0]
+    assert next(find_each(rows, ["FFFF"], "token")) == rows[2]
+    assert next(find_each(rows, ["abcd-1"], "token")) == rows[0]
     with pytest.raises(Exception, match="the ids of 2 tokens begin with abcd"):
-        find(rows, "abcd", "token")
+        next(find_each(rows, ["abcd"], "token"))
 
 
 async def test_a_role_is_changed_and_deleted(shell):
