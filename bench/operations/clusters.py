@@ -78,7 +78,7 @@ async def filled(
             token=RaftregWithAccess().tokens(layout)["default"] if secured else "",
             ca_file=layout.directory / ca_name if secured else None,
         )
-        with contextlib.closing(site):
+        async with contextlib.aclosing(site):
             await fill(site)
             yield site, servers
 

@@ -1,6 +1,7 @@
 """A filled cluster as operations see it, and an HTTP client that costs little."""
 
 import asyncio
+import contextlib
 import itertools
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -36,6 +37,7 @@ class Site(msgspec.Struct, kw_only=True, eq=False):
         token: Management token; "" without access control.
         ca_file: CA of the server's certificate; None without TLS.
         kept: Values from the responses that filled it, by the names in `Request.keep`.
+        exits: What operations have opened for the site's lifetime; `aclose` closes it.
     """
 
     size: Size
@@ -47,6 +49,7 @@ class Site(msgspec.Struct, kw_only=True, eq=False):
     token: str = ""
     ca_file: Path | None = None
     kept: dict[str, Any] = {}
+    exits: contextlib.AsyncExitStack = msgspec.field(default_factory=contextlib.AsyncExitStack)
     _calls: itertools.count[int] = msgspec.field(default_factory=itertools.count)
     _idle: defaultdict[bool, list[_Connection]] = msgspec.field(
         default_factory=lambda: defaultdict(list)
@@ -100,11 +103,13 @@ class Site(msgspec.Struct, kw_only=True, eq=False):
 
         await asyncio.gather(*(send_rest() for _ in range(_CONNECTIONS)))
 
-    def close(self) -> None:
-        """Close the idle connections."""
+    async def aclose(self) -> None:
+        """Close `exits` and the idle connections."""
+        await self.exits.aclose()
         for connections in self._idle.values():
-            while connections:
-                connections.pop()[1].transport.abort()
+            for _, writer in connections:
+                writer.transport.abort()
+            connections.clear()
 
     async def _exchange(self, request: Request, kept: dict[str, Any]) -> tuple[bytes, bytes]:
         """Return head and body of the response."""

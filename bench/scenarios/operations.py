@@ -28,8 +28,11 @@ _MODES = {"plain": False, "TLS and tokens": True}
 OURS, CONSUL, EARLIER = "raftreg", "Consul", "earlier"
 _COLUMNS = (
     *("operation", "of", "gap", "µs", f"µs at x{GROWTH}", "growth"),
-    *("Consul", f"Consul at x{GROWTH}", "times Consul", "earlier", f"earlier at x{GROWTH}", ""),
+    *("Consul", f"Consul at x{GROWTH}", "times Consul", "times lookup"),
+    *("earlier", f"earlier at x{GROWTH}", ""),
 )
+#: The command that does little more than start.
+_LOOKUP = "raftreg lookup"
 
 #: A system, and the factor of its size.
 type Place = tuple[str, int]
@@ -85,6 +88,8 @@ async def run(settings: RunSettings) -> list[Row]:
         return []
     parts = settings.routes or ("",)
     chosen = [each for each in operations() if any(part in each.name for part in parts)]
+    if settings.quick and not settings.routes:
+        chosen = [each for each in chosen if each.in_quick]
     if not chosen:
         raise BenchFailure(f"no operation has {' or '.join(parts)} in its name")
     rows: list[Row] = []
@@ -125,7 +130,7 @@ async def _measure(operation: Operation, meters: Mapping[Place, Meter], *, quick
     """Measure at all places in alternation. The first turn only warms up, unless it is long."""
     result = Result(operation)
     last_s: dict[Place, float] = {}
-    for turn in range(1 + _TURNS_IN_DOUBT):
+    for turn in range(1 if operation.is_command else 0, 1 + _TURNS_IN_DOUBT):
         for place, meter in meters.items():
             if operation.runs_on(meter.site) and place not in result.errors:
                 try:
@@ -155,7 +160,8 @@ def summary(mode: str, results: Sequence[Result]) -> list[Row]:
     def has_failed(result: Result) -> float:
         return 2 * any(system == OURS for system, _ in result.errors)
 
-    table = [_cells(each) for each in sorted(results, key=lambda each: -each.gap)]
+    lookup_s = sum(each.cost_s(OURS, 1) for each in results if each.operation.name == _LOOKUP)
+    table = [_cells(each, lookup_s) for each in sorted(results, key=lambda each: -each.gap)]
     title = f"{mode}: CPU time of client and cluster for a call of {len(results)} operations"
     return [
         count("grow more than their goal", lambda each: each.growth_gap).with_details(
@@ -166,13 +172,14 @@ def summary(mode: str, results: Sequence[Result]) -> list[Row]:
     ]
 
 
-def _cells(result: Result) -> tuple[str, ...]:
+def _cells(result: Result, lookup_s: float = 0.0) -> tuple[str, ...]:
     def costs_us(system: str) -> list[float]:
         return [result.cost_s(system, factor) * 1e6 for factor in (1, GROWTH)]
 
+    times_lookup = _ratio(result.cost_s(OURS, 1), lookup_s) if result.operation.is_command else 0
     figures = (
         *(result.gap, *costs_us(OURS), result.growth),
-        *(*costs_us(CONSUL), result.times_consul, *costs_us(EARLIER)),
+        *(*costs_us(CONSUL), result.times_consul, times_lookup, *costs_us(EARLIER)),
     )
     errors = {system: error for (system, _), error in result.errors.items()}
     return (
