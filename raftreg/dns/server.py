@@ -10,7 +10,6 @@ from prometheus_client import CollectorRegistry
 from raftreg.config import DnsSettings, join_host_port
 from raftreg.config.binding import listen_on_all, listening_sockets
 from raftreg.config.descriptors import descriptor_limit
-from raftreg.core.access.visible import unnoted
 from raftreg.core.catalog.table import Catalog
 from raftreg.dns import datagram
 from raftreg.dns.backends import Backends
@@ -86,7 +85,7 @@ class DnsServer:
     def look(self) -> None:
         """Collect the facts for `problems`. Call this every few seconds."""
         domains = self._settings.domain, self._settings.alt_domain
-        self._missed.look(unnoted(self._view()), self._responder.sample.take(), domains)
+        self._missed.look(self._view(), self._responder.sample.take(), domains)
         # One address is enough: a host may have no IPv6 on its loopback.
         are_reached = [each.probe() for each in self._udp] or [True]
         self._blocked.note(None, "" if any(are_reached) else "blocked")

@@ -5,6 +5,8 @@ from functools import partial
 
 import pytest
 
+from raftreg.core.access.rights import Level, Rights
+from raftreg.core.access.visible import VisibleCatalog
 from raftreg.core.apply import apply
 from raftreg.core.catalog.missed_services import MissedServices
 from raftreg.core.commands import Deregister, NodeSync
@@ -25,13 +27,16 @@ def filled(services: int) -> State:
 
 
 def repeated_look(state: State) -> int:
-    look = partial(MissedServices("DNS", float).look, state.catalog, set())
+    view = VisibleCatalog(state.catalog, Rights((), Level.READ))
+    look = partial(MissedServices("DNS", float).look, view, set())
     look()
     return count(look).total()
 
 
-def copy_of_last_changes(state: State) -> int:
-    return count(state.catalog.last_changes).total()
+def start_of_a_snapshot(state: State) -> int:
+    state.lock_delays.update(dict.fromkeys(state.catalog.service_names(), 1000))
+    counts = count(lambda: encoding.snapshot(state))
+    return sum(n for (_, name), n in counts.items() if name != "CatalogRows.all_services")
 
 
 def longest_step_of_a_restore(state: State) -> int:
@@ -41,7 +46,7 @@ def longest_step_of_a_restore(state: State) -> int:
     return max(count(step).total() for _ in range(steps_count + 1))
 
 
-@pytest.mark.parametrize("work", [repeated_look, copy_of_last_changes, longest_step_of_a_restore])
+@pytest.mark.parametrize("work", [repeated_look, start_of_a_snapshot, longest_step_of_a_restore])
 def test_bytecodes_in_one_piece_do_not_grow(work: Callable[[State], int]) -> None:
     assert work(filled(2000)) <= 1.2 * work(filled(200))
 

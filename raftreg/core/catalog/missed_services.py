@@ -4,6 +4,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator
 from shlex import quote
 from typing import Final, NamedTuple
 
+from raftreg.core.access.visible import unnoted
 from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
@@ -56,7 +57,8 @@ class MissedServices:
 
     def look(self, view: Catalog, asked: set[Asked]) -> None:
         """Judge the lookups since the last look by the present catalog."""
-        if (version := (view, view.last_change([("services", "")]))) != self._version:
+        version, view = (view, view.last_change([("services", "")])), unnoted(view)
+        if version != self._version:
             self._version, before, self.present = version, self.present, {}
             for name in view.service_names():
                 self.present.setdefault(fold(name), []).append(name)

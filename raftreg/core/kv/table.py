@@ -162,10 +162,13 @@ class KVStore:
         self._forget_locks_and_deadlines(prefix, entries, undo)
         if undo is not None:
             undo.append(partial(self._adopt_rows, self.rows, self._sorted, self.size_bytes))
-            self.rows, self._sorted = self.rows.copy(), self._sorted.copy()
+            self._sorted = self._sorted.copy()
         self._sorted.remove_range(prefix_range(prefix))
         self.size_bytes -= _size_bytes(entries)
-        rows = self.rows
+        if 2 * len(entries) > len(self.rows):  # a dict is slow to empty, and never shrinks
+            self.rows = {key: row for key, row in self.rows.items() if not key.startswith(prefix)}
+            return
+        rows = self.rows = self.rows if undo is None else self.rows.copy()
         for key in entries.names():
             del rows[key]
 

@@ -17,6 +17,8 @@ from raftreg.core.state import State
 from raftreg.model import KVEntry
 
 _ROW_BYTES = 32
+#: Tables that make their rows on demand, from a copy. Making all at once would take long.
+_FROM_COPIES = (Table.LAST_CHANGES, Table.LOCK_DELAYS)
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -25,10 +27,7 @@ _encode = msgspec.msgpack.Encoder().encode
 def snapshot(state: State) -> Iterator[bytes]:
     """Copy all tables now, and return an iterator that encodes them in chunks of about 64 KiB."""
     tables = [(table, table.rows(state)) for table in Table if table.rows is not None]
-    # The last changes are a copy already. Making their rows takes longer than all other copies.
-    return _encode_tables(
-        [(table, rows if table is Table.LAST_CHANGES else list(rows)) for table, rows in tables]
-    )
+    return _encode_tables([(t, rows if t in _FROM_COPIES else list(rows)) for t, rows in tables])
 
 
 def _encode_tables(tables: list[tuple[Table, Iterable[Any]]]) -> Iterator[bytes]:

@@ -148,6 +148,10 @@ def _load_coordinates(state: State, rows: list[CoordinateRow], tables: _Tables) 
         _require(name in state.catalog.nodes, f"a coordinate is of node {name!r}, which is missing")
 
 
+def _running_delays(delays: dict[str, int], now_ms: int) -> Iterator[tuple[str, int]]:
+    yield from ((key, delays[key]) for key in sorted(delays) if delays[key] > now_ms)
+
+
 def _load_last_changes(state: State, rows: Rows, tables: _Tables) -> Iterator[None]:
     catalog, header = state.catalog, _header(tables)
     for step in _steps(rows) if rows else ([],):
@@ -279,7 +283,7 @@ class Table(enum.IntEnum):
     LOCK_DELAYS = (
         9,
         tuple[str, int],
-        lambda s: sorted(each for each in s.lock_delays.items() if each[1] > s.time_ms),
+        lambda s: _running_delays(s.lock_delays.copy(), s.time_ms),
         lambda s, rows, _: s.lock_delays.update(rows),
     )
     LAST_CHANGES = 10, tuple[str, str, int], lambda s: s.catalog.last_changes(), _load_last_changes
