@@ -50,6 +50,9 @@ WITH RECURSIVE blocks(n) AS (
     SELECT min(block) FROM records UNION ALL
     SELECT (SELECT min(block) FROM records WHERE block > n) FROM blocks WHERE n IS NOT NULL
 ) SELECT n FROM blocks WHERE n IS NOT NULL"""
+#: The blocks with a name in a range. Neighbouring keys are in few blocks.
+_BLOCKS_WITH_NAMES: Final = f"""{_BLOCKS}
+AND EXISTS (SELECT 1 FROM records WHERE block = n AND name BETWEEN ? AND ?)"""
 _BISECT: Final = """
 WITH RECURSIVE step(low, size) AS (
     SELECT 0, 1 << 61 UNION ALL
@@ -345,9 +348,9 @@ class Table:
             (ids,) = self.run(
                 f"WITH wanted(key, until) AS (VALUES {','.join(['(?,?)'] * len(some))}) "
                 "SELECT json_group_array((SELECT rowid FROM records INDEXED BY by_name WHERE "
-                f"block IN ({_BLOCKS}) AND name = key AND idx > ? AND idx < until "
+                f"block IN ({_BLOCKS_WITH_NAMES}) AND name = key AND idx > ? AND idx < until "
                 "ORDER BY idx DESC LIMIT 1)) FROM wanted",
-                (*chain.from_iterable(some), after),
+                (*chain.from_iterable(some), min(some)[0], max(some)[0], after),
             )
             yield from (
                 row for row, _ in self._load([*filter(None, msgspec.json.decode(ids))], False)
