@@ -90,6 +90,16 @@ async def finish[T](steps: Steps[T]) -> T:
     return await awaited(start(steps))
 
 
+async def finish_on_copy[S, T](job: Callable[[S], Steps[T]], data: S, copy: Callable[[S], S]) -> T:
+    """Run a job that reads changing data. If it needs a second slice, start it again on a copy."""
+    try:
+        _slice(job(data))
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    return await finish(job(copy(data)))
+
+
 async def finish_own[T](steps: Steps[T]) -> T:
     """Run work of the process itself, a slice in each turn. The limits of jobs do not apply."""
     while True:

@@ -18,6 +18,7 @@ from raftreg.http.params import DEFAULT_READ, ReadOptions, uncached
 from raftreg.http.reads.discovery import ReadHead, read_head_bytes
 from raftreg.http.reply import Reply, value_reply
 from raftreg.http.request_options import options_of
+from raftreg.runtime.slices import Steps, finish_on_copy
 from raftreg.server.context import Context
 from raftreg.server.store import Stores
 
@@ -116,17 +117,21 @@ class ReadRequest:
         topics = (*topics, *self._caller.topics)
         return await self._reads.find(self.options, topics, allowed)
 
-    async def frozen_state(
-        self, topics: tuple[Topic, ...], index: Callable[[State], int]
-    ) -> Found[State]:
-        """Wait as `find` does, then return the state for a response that is made in slices.
+    async def find_in_slices[T](
+        self,
+        topics: tuple[Topic, ...],
+        index: Callable[[State], int],
+        job: Callable[[State], Steps[T]],
+    ) -> Found[T]:
+        """Wait as `find` does, then run a job that may be long. Only a long one copies the state.
 
         Args:
             topics: Topics that the response depends on.
             index: Returns its index.
+            job: Makes the result, which must not read the state later.
         """
         found = await self.find(topics, lambda state: Found(index(state), state))
-        return Found(found.index, frozen_state(found.value))
+        return Found(found.index, await finish_on_copy(job, found.value, frozen_state))
 
     def require(self, resource: Resource, name: str) -> None:
         """Check the permission to read an object, now and when it is read.

@@ -87,3 +87,9 @@ async def test_jobs_are_limited_in_number_and_time(one_step, monkeypatch):
         start(job("b", 2, []))
     with pytest.raises(TooLarge, match="CPU time"):
         await endless
+
+
+@pytest.mark.parametrize(("slice_s", "result"), [(3600, [1, 2]), (0, [2, 1])])
+async def test_only_a_long_job_reads_a_copy_from_its_start(monkeypatch, slice_s, result):
+    monkeypatch.setattr(slices, "SLICE_S", slice_s)
+    assert await slices.finish_on_copy(listed, [1, 2], lambda rows: rows[::-1]) == result

@@ -60,11 +60,12 @@ class Gateways(Endpoints):
         if not gateway:
             raise InvalidRequest("Missing gateway name")
         reading = ReadRequest(self._context, request)
-        found = await reading.frozen_state(
-            mesh_reads.topics_gateway_services(), mesh_reads.gateways_index
+        found = await reading.find_in_slices(
+            mesh_reads.topics_gateway_services(),
+            mesh_reads.gateways_index,
+            lambda state: shown_services(state, gateway, reading.access),
         )
-        rows = await finish(shown_services(found.value, gateway, reading.access))
-        return reading.reply(found.index, map(_gateway_service_json, rows))
+        return reading.reply(found.index, map(_gateway_service_json, found.value))
 
     @route(
         "GET /v1/health/ingress/{service:(?s:.*)}",

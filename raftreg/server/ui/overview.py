@@ -7,7 +7,7 @@ Consul does not document these endpoints. Fields and rules are those of its `age
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, NotRequired, TypedDict
 
 from raftreg.core.catalog.table import Catalog
@@ -198,10 +198,14 @@ def summarize(found: Iterable[ServiceEntry | None]) -> Steps[dict[str, Summary]]
     return summaries
 
 
-def summarize_named(catalog: Catalog, names: Container[str]) -> Steps[dict[str, Summary]]:
+def summarize_named(catalog: Catalog, names: Collection[str]) -> Steps[dict[str, Summary]]:
     """Return the summaries of some services. The result may have incomplete ones of others."""
-    rows = (r for r in catalog.all_services() if r.name in names or destination_of(r) in names)
-    return summarize(entries(catalog, rows))
+    rows: dict[tuple[str, str], ServiceInstance] = {}
+    for name in sorted(names):
+        for row in (*catalog.instances(name), *catalog.connected(name)):
+            rows[row.node, row.id] = row
+        yield
+    return (yield from summarize(entries(catalog, rows.values())))
 
 
 def listed_services(found: Iterable[ServiceEntry | None]) -> Iterator[ListedServiceJson | None]:
@@ -286,7 +290,8 @@ def neighbours(catalog: Catalog, service: str) -> Steps[tuple[set[str], set[str]
     upstreams: set[str] = set()
     downstreams: set[str] = set()
     for row in catalog.all_services():
-        destination, named = destination_of(row), upstreams_of(row)
+        destination = destination_of(row)
+        named = upstreams_of(row) if destination else set()
         if destination == service:
             upstreams |= named
         elif destination and service in named:

@@ -29,7 +29,7 @@ from raftreg.http.reads.catalog_queries import CatalogQuery, health_json
 from raftreg.http.reads.discovery import answer
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_options import options_of, query_of
-from raftreg.runtime.slices import Steps, finish, listed
+from raftreg.runtime.slices import Steps, listed
 from raftreg.schema.catalog.json import node_json
 from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY, NODE
@@ -187,8 +187,8 @@ class UserInterface(Endpoints):
     )
     async def exported(self, request: web.Request) -> Reply:
         """Returns an empty list: no services are exported to peers."""
-        options = self._options(request)
-        return await self._answer(request, options, ("ui-exported",), lambda _: [])
+        query = CatalogQuery(("ui-exported",), _ALL_TOPICS, lambda _: [])
+        return await answer(self._context.reads, request, self._options(request), query)
 
     @route(
         "GET /v1/internal/ui/catalog-overview",
@@ -226,10 +226,11 @@ class UserInterface(Endpoints):
             return max(state.catalog.last_change(_ALL_TOPICS), _intentions_index(state))
 
         reading.require(Resource.SERVICE, name)
-        found = await reading.frozen_state(topics, index)
-        body = await finish(topology_json(found.value.catalog, found.value.config, name))
-        body["FilteredByACLs"] = bool(reading.access.head())
-        return reading.reply(found.index, body)
+        found = await reading.find_in_slices(
+            topics, index, lambda state: topology_json(state.catalog, state.config, name)
+        )
+        found.value["FilteredByACLs"] = bool(reading.access.head())
+        return reading.reply(found.index, found.value)
 
     @route(
         "GET /v1/internal/ui/gateway-services-nodes/{name:(?s:.*)}",
@@ -249,11 +250,12 @@ class UserInterface(Endpoints):
         def index(state: State) -> int:
             return max(mesh_reads.gateways_index(state), state.catalog.last_change(_ALL_TOPICS))
 
-        found = await reading.frozen_state(topics, index)
-        rows = await finish(shown_services(found.value, name, reading.access))
-        return reading.reply(
-            found.index, await finish(gateway_json(found.value.catalog, rows, suffix))
-        )
+        def summaries(state: State) -> Steps[list[SummaryJson]]:
+            rows = yield from shown_services(state, name, reading.access)
+            return (yield from gateway_json(state.catalog, rows, suffix))
+
+        found = await reading.find_in_slices(topics, index, summaries)
+        return reading.reply(found.index, found.value)
 
     @route(
         "GET /v1/internal/ui/gateway-intentions/{name:(?s:.*)}",
@@ -282,8 +284,9 @@ class UserInterface(Endpoints):
                 yield
             return rows.values()
 
-        found = await reading.frozen_state((*mesh_reads.topics_gateway_services(), *own), index)
-        return reading.reply(found.index, map(intention_json, await finish(shown(found.value))))
+        topics = (*mesh_reads.topics_gateway_services(), *own)
+        found = await reading.find_in_slices(topics, index, shown)
+        return reading.reply(found.index, map(intention_json, found.value))
 
     @route(
         "GET /v1/internal/ui/metrics-proxy/{path:(?s:.*)}",
