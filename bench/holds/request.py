@@ -1,6 +1,7 @@
 """Description of an input: a request, the statuses that it expects, and the requests around it."""
 
 import enum
+import functools
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 from uuid import NAMESPACE_OID, uuid5
@@ -18,6 +19,7 @@ _SHOWN_CHARS_MAX = 70
 Kept = Mapping[str, Any]
 
 
+@functools.cache
 def uuid_of(name: str) -> str:
     """Return a UUID that is the same in each run."""
     return str(uuid5(NAMESPACE_OID, name))

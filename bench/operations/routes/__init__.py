@@ -4,6 +4,8 @@ from bench.operations.operation import Operation
 from bench.operations.routes import access, agent, catalog, cluster, keys, mesh
 from bench.operations.routes.calls import Call
 
+#: The calls of the agent are late, since their proxies follow later changes.
+TABLES = (keys, catalog, mesh, access, agent, cluster)
 #: Routes without a call, by the reason.
 LEFT_OUT = {
     "a feature of Consul that raftreg lacks; the response is constant": (
@@ -46,10 +48,8 @@ LEFT_OUT = {
 
 
 def calls() -> list[Call]:
-    """Return the calls. Those of the agent are late, since their proxies follow later changes."""
-    return [
-        each for table in (keys, catalog, mesh, access, agent, cluster) for each in table.calls()
-    ]
+    """Return the calls."""
+    return [each for table in TABLES for each in table.calls()]
 
 
 def operations() -> list[Operation]:

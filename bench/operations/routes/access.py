@@ -13,7 +13,7 @@ _QUESTIONS = [{"Resource": "key", "Segment": "app/1", "Access": "read"}]
 _LINKS = {"Policies": [{"Name": "policy-0"}]}
 _OF_ONE = (
     *("mode", "templated-policies", "templated-policy/name/builtin/service", "join/ca"),
-    *("authority", "authority/history", "authority/history/edge"),
+    *("authority/history", "authority/history/edge"),
 )
 
 
@@ -26,7 +26,7 @@ def calls() -> Iterator[Call]:
     yield one("POST /v1/acl/templated-policy/preview/builtin/service", {"Name": "web"})
     yield one("PUT /v1/acl/mode", {"Mode": "enforce"})
     yield one("POST /v1/acl/authorize", _QUESTIONS, token=Token.WIDE)
-    for target in ("invitations", "absent-hosts", "denials"):
+    for target in ("authority", "invitations", "absent-hosts", "denials"):
         yield everything(f"GET /v1/acl/{target}", token=Token.MANAGEMENT)
     yield one("DELETE /v1/acl/hosts/host-{n}")
     yield one("PUT /v1/acl/absent-hosts/forget", {"Nodes": ["host-{n}"], "AbsentSeconds": 60})

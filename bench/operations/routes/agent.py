@@ -51,10 +51,11 @@ def _of_consul() -> Iterator[Call]:
 
 
 def _own() -> Iterator[Call]:
-    for target in ("version", "problems", "mesh/host", "mesh/proxies", "mesh/metrics"):
+    for target in ("version", "mesh/host", "mesh/proxies", "mesh/metrics"):
         yield one(f"GET /v1/agent/{target}")
     yield one("GET /v1/agent/chaos/orders?instance=local-0", token=Token.MANAGEMENT)
     yield one("GET /v1/status/ready")
+    yield everything("GET /v1/agent/problems")
     yield everything("GET /v1/agent/mesh/sidecars")
     yield everything("GET /v1/agent/metrics?format=prometheus")
     yield everything("PUT /v1/agent/reload", at_once=1)

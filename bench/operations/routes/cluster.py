@@ -11,8 +11,9 @@ def calls() -> Iterator[Call]:
     """Yield the calls."""
     for target in ("status/ready", "operator/autopilot/state", "openapi.json", "datacenters"):
         yield one(f"GET /v1/{target}")
-    for target in ("cluster", "shared-keys", "shared-keys/copies"):
+    for target in ("cluster", "shared-keys"):
         yield one(f"GET /v1/internal/{target}", token=Token.MANAGEMENT)
+    yield everything("GET /v1/internal/shared-keys/copies", token=Token.MANAGEMENT, at_once=1)
     yield one("PUT /v1/datacenters/resume")
     problem = {"code": "c", "fact": "{n}", "remedy": "x"}
     yield one("PUT /v1/internal/problems", [problem], headers={AGENT_HEADER: "edge"})
