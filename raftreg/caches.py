@@ -13,10 +13,11 @@ import math
 import sys
 import weakref
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterator
 from contextlib import contextmanager
 from enum import Enum
 from functools import wraps
+from itertools import islice
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final, cast, overload
 
@@ -24,6 +25,8 @@ KIB: Final = 1 << 10
 MIB: Final = 1 << 20
 #: Memory of an entry in the tables of its cache.
 ENTRY_BYTES: Final = 220
+_SAMPLE_ROWS: Final = 4
+_ATOMS: Final = frozenset({str, bytes, int, float})
 _ABSENT: Final[Any] = object()
 _caches: Final[weakref.WeakValueDictionary[int, Cache[Any, Any]]] = weakref.WeakValueDictionary()
 
@@ -41,18 +44,35 @@ def weigh(*values: object) -> int:
     """Return the memory of values and of all that they refer to, except code, enums and `Shared`.
 
     It takes about 0.5 µs for each object. Estimate the size of large values, of values that refer
-    to the rest of the process, and where misses are frequent (tests/caches checks it).
+    to the rest of the process, and where misses are frequent (tests/test_cache_sizes.py).
     """
     todo, seen, size_bytes = list(values), set(), 0
     given = {id(each) for each in values if isinstance(each, Shared)}
     for each in todo:
-        if id(each) not in seen and (not isinstance(each, _NOT_OWNED) or id(each) in given):
+        is_atom = type(each) in _ATOMS
+        if id(each) not in seen and (
+            is_atom or not isinstance(each, _NOT_OWNED) or id(each) in given
+        ):
             seen.add(id(each))
             size_bytes += sys.getsizeof(each) + 8  # the allocator rounds up to 16
-            todo += gc.get_referents(each)
-            if isinstance(each, dict):
-                todo += each  # keys that are texts are no referents
+            if not is_atom:
+                todo += _parts(each)
     return size_bytes
+
+
+def _parts(value: object) -> list[object]:
+    """Return what an object refers to. `gc` omits texts as keys, and structs with `gc=False`."""
+    if isinstance(value, dict):
+        return [*value, *value.values()]
+    return gc.get_referents(value) or [
+        getattr(value, name) for name in getattr(value, "__struct_fields__", ())
+    ]
+
+
+def weigh_rows(rows: Collection[object]) -> int:
+    """Estimate the memory of many similar values by an evenly spread sample."""
+    sample = [*islice(rows, 0, None, len(rows) // _SAMPLE_ROWS + 1)]
+    return weigh(*sample) * len(rows) // max(len(sample), 1)
 
 
 class Scale:

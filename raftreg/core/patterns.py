@@ -90,11 +90,13 @@ def _instructions(text: str) -> int:
     return size
 
 
-@memo(
-    "patterns",
-    MIB,
-    lambda given, found: _PATTERN_BYTES + 3 * len(given[0]) + 12 * found.programsize,
-)
+def pattern_bytes(pattern: Any) -> int:
+    """Estimate the memory of a compiled expression."""
+    size: int = _PATTERN_BYTES + 3 * len(pattern.pattern) + 24 * pattern.programsize
+    return size
+
+
+@memo("patterns", MIB, lambda _, found: pattern_bytes(found))
 def compile_pattern(text: str) -> Any:
     """Compile an expression that is stored, or that `check_pattern` has accepted.
 

@@ -8,9 +8,8 @@ from raftreg.caches import KIB, MIB, Cache
 from raftreg.config.certificates import client_context
 from raftreg.mesh.outside import OutsideTls
 
-#: Memory of a context: with the system's roots, and with a file of its own.
-_SYSTEM_BYTES: Final = MIB
-_OWN_BYTES: Final = 64 * KIB
+#: Memory of a context, and of each certificate that it trusts.
+_CONTEXT_BYTES, _CERTIFICATE_BYTES = 32 * KIB, 5 * KIB
 
 _contexts: Final[Cache[object, ssl.SSLContext]] = Cache("outside_contexts", 8 * MIB)
 
@@ -32,7 +31,8 @@ def outside_context(tls: OutsideTls, *, http2: bool = False) -> ssl.SSLContext:
         )
         if http2:
             context.set_alpn_protocols(["h2"])
-        _contexts.put(key, context, _OWN_BYTES if tls.ca_file else _SYSTEM_BYTES)
+        count = context.cert_store_stats()["x509"]
+        _contexts.put(key, context, _CONTEXT_BYTES + _CERTIFICATE_BYTES * count)
     return context
 
 

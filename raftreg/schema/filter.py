@@ -308,13 +308,20 @@ def unquoted_values(text: str) -> list[str]:
     return parser.words
 
 
-def stored_filter(text: str, fields: Struct, *, strict: bool = False) -> Predicate:
+def stored_filter(
+    text: str,
+    fields: Struct,
+    *,
+    strict: bool = False,
+    on_pattern: Callable[[str], object] = compile_pattern,
+) -> Predicate:
     """Compile an expression that `compile_filter` of this or an earlier version has accepted.
 
     Its patterns have no budget, and a row that needs too much work is not selected. With `strict`,
     a comparison with a missing field never helps to select a row, be it negated or not.
+    `on_pattern` is called with each regular expression.
     """
-    holds = _Filter(_parse(text), fields, compile_pattern, strict).holds if text else _always
+    holds = _Filter(_parse(text), fields, on_pattern, strict).holds if text else _always
 
     def selects(row: Row) -> bool:
         try:

@@ -10,7 +10,7 @@ from urllib.parse import quote
 import msgspec
 import structlog
 
-from raftreg.caches import BY_CATALOG, KIB, MIB, Cache, weigh
+from raftreg.caches import BY_CATALOG, KIB, MIB, Cache, weigh, weigh_rows
 from raftreg.client import records
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import TOKEN_HEADER
@@ -120,7 +120,7 @@ class PreparedQueryClient:
     def _keep(self, key: tuple[str, str], answer: QueryAnswer | None) -> None:
         if answer is not None and answer.rows:
             self._empty.pop(key)
-            self._kept.put(key, answer, weigh(key) + len(answer.rows) * weigh(answer.rows[0]))
+            self._kept.put(key, answer, weigh(key) + weigh_rows(answer.rows))
         else:
             self._kept.pop(key)
             self._empty.put(key, answer)

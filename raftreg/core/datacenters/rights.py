@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from raftreg.caches import MIB, memo
+from raftreg.caches import MIB, memo, weigh
 from raftreg.core.access.rights import Level, Resource, Rights, Rule
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import InvalidRequest, TooLarge
@@ -57,7 +57,7 @@ def granted_lookups(policies: tuple[frozenset[Rule], ...]) -> Rights:
     return Rights((*_LOOKUP_RULES, *rules), Level.DENY)
 
 
-@memo("remote_rights", 8 * MIB)
+@memo("remote_rights", 8 * MIB, lambda given, found: weigh(*given, found))
 def within(most: Rights, header: str) -> Rights:
     """Return what both a result of `granted` and one of `packed` allow. Raises `InvalidRequest`."""
     try:

@@ -6,6 +6,7 @@ row or key would triple that. So rows are joined to pages, and the keys of a nod
 hashes.
 """
 
+import sys
 import zlib
 from collections.abc import Callable, Generator, Hashable, Iterable, Iterator
 from copy import copy
@@ -30,8 +31,8 @@ _UNUSED_SHARE: Final = 1 / 32
 #: This and `_WINDOW_BITS` are part of the format of saved views.
 PAGE_ROWS: Final = 16
 _WINDOW_BITS: Final = 12
-#: Memory of an unpacked row besides its content, and of an entry of the cache.
-_ROW_BYTES: Final = 600
+#: Memory besides texts: of an unpacked row, of a value in its tags or maps, and of a cache entry.
+_ROW_BYTES, _VALUE_BYTES = 600, 48
 _ENTRY_BYTES: Final = 250
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -144,13 +145,13 @@ class PackedTable[R: ServiceInstance | Check]:
         return original if original and original.nodes.get(node) is self.nodes.get(node) else self
 
     def _collect(
-        self, query: tuple[str, int, str], matches: Iterable[tuple[int, R, int]], *, cache: bool
+        self, query: tuple[str, int, str], matches: Iterable[tuple[int, R, bytes]], *, cache: bool
     ) -> tuple[R, ...]:
         """Return the result of `find` from that of `_search`."""
         rows, size_bytes = [], _ENTRY_BYTES + len(query[2])
-        for _, row, row_bytes in matches:
+        for _, row, data in matches:
             rows.append(row)
-            size_bytes += _ROW_BYTES + 2 * row_bytes
+            size_bytes += _decoded_bytes(row, data)
         found = tuple(sorted(rows, key=self._columns[ID]) if len(rows) > 1 else rows)
         if cache and query not in self._cache:
             self._cache.put(query, found, size_bytes)
@@ -165,20 +166,20 @@ class PackedTable[R: ServiceInstance | Check]:
         pages = map(_split, self.nodes.get(node, _NO_ROWS).pages)
         return (self._unpack(node, data)[0] for page in pages for data in page)
 
-    def _search(self, node: str, column: int, key: str) -> Iterator[tuple[int, R, int]]:
-        """Yield position, row and encoded size of the rows with a key."""
+    def _search(self, node: str, column: int, key: str) -> Iterator[tuple[int, R, bytes]]:
+        """Yield position, row and encoding of the rows with a key."""
         rows, wanted, offset = self.nodes.get(node, _NO_ROWS), _hash(column, key), -1
         while (offset := rows.hashes.find(wanted, offset + 1)) >= 0:
             at = offset // len(self._columns)
-            row, size_bytes = self._unpack(node, rows.data(at))
+            row, data = self._unpack(node, rows.data(at))
             if self._columns[column](row) == key:
-                yield at, row, size_bytes
+                yield at, row, data
 
     def put(self, node: str, row_id: str, row: R | None) -> R | None:
         """Write a row, or delete an existing one (None). Return the former row, if any."""
         rows = self.nodes.get(node, _NO_ROWS)
         count = len(rows.hashes) // len(self._columns)
-        at, old, _ = next(self._search(node, ID, row_id), (count, None, 0))
+        at, old, _ = next(self._search(node, ID, row_id), (count, None, b""))
         self._evict(node, old)
         self._evict(node, row)
         if row is not None:
@@ -282,12 +283,19 @@ class PackedTable[R: ServiceInstance | Check]:
         self._count(packed, 1)
         return packed
 
-    def _unpack(self, node: str, data: bytes) -> tuple[R, int]:
-        """Return a row, and its encoded size."""
+    def _unpack(self, node: str, data: bytes) -> tuple[R, bytes]:
+        """Return a row, and its encoding."""
         data = _inflated(data, self.dictionaries)
         row = self._decode(data)
         force_setattr(row, "node", node)
-        return row, len(data)
+        return row, data
+
+
+def _decoded_bytes(row: msgspec.Struct, data: bytes) -> int:
+    """Estimate the memory of a row. In msgpack, each value starts with a byte that is no UTF-8."""
+    text = data.decode(errors="ignore")
+    nested = len(data) - len(text.encode()) - 2 * len(row.__struct_fields__)
+    return _ROW_BYTES + sys.getsizeof(text) + _VALUE_BYTES * max(nested, 0)
 
 
 def _number(data: bytes) -> int:

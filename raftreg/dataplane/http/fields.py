@@ -100,7 +100,7 @@ def head_memo[T](parse: Callable[[bytes], T], *, sampled: bool = False) -> Memo[
     return (SampledMemo if sampled else Memo)(
         Cache("headers", 2 * MIB),
         parse,
-        lambda data, _: 400 + 4 * len(data) + 150 * data.count(b"\n"),
+        lambda data, _: 400 + 4 * len(data) + 150 * data.count(b"\n") + 100 * data.count(b","),
     )
 
 

@@ -69,7 +69,9 @@ class HttpProxy:
         self._rejected_s: WeakKeyDictionary[ListenerPolicy, float] = WeakKeyDictionary()
         fields_max = self.limits.fields_max
         self.request_lines: Memo[bytes, RequestLine] = SampledMemo(
-            Cache("routes", 2 * MIB), read_line, lambda line, _: 300 + 4 * len(line)
+            Cache("routes", 2 * MIB),
+            read_line,
+            lambda line, _: 500 + 5 * len(line) + 100 * line.count(b"&"),
         )
         self.request_fields = head_memo(
             lambda block: read_request_fields(block, fields_max), sampled=True

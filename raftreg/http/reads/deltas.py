@@ -23,6 +23,7 @@ from typing import Any, Final
 
 import msgspec
 
+from raftreg.caches import weigh_rows
 from raftreg.core.changes import Topic
 from raftreg.errors import TooLarge
 from raftreg.http.reply import CHUNK_BYTES
@@ -175,7 +176,13 @@ class DeltaFeed:
     @property
     def size_bytes(self) -> int:
         """Estimated memory of query, rows and deltas."""
-        return 4000 + 2000 * len(self._rows) + 100 * len(self._looks) + self._kept_bytes
+        return (
+            4000
+            + weigh_rows(self._rows.values())
+            + 200 * len(self._rows)
+            + 100 * len(self._looks)
+            + self._kept_bytes
+        )
 
     @property
     def position(self) -> Position:

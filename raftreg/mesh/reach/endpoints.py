@@ -22,10 +22,12 @@ This module decides for all proxies which instances get calls (ADR 44):
 
 import ipaddress
 from collections.abc import Generator, Iterator, Mapping, Sequence
+from functools import cached_property
 from typing import Any, Final, TypedDict
 
 import msgspec
 
+from raftreg.caches import weigh_rows
 from raftreg.core.catalog import sidecars
 from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.catalog.rows import mesh_service
@@ -130,10 +132,10 @@ class Endpoints:
         self._admits = stored_filter(expression, HEALTH_ENTRY) if expression else None
         self._known: dict[tuple[str, str], tuple[Rows, Endpoint | None]] = {}
 
-    @property
+    @cached_property
     def size_bytes(self) -> int:
         """Estimated memory of the rows of the last `read`."""
-        return 1500 * len(self._known)
+        return weigh_rows(self._known.values()) + 100 * len(self._known)
 
     def read(self, catalog: Catalog) -> Generator[None, None, tuple[Endpoint, ...]]:
         """Return the endpoints at the time of the first step, sorted by node and id."""
@@ -156,6 +158,7 @@ class Endpoints:
                 (dead if ended else live).append(found)
             yield
         self._known = after
+        vars(self).pop("size_bytes", None)
         return tuple(live or dead)
 
     def endpoint(

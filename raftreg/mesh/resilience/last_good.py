@@ -33,7 +33,8 @@ _NOT_KEPT = frozenset(
         "upgrade",
     }
 )
-_ENTRY_BYTES = 512  # Memory of an entry besides its texts.
+#: Memory of an entry, and of each of its header lines, besides their texts.
+_ENTRY_BYTES, _LINE_BYTES = 512, 150
 
 
 class Answer(msgspec.Struct, frozen=True, kw_only=True):
@@ -116,7 +117,7 @@ class LastGood:
         key = self._key(call, target)
         headers = tuple(line for line in answer.headers if line[0] not in _NOT_KEPT)
         size_bytes = _ENTRY_BYTES + len(answer.body) + _text_bytes(key)
-        size_bytes += sum(map(_text_bytes, headers))
+        size_bytes += sum(map(_text_bytes, headers)) + _LINE_BYTES * len(headers)
         self._drop(key)
         if (
             len(answer.body) > self.settings.body_bytes_max

@@ -16,6 +16,7 @@ from raftreg.core.access.records import (
 )
 from raftreg.core.access.table import AclTable
 from raftreg.core.login.records import BindingRule
+from raftreg.core.patterns import compile_pattern, pattern_bytes
 from raftreg.core.results import quoted
 from raftreg.errors import InvalidRequest
 from raftreg.model import SERVER_SERVICE
@@ -121,7 +122,7 @@ def _invalid(text: str) -> InvalidRequest:
 
 def bind(rule: BindingRule, identity: Identity, table: AclTable, datacenter: str) -> Binding:
     """Apply a rule to a workload. A missing claim never helps it to match."""
-    if not _selector(rule.selector)(identity.claims):
+    if not _selector(rule.selector).matches(identity.claims):
         return Binding()
     try:
         name = _name(rule, identity.claims)
@@ -140,11 +141,20 @@ def bind(rule: BindingRule, identity: Identity, table: AclTable, datacenter: str
     return Binding(right, f"{kind} {name}".rstrip())
 
 
-@memo("filters", 4 * MIB, lambda given, _: 1000 + 40 * len(given[0]))
-def _selector(text: str) -> Predicate:
+class _Selector(NamedTuple):
+    """A compiled selector, and its memory with that of its regular expressions."""
+
+    matches: Predicate
+    size_bytes: int
+
+
+@memo("filters", 4 * MIB, lambda _, found: found.size_bytes)
+def _selector(text: str) -> _Selector:
     """Compile a stored selector. It matches nothing if it tries to compare two claims."""
-    matches = stored_filter(text, _ANY_CLAIMS, strict=True)
-    return (lambda _: False) if _misread(text) else matches
+    patterns: list[str] = []
+    matches = stored_filter(text, _ANY_CLAIMS, strict=True, on_pattern=patterns.append)
+    size_bytes = 1000 + 40 * len(text) + sum(map(pattern_bytes, map(compile_pattern, patterns)))
+    return _Selector((lambda _: False) if _misread(text) else matches, size_bytes)
 
 
 def _name(rule: BindingRule, claims: dict[str, dict[str, Any]]) -> str:
