@@ -28,34 +28,36 @@ class Scope(NamedTuple):
 
 _NODES: Final = Scope("node")
 #: Paths below /v1. The group is the name in the first scope.
-_LISTS: Final = tuple(
-    (re.compile(f"/v1/(?:{pattern})", re.DOTALL), scopes)
-    for pattern, *scopes in (
-        ("kv/(.*)", Scope("key")),
-        (
-            "(?:health|catalog)/(?:service|connect|checks)/(.+)",
-            Scope("service", is_prefix=False),
-            _NODES,
-        ),
-        ("(?:health|catalog)/node/(.+)", Scope("node", is_prefix=False)),
-        ("catalog/services", Scope("service")),
-        ("catalog/nodes", _NODES),
-        ("health/state/.+", Scope("node", is_sparse=True)),
-        ("session/node/(.+)", Scope("session", is_prefix=False)),
-        ("session/list", Scope("session", is_sparse=True)),
-        ("event/list", Scope("event", is_sparse=True)),
-        ("connect/intentions|config/service-intentions", Scope("intention", is_sparse=True)),
-        (
-            "config/service-[a-z]+|mesh/(?:rollouts|chaos)",
-            Scope("service", is_sparse=True),
-        ),
-    )
+_LISTS: Final[tuple[tuple[str, Scope, *tuple[Scope, ...]], ...]] = (
+    ("kv/(.*)", Scope("key")),
+    (
+        "(?:health|catalog)/(?:service|connect|checks)/(.+)",
+        Scope("service", is_prefix=False),
+        _NODES,
+    ),
+    ("(?:health|catalog)/node/(.+)", Scope("node", is_prefix=False)),
+    ("catalog/services", Scope("service")),
+    ("catalog/nodes", _NODES),
+    ("health/state/.+", Scope("node", is_sparse=True)),
+    ("session/node/(.+)", Scope("session", is_prefix=False)),
+    ("session/list", Scope("session", is_sparse=True)),
+    ("event/list", Scope("event", is_sparse=True)),
+    ("connect/intentions|config/service-intentions", Scope("intention", is_sparse=True)),
+    (
+        "config/service-[a-z]+|mesh/(?:rollouts|chaos)",
+        Scope("service", is_sparse=True),
+    ),
+)
+#: All of them in one pattern, which each GET request is matched with.
+_PATHS: Final = re.compile(
+    "|".join(f"/v1/(?:{pattern})(?P<at{at}>)" for at, (pattern, *_) in enumerate(_LISTS)), re.DOTALL
 )
 
 
 def scopes_of(path: str) -> tuple[Scope, ...]:
     """Return the scopes of the list at a decoded path; () for other paths."""
-    for pattern, (first, *others) in _LISTS:
-        if found := pattern.fullmatch(path):
-            return (first._replace(name="".join(found.groups())), *others)
-    return ()
+    found = _PATHS.fullmatch(path)
+    if found is None or found.lastgroup is None:
+        return ()
+    _, first, *others = _LISTS[int(found.lastgroup.removeprefix("at"))]
+    return (first._replace(name="".join(found.groups(""))), *others)

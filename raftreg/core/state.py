@@ -131,6 +131,13 @@ class State:
         self.staging: Staging | None = None
         self.level = FIRST
 
+    def __copy__(self) -> State:
+        """Share all tables. Each filtered read does this, and the default way is slow for slots."""
+        found = object.__new__(State)
+        for name in PARTS:
+            setattr(found, name, getattr(self, name))
+        return found
+
     @property
     def size_bytes(self) -> int:
         """Approximate memory of the tables that clients can grow (`raftreg.core.limits.sizes`)."""

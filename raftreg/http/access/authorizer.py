@@ -73,8 +73,10 @@ def token_of(request: web.BaseRequest, default: str = "") -> Token:
     """
     if "token" in request.query_string and (secret := request.query.get("token", "")):
         return Token(secret, "query")
-    names = (TOKEN_HEADER, "Authorization", TOKEN_FROM_HEADER)
-    found = token_in(*(request.headers.get(name, "") for name in names))
+    field = request.headers.get
+    found = token_in(
+        field(TOKEN_HEADER, ""), field("Authorization", ""), field(TOKEN_FROM_HEADER, "")
+    )
     return or_default(found, default)
 
 
@@ -208,12 +210,13 @@ class Authorizer:
         """
         if self.awaits_tables() and not self._own(token.secret):
             await self._confirm()
-        if self._find(token) is None:
-            try:
-                await self._confirm()
-            except RaftregError:
-                if strict or self.mode is Mode.ENFORCE:
-                    raise
+        if (principal := self._find(token)) is not None:
+            return self._of(principal, token.source, strict=strict)
+        try:
+            await self._confirm()
+        except RaftregError:
+            if strict or self.mode is Mode.ENFORCE:
+                raise
         return self.authorization(token, strict=strict)
 
     def authorize_stored(self, stored: str) -> Authorization:
