@@ -8,6 +8,7 @@ from typing import Any
 
 from aiohttp import web
 
+from raftreg.core import reads
 from raftreg.core.access.rights import Resource
 from raftreg.core.catalog.table import Catalog
 from raftreg.errors import Rejected
@@ -38,6 +39,11 @@ from raftreg_agent.local import LocalAgent
 
 #: Longest wait for the servers of another datacenter, which an own server has in its copy.
 REMOTE_S = 2.0
+_MEMBER_TOPICS = (
+    *reads.topics_nodes(),
+    *reads.topics_service(SERVER_SERVICE),
+    *reads.topics_checks_in_state(reads.ANY_STATE),
+)
 
 
 class IdentityRoutes:
@@ -55,6 +61,7 @@ class IdentityRoutes:
         self._local = local
         self._catalog = catalog
         self._stats = stats
+        self._counted: tuple[int, Stats] = (0, {})  # the members, by their last change
 
     @route("GET /v1/agent/self", needs=READ_AGENT, answer=dict[str, Any])
     async def self_(self, request: web.Request) -> web.Response:
@@ -146,4 +153,11 @@ class IdentityRoutes:
                 "refused": str(len(self._local.ledger.refused)),
             }
         }
-        return own | program_stats() | member_stats(await self._all_members())
+        return own | program_stats() | await self._member_stats()
+
+    async def _member_stats(self) -> Stats:
+        """Count the members, unless the catalog is unchanged since the last count."""
+        index = self._catalog().last_change(_MEMBER_TOPICS)
+        if index != self._counted[0]:
+            self._counted = index, member_stats(await self._all_members())
+        return self._counted[1]

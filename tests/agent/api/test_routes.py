@@ -4,6 +4,7 @@ import asyncio
 import io
 import json
 from typing import Any
+from unittest import mock
 
 import aiohttp
 import pytest
@@ -11,6 +12,7 @@ import pytest
 from raftreg.config import HttpLimits
 from raftreg.core.commands import NodeSync, SetLiveness
 from raftreg.model import Node, ServiceInstance
+from raftreg_agent.api import identity
 from tests.agent.servers_rig import running, servers, settings_for
 
 WEB = {
@@ -327,6 +329,22 @@ async def test_self_and_members(agent: Agent, eventually: Any) -> None:
     assert members["s1"]["Tags"]["port"] == "8300"
     (wan,) = await agent.get("/v1/agent/members?wan")
     assert wan["Name"].startswith("s1.")
+
+
+async def test_members_are_counted_once_for_each_change(
+    agent: Agent, eventually: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    scans = mock.Mock(wraps=identity.members)
+    monkeypatch.setattr(identity, "members", scans)
+    history, view = agent.server.history, agent.app.view
+    history.apply(NodeSync(node=Node(name="n2", address="10.0.0.9")))
+    for alive, failed in ((True, "0"), (False, "1")):
+        history.apply(SetLiveness(node="n2", alive=alive))
+        await eventually(lambda: view.catalog.index == history.catalog.index)
+        for _ in range(5):
+            stats = (await agent.get("/v1/agent/self"))["Stats"]["serf_lan"]
+            assert (stats["members"], stats["failed"]) == ("2", failed)
+    assert scans.call_count <= 4  # the agent's own registration may be a further change
 
 
 async def test_metrics_are_prometheus_text(agent: Agent) -> None:
