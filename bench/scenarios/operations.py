@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import os
-import statistics
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -19,9 +18,8 @@ from bench.operations.table import operations
 from bench.report import Details, Goal, Row, number
 from bench.systems import Raftreg
 
-#: Turns of each operation, and of one that seems to miss a goal or nearly so.
-_TURNS, _TURNS_IN_DOUBT = 2, 5
-_DOUBTFUL_GAPS = (0.8, 2.0)
+#: Turns of each operation, and of one that may miss a goal only by noise.
+_TURNS, _TURNS_IN_DOUBT = 3, 6
 #: An operation gets no further turn after so many CPU seconds for a call on all sites.
 _LONG_S = 1.0
 _MODES = {"plain": False, "TLS and tokens": True}
@@ -48,8 +46,8 @@ class Result(msgspec.Struct):
     errors: dict[Place, str] = {}
 
     def cost_s(self, system: str, factor: int) -> float:
-        """Return the median; 0 if there is none."""
-        return statistics.median(self.samples.get((system, factor)) or [0.0])
+        """Return the cheapest turn, since others have met periodic work; 0 if there is none."""
+        return min(self.samples.get((system, factor), ()), default=0.0)
 
     @property
     def growth(self) -> float:
@@ -138,7 +136,7 @@ async def _measure(operation: Operation, meters: Mapping[Place, Meter], *, quick
                     result.samples[place].append(last_s[place])
                 except BenchFailure as error:
                     result.errors[place] = error.message.partition("\n")[0]
-        in_doubt = _DOUBTFUL_GAPS[0] < result.gap < _DOUBTFUL_GAPS[1]
+        in_doubt = result.growth_gap > 0.9 or 0.8 < result.consul_gap < 1.3
         if quick or sum(last_s.values()) > _LONG_S or (turn >= _TURNS and not in_doubt):
             break
         if turn == 0:

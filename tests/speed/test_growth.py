@@ -13,7 +13,7 @@ KNOWN = {
     "GET /v1/internal/ui/service-topology/svc-1?kind=": "no index has the callers of a service",
     "GET /v1/mesh/config/warnings?revision={first}": "the same, and it reads all versions",
     "GET /v1/mesh/config/versions?limit=20": "versions are kept by entry, not by time",
-    "agent: GET /v1/agent/self": "it counts the members",
+    "agent: GET /v1/agent/self": "after a change of a node or a check, it counts the members",
     "agent: POST /v1/agent/mesh/config": "after a write of an entry, it reads all routing entries",
 }
 #: The simulator has neither the thread of the history nor clients on a host's loopback address.

@@ -43,6 +43,7 @@ LEFT_OUT = {
         *("PUT /v1/mesh/chaos", "GET /v1/mesh/chaos/{id}", "PUT /v1/mesh/chaos/{id}/stop"),
         "GET /v1/mesh/chaos/{id}/report.svg",
     ),
+    "waits until a real Envoy has taken its clusters": ("POST /v3/discovery:routes",),
     "is turned off by default": ("PUT /v1/health/external/{verb}/{node}/{check}",),
 }
 

@@ -7,7 +7,7 @@ import msgspec
 from bench.holds.request import Kept, Request, Token
 from bench.operations.routes.calls import Call, everything, in_consul, lifecycle, one, request
 from bench.operations.routes.mesh import REPORT
-from raftreg_agent.mesh.xds.resources.messages import LEAF, outbound
+from raftreg_agent.mesh.xds.resources.messages import LEAF
 
 
 def calls() -> Iterator[Call]:
@@ -88,7 +88,6 @@ def _envoy() -> Iterator[Call]:
         discover("clusters"),
         discover("endpoints", lambda kept: [each["name"] for each in kept["clusters"]]),
         discover("listeners"),
-        discover("routes", lambda _: [outbound("svc-1")]),
         discover("secrets", lambda _: [LEAF]),
     ]
     for at, each in enumerate(requests):
