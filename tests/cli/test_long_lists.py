@@ -1,13 +1,17 @@
 """Commands that read many rows from lists show what reads by name show, for each token."""
 
 import pytest
+from structlog.testing import capture_logs
 
 from raftreg.client import RegistryClient
+from raftreg.config import AccessSettings
+from raftreg.config.acl import AclTokens
 from raftreg.core.access.records import Mode
 from raftreg_cli import call
 from raftreg_cli.config import editing
 from raftreg_cli.external import listing
-from tests.agent.registry import registry
+from tests.agent.registry import agent_of, registry
+from tests.agent.servers_rig import running
 from tests.cli.access.test_commands import Shell
 from tests.server.access_rig import MANAGEMENT, let_anonymous, token, turn_on
 
@@ -18,9 +22,10 @@ SERVICES = 'service_prefix "" { policy = "read" }\n'
 
 @pytest.fixture
 async def server():
-    async with registry() as found:
-        await turn_on(found)
-        yield found
+    with capture_logs():  # they would be mixed into the output of a command
+        async with registry() as found:
+            await turn_on(found)
+            yield found
 
 
 @pytest.fixture
@@ -85,3 +90,13 @@ async def test_services_are_listed_even_if_their_instances_are_hidden(
     rows = [row for row in await shell.row("services", "list") if row["name"] != "consul"]
     assert [row["name"] for row in rows] == ["MAIL.v2", "db", "pay", "web"]
     assert [row["instances"] for row in rows] == instances
+
+
+async def test_an_agent_gives_the_same_lists(server, shell, tmp_path):
+    settings = agent_of(server, acl=AccessSettings(tokens=AclTokens(agent=MANAGEMENT)))
+    async with running(settings) as agent:
+        through = Shell(agent.http_address, tmp_path)
+        for secret in MANAGEMENT, await token(server, SERVICES + NODES):
+            shell.env["CONSUL_HTTP_TOKEN"] = through.env["CONSUL_HTTP_TOKEN"] = secret
+            for words in ("services", "list"), ("external", "list"):
+                assert await through.row(*words) == await shell.row(*words)
