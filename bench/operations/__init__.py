@@ -6,6 +6,7 @@ number that no other call has. It raises `BenchFailure` if the operation fails.
 
     Operation(name="kv get", scope=Scope.ONE, run=step, in_consul=True, at_once=1)
 
-`table.operations` lists all of them. `clusters` starts and fills the sites, and `meter` measures
-the CPU time of this process, of the child processes that it has waited for, and of the cluster.
+`table.operations` lists all of them: `routes`, `clients` and `commands`. `clusters` starts and
+fills the sites, and `meter` measures the CPU time of this process, of the child processes that it
+has waited for, and of the cluster.
 """

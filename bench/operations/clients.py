@@ -43,7 +43,7 @@ def _call(scope: Scope | None, method: str, /, *arguments: Any, **options: Any) 
 
 
 one, every, also = (partial(_call, scope) for scope in (Scope.ONE, Scope.ALL, None))
-_KEY, _KEYS = "app/0000001", "app/000"
+_KEY, _KEYS = "app/0000001", "lock/"
 _QUERY = {"Name": "q{n}", "Service": {"Service": "svc-1"}}
 _SERVICE = {"Name": "s{n}", "Port": 80}
 _NOW = itemgetter("index")

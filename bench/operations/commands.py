@@ -38,14 +38,14 @@ all members | members
 all health
 one !rtt node-1 node-2
 one kv get app/0000001 | kv get app/0000001
-all kv list app/000 | kv get -recurse app/000
+all kv list lock/ | kv get -recurse lock/
 all kv export app/ | kv export app/
 one kv put k{n} 1 --ttl 1h | kv put k{n} 1
   one kv renew k{n}
   one kv history k{n}
   one kv delete k{n} | kv delete k{n}
   one history erase k{n}
-one kv cas k{n} 0 1 | kv put -cas -modify-index 0 k{n} 1
+one kv cas k{n} 0 1
   - kv get k{n} --json
   one kv undo {ModifyIndex}
 all kv import @{files}/keys.json | kv import @{files}/keys.json

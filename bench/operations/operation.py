@@ -31,7 +31,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
         in_consul: Consul has the operation, and its steps work on a site of Consul.
         consul_times: Most that it may cost as a multiple of Consul's cost; None: no such goal.
         needs_tokens: It only works with access control.
-        is_command: It starts a process. It needs no turn to warm up, and is compared with `lookup`.
+        is_command: It starts a process. It gets two turns, and is compared with `lookup`.
         in_quick: A quick run measures it even if `--route` does not name it.
     """
 

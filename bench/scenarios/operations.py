@@ -128,7 +128,7 @@ async def _measure(operation: Operation, meters: Mapping[Place, Meter], *, quick
     """Measure at all places in alternation. The first turn only warms up, unless it is long."""
     result = Result(operation)
     last_s: dict[Place, float] = {}
-    for turn in range(1 if operation.is_command else 0, 1 + _TURNS_IN_DOUBT):
+    for turn in range(_TURNS - 1 if operation.is_command else 0, 1 + _TURNS_IN_DOUBT):
         for place, meter in meters.items():
             if operation.runs_on(meter.site) and place not in result.errors:
                 try:

@@ -12,6 +12,7 @@ forked processes may go on using it.
 import asyncio
 import functools
 from collections.abc import (
+    AsyncGenerator,
     AsyncIterator,
     Callable,
     Coroutine,
@@ -20,7 +21,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import contextmanager
+from contextlib import aclosing, contextmanager
 from ssl import SSLContext
 from types import TracebackType
 from typing import Any, Concatenate, Self
@@ -42,6 +43,8 @@ from raftreg.client.semaphore import Semaphore
 from raftreg.client.sessions import SessionAPI
 from raftreg.client.threads.blocking import BackgroundLoop, in_thread
 from raftreg.client.tls import TlsOptions
+
+_ROWS_PER_BATCH = 100
 
 
 class _BlockingAPI[API]:
@@ -72,6 +75,29 @@ def _iterate[API, **P, T](
     @functools.wraps(method)
     def blocking(self: _BlockingAPI[API], /, *args: P.args, **kwargs: P.kwargs) -> Generator[T]:
         return self._loop.iterate(method(self._api, *args, **kwargs))
+
+    return blocking
+
+
+def _iterate_rows[API, **P, T](
+    method: Callable[Concatenate[API, P], AsyncGenerator[T]],
+) -> Callable[Concatenate[_BlockingAPI[API], P], Generator[T]]:
+    """Convert as `_iterate`, for a list. Its rows pass between the threads in batches."""
+
+    async def batches(rows: AsyncGenerator[T]) -> AsyncGenerator[list[T]]:
+        batch: list[T] = []
+        async with aclosing(rows):
+            async for row in rows:
+                batch.append(row)
+                if len(batch) == _ROWS_PER_BATCH:
+                    yield batch
+                    batch = []
+        yield batch
+
+    @functools.wraps(method)
+    def blocking(self: _BlockingAPI[API], /, *args: P.args, **kwargs: P.kwargs) -> Generator[T]:
+        for batch in self._loop.iterate(batches(method(self._api, *args, **kwargs))):
+            yield from batch
 
     return blocking
 
@@ -114,7 +140,7 @@ class Health(_BlockingAPI[HealthAPI]):
     """Registered services with the status of their checks."""
 
     service = _call(HealthAPI.service)
-    services = _iterate(HealthAPI.services)
+    services = _iterate_rows(HealthAPI.services)
     node = _call(HealthAPI.node)
     checks = _call(HealthAPI.checks)
     state = _call(HealthAPI.state)

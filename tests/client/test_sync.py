@@ -275,3 +275,15 @@ assert processes and os.waitpid(-1, 0)[1] == 0
 @pytest.mark.system
 def test_loops_in_greenlets_run_side_by_side_and_not_in_a_forked_process():
     subprocess.run([sys.executable, "-c", GREENLETS], check=True, timeout=60)
+
+
+@called
+def test_a_list_does_not_change_threads_for_each_row(url):
+    names = [f"s{number:03}" for number in range(250)]
+    with sync.RegistryClient(url) as client:
+        for name in names:
+            client.catalog.register({"Node": "n", "Address": "::1", "Service": {"Service": name}})
+        run, runs = client._loop.run, []
+        client._loop.run = lambda work: runs.append(work) or run(work)
+        assert [each.name for each in client.health.services()] == names
+        assert len(runs) < 10
