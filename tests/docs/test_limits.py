@@ -37,6 +37,7 @@ ROWS = [
     "STEPS_MAX",
     "model.KV_KEY_BYTES_MAX KV_VALUE_BYTES_MAX",
     "core.txn.OPERATIONS_MAX ANSWER_BYTES_MAX",
+    "cli.kv.bulk.FILE_BYTES_MAX",
     "server.migration.routes.COPIES_MAX",
     "model.NAME_BYTES_MAX",
     "META_PAIRS_MAX META_KEY_CHARS_MAX META_VALUE_CHARS_MAX",
@@ -100,7 +101,9 @@ def constants():
         values = []
         for path, _, name in (each.rpartition(".") for each in row.split()):
             if path:
-                module = import_module(f"raftreg.{path}".replace("raftreg.agent", "raftreg_agent"))
+                module = import_module(
+                    re.sub(r"^raftreg\.(agent|cli)\b", r"raftreg_\1", f"raftreg.{path}")
+                )
             values.append(getattr(module if name.isupper() else HTTP, name))
         yield values
 

@@ -114,7 +114,6 @@ async def test_entries_that_contradict_each_other_are_named(imports, client):
     assert await client.kv.value("a") == b"2"
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="other systems ignore the limit")
 @pytest.mark.parametrize(
     ("line", "code", "text"),
     [
