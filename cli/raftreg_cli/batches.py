@@ -50,8 +50,9 @@ def halves[T](batch: Sequence[T]) -> tuple[Sequence[T], Sequence[T]]:
 async def write_keys[T](rows: Iterable[T], write: Callable[[Sequence[T]], Awaitable[None]]) -> None:
     """Call `write` for batches of rows, one for each key, with `CONCURRENT` batches in flight.
 
-    A batch that is refused as too large is repeated in halves. After another error, or Ctrl-C, no
-    batch begins, but those in flight end: the caller must learn what they have written.
+    The last batch waits for all others, since its last key may announce them. A batch that is
+    refused as too large is repeated in halves. After another error, or Ctrl-C, no batch begins, but
+    those in flight end: the caller must learn what they have written.
 
     Raises:
         RaftregError: The first error of `write`; an unknown outcome comes before a refusal.
@@ -59,8 +60,8 @@ async def write_keys[T](rows: Iterable[T], write: Callable[[Sequence[T]], Awaita
     waiting = deque[Sequence[T]](batches(rows, BATCH_KEYS_MAX))
     errors: list[RaftregError] = []
 
-    async def work() -> None:
-        while waiting and not errors:
+    async def work(left: int) -> None:
+        while len(waiting) > left and not errors:
             batch = waiting.popleft()
             try:
                 await write(batch)
@@ -70,7 +71,11 @@ async def write_keys[T](rows: Iterable[T], write: Callable[[Sequence[T]], Awaita
                 else:
                     errors.append(error)
 
-    workers = asyncio.gather(*(work() for _ in range(CONCURRENT)))
+    async def work_all() -> None:
+        await asyncio.gather(*(work(1) for _ in range(CONCURRENT)))
+        await work(0)
+
+    workers = asyncio.ensure_future(work_all())
     try:
         await outcome_of(workers)
     except asyncio.CancelledError:

@@ -133,3 +133,18 @@ async def test_after_an_error_the_batches_in_flight_end_and_no_other_begins():
     with pytest.raises(NoLeader):
         await write_keys(range(10_000), write)
     assert (len(begun), ended) == (CONCURRENT, begun[1:])
+
+
+async def test_the_last_key_is_written_last():
+    """Also after batches that were slow, or too large."""
+    written = []
+
+    async def write(batch):
+        for _ in range(1 if batch[0] else 100):
+            await asyncio.sleep(0)
+        if len(batch) > 50:
+            raise TooLarge("too large")
+        written.extend(batch)
+
+    await write_keys(range(1000), write)
+    assert (sorted(written), written[-1]) == (list(range(1000)), 999)
