@@ -31,6 +31,8 @@ SERF_HEALTH = "serfHealth"
 SERVER_SERVICE = "consul"  #: service under which the servers register
 #: An outside service `db` is the instance `db` of the node `external-db`.
 OUTSIDE_NODE_PREFIX = "external-"
+#: Key in the metadata of an instance that may only be called with verified TLS.
+TLS_MARK = "raftreg-tls"
 #: Each key below has the name of a bridge to Consul, and as its value the time (seconds since 1970)
 #: at which both registries were last equal.
 BRIDGE_TIMES = "raftreg/bridge/.equal/"
@@ -49,6 +51,8 @@ REPLACES_META = "raftreg-replaces"
 EXTERNAL_HEALTH = "externalNodeHealth"
 NODE_MAINTENANCE = "_node_maintenance"
 SERVICE_MAINTENANCE_PREFIX = "_service_maintenance:"
+SIDECAR_PORT_MIN = 21_000
+SIDECAR_PORT_MAX = 21_255
 #: Start of the id of the TTL check that a sidecar keeps passing.
 SIDECAR_CHECK_PREFIX = "raftreg-proxy:"
 #: Name of that check after an orderly stop, until the agent removes the registration.

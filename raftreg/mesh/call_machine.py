@@ -20,7 +20,7 @@ from typing import Final, assert_never
 
 from msgspec.structs import replace
 
-from raftreg.core.config.chain import is_http
+from raftreg.core.config.common_rules import is_http
 from raftreg.core.config.entries.mesh_settings import (
     Bandwidth,
     Blackhole,

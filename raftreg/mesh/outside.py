@@ -20,19 +20,16 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from raftreg.core.changes import fold
-from raftreg.core.config.chain import is_http
 from raftreg.core.config.entries import TERMINATING_GATEWAY
 from raftreg.core.config.entries.gateways import LinkedService
 from raftreg.core.config.entry_table import CHAIN_KINDS, ConfigTable
 from raftreg.core.config.outside_services import listed_services, wants_tls
 from raftreg.mesh.intention import CallerRules
-from raftreg.model import OUTSIDE_NODE_PREFIX
+from raftreg.model import OUTSIDE_NODE_PREFIX, TLS_MARK
 
 if TYPE_CHECKING:  # commands need no catalog
     from raftreg.core.catalog.table import Catalog
 
-#: Key in the metadata of an instance that may only be called with verified TLS.
-TLS_MARK: Final = "raftreg-tls"
 #: Request headers that describe the mesh or its customers. They are not sent to the outside.
 INNER_PREFIXES: Final = ("x-raftreg-", "x-envoy-", "x-forwarded-", "x-b3-")
 INNER_NAMES: Final = (
@@ -78,13 +75,6 @@ class Outside(CallerRules, frozen=True, kw_only=True, rename="pascal", omit_defa
 def stays_inside(header: str) -> bool:
     """Return whether a request header, named in lower case, is kept from outside services."""
     return header in INNER_NAMES or header.startswith(INNER_PREFIXES)
-
-
-def scheme_of(protocol: str, *, has_tls: bool) -> str:
-    """Return the scheme in the URL of a service with a protocol."""
-    if protocol == "grpc":
-        return "grpcs" if has_tls else "grpc"
-    return "https" if has_tls else "http" if is_http(protocol) else "tcp"
 
 
 def is_listed_instance(entries: ConfigTable, node: str, service_id: str) -> bool:

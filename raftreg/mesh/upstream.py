@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from raftreg.core.config.chain import is_http
+from raftreg.core.config.common_rules import is_http
 from raftreg.core.config.entries.mesh_settings import (
     OtherService,
     RateLimitSettings,

@@ -1,17 +1,14 @@
 """Imports take most of the time of a start, so each entry point has modules that it must not load.
 
-`make bench ARGS="--only commands"` measures the time.
+`make bench ARGS="--only commands"` measures the time. `test_starts.py` covers the commands.
 """
 
 import re
 import subprocess
 import sys
-from collections.abc import Callable, Iterable
-from pathlib import Path
+from collections.abc import Iterable
 
 import pytest
-
-from tests.cli.conftest import Dev, Ran
 
 #: Each costs a tenth of the import of click, or more.
 HEAVY = (
@@ -52,23 +49,6 @@ def loaded(verbose_output: str, heavy: Iterable[str] = HEAVY) -> set[str]:
     modules = set(re.findall(r"^import '([\w.]+)'", verbose_output, re.MULTILINE))
     assert "raftreg" in modules
     return modules.intersection(heavy)
-
-
-@pytest.mark.parametrize(
-    "command", ["lookup consul", "kv get none", "kv put imports 1", "services list", "status"]
-)
-def test_a_frequent_command_loads_nothing_heavy(
-    raftreg: Callable[..., Ran], dev: Dev, tmp_path: Path, command: str
-) -> None:
-    """It reads `client.toml` and a token file, as on a real host."""
-    (tmp_path / "token").write_text("")
-    (tmp_path / "client.toml").write_text(
-        f'http_addr = "{dev.http}"\ntoken_file = "{tmp_path}/token"'
-    )
-    ran = raftreg(*command.split(), env=[("PYTHONVERBOSE", "1"), ("RAFTREG_DIR", str(tmp_path))])
-    assert ran.code in {0, 1, 4}
-    assert "internal error" not in ran.err
-    assert loaded(ran.err) == set()
 
 
 @pytest.mark.parametrize(

@@ -12,8 +12,7 @@ from raftreg.core import levels
 from raftreg.core.commands import ConfigDelete, Register, RestoreChunk
 from raftreg.core.snapshots.encoding import snapshot
 from raftreg.dataplane.http.pools import OUTSIDE_AGE_S
-from raftreg.mesh.outside import TLS_MARK
-from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.model import TLS_MARK, Check, Node, ServiceInstance, Status
 from tests.agent.mesh.test_compile import Mesh
 from tests.dataplane.http.rig import Instance, Peer, echo, field, rig, status_of
 from tests.http.tls_rig import Authority

@@ -11,7 +11,8 @@ import pytest_asyncio
 import trustme
 
 from raftreg.dataplane.client import MeshClient, MeshRefused
-from raftreg.mesh.outside import TLS_MARK, stays_inside
+from raftreg.mesh.outside import stays_inside
+from raftreg.model import TLS_MARK
 from raftreg_agent.mesh.xds.resources import outside
 from tests.envoy.environment import Answer, Environment, EnvoySidecar, Instance, Sidecar
 from tests.envoy.test_sidecar_parity import http

@@ -16,11 +16,11 @@ from raftreg.config import AgentSettings
 from raftreg.core.results import quoted
 from raftreg.dns.name_warnings import NameWarnings
 from raftreg.errors import ConfigurationError, InvalidRequest, Rejected, TooLarge
-from raftreg.model import ServiceInstance, Status
+from raftreg.model import SIDECAR_PORT_MAX, SIDECAR_PORT_MIN, ServiceInstance, Status
 from raftreg.problems import Problem
 from raftreg.runtime.clock import Clock
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
-from raftreg.schema.catalog.proxies import SIDECAR_PORT_MAX, SIDECAR_PORT_MIN, sidecar_id
+from raftreg.schema.catalog.proxies import sidecar_id
 from raftreg.schema.catalog.service_definition import ServiceDefinition, with_port
 from raftreg.wording import listed
 from raftreg_agent.checks.alias import AliasChecks

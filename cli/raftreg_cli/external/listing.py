@@ -7,8 +7,7 @@ from raftreg.client.options import Read, segment
 from raftreg.core.changes import fold
 from raftreg.core.config.entries import SERVICE_DEFAULTS, SERVICE_INTENTIONS, TERMINATING_GATEWAY
 from raftreg.core.config.entries.gateways import LinkedService
-from raftreg.core.config.outside_services import listed_services
-from raftreg.mesh.outside import scheme_of
+from raftreg.core.config.outside_services import listed_services, scheme_of
 from raftreg.model import OUTSIDE_NODE_PREFIX
 from raftreg_cli.call import Call
 from raftreg_cli.config import editing

@@ -17,10 +17,9 @@ from raftreg.core.config.common_rules import WILDCARD
 from raftreg.core.config.entries import TERMINATING_GATEWAY
 from raftreg.core.config.entries.gateway_effects import EXTERNAL
 from raftreg.core.config.intentions import matching_destination
-from raftreg.core.config.outside_services import diverted_by, wants_tls
+from raftreg.core.config.outside_services import diverted_by, scheme_of, wants_tls
 from raftreg.errors import Conflict, InvalidRequest
-from raftreg.mesh.outside import TLS_MARK, scheme_of
-from raftreg.model import EXTERNAL_META, OUTSIDE_NODE_PREFIX
+from raftreg.model import EXTERNAL_META, OUTSIDE_NODE_PREFIX, TLS_MARK
 from raftreg_cli.config.draft import Draft, Json
 from raftreg_cli.config.names import dns_name
 

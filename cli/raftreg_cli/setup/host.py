@@ -34,10 +34,9 @@ from raftreg.config.processes import ProcessSettings
 from raftreg.core.access.host_tokens import lookup_secret
 from raftreg.dataplane.sidecar.settings import PUBLIC_PORT_FIRST
 from raftreg.errors import ConfigurationError, Conflict, RaftregError
-from raftreg.model import SERF_HEALTH, Status
+from raftreg.model import SERF_HEALTH, SIDECAR_PORT_MAX, Status
 from raftreg.runtime.durable import exists
 from raftreg.schema.access.joining import Welcome
-from raftreg.schema.catalog.proxies import SIDECAR_PORT_MAX
 from raftreg_cli.output import printable
 from raftreg_cli.setup import systemd, texts
 from raftreg_cli.setup.layout import (

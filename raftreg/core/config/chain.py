@@ -29,6 +29,7 @@ from raftreg.core.config.chain_graph import (
     refuse_cycles,
     targets_of,
 )
+from raftreg.core.config.common_rules import is_http
 from raftreg.core.config.entries.common import MeshGateway
 from raftreg.core.config.entries.routing import Failover, Route, ServiceResolver, Split
 from raftreg.core.config.entry_table import ConfigTable
@@ -37,7 +38,6 @@ from raftreg.core.results import quoted
 NODES_MAX = 2048
 NESTING_MAX = 32  #: levels of splitters that lead to splitters
 CONNECT_TIMEOUT = "5s"
-HTTP_PROTOCOLS = frozenset({"http", "http2", "grpc"})
 HASHING = frozenset({"ring_hash", "maglev"})
 
 
@@ -70,11 +70,6 @@ class TargetRef(msgspec.Struct, frozen=True):
 
 
 NO_OVERRIDES = Overrides()
-
-
-def is_http(protocol: str) -> bool:
-    """Return True if requests of this protocol can be routed and split."""
-    return protocol.lower() in HTTP_PROTOCOLS
 
 
 def compile_chain(

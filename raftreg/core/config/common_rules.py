@@ -9,6 +9,7 @@ from raftreg.core.config.entries.common import HeaderMatch
 from raftreg.core.config.entries.routing import RouteHTTPMatch
 from raftreg.core.results import quoted
 
+HTTP_PROTOCOLS = frozenset({"http", "http2", "grpc"})
 WILDCARD = "*"
 _PATHS = ("PathExact", "PathPrefix", "PathRegex")
 _METHODS: Final = frozenset(
@@ -93,3 +94,8 @@ def header_refusal(name: str, value: str = "") -> str | None:
     if _FORBIDDEN_IN_VALUE.search(value):
         return f"the value of {name} contains CR, LF or NUL"
     return None
+
+
+def is_http(protocol: str) -> bool:
+    """Return True if requests of this protocol can be routed and split."""
+    return protocol.lower() in HTTP_PROTOCOLS

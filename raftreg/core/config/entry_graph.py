@@ -12,9 +12,9 @@ import msgspec
 
 from raftreg.core.changes import fold
 from raftreg.core.config import intentions
-from raftreg.core.config.chain import compile_chain, is_http
+from raftreg.core.config.chain import compile_chain
 from raftreg.core.config.chain_graph import ChainError
-from raftreg.core.config.common_rules import WILDCARD
+from raftreg.core.config.common_rules import WILDCARD, is_http
 from raftreg.core.config.entries import (
     INGRESS_GATEWAY,
     PROXY_DEFAULTS,

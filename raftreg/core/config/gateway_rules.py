@@ -4,8 +4,7 @@
 entry that matches its type. They raise `BadEntry` for the first broken rule.
 """
 
-from raftreg.core.config.chain import HTTP_PROTOCOLS
-from raftreg.core.config.common_rules import WILDCARD, require
+from raftreg.core.config.common_rules import HTTP_PROTOCOLS, WILDCARD, require
 from raftreg.core.config.entries.gateways import (
     APIGateway,
     IngressGateway,

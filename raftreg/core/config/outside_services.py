@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from raftreg.core.changes import fold
-from raftreg.core.config.common_rules import WILDCARD
+from raftreg.core.config.common_rules import WILDCARD, is_http
 from raftreg.core.config.entries import PROXY_DEFAULTS, SERVICE_DEFAULTS, TERMINATING_GATEWAY
 from raftreg.core.config.entries.gateway_effects import EXTERNAL
 from raftreg.core.config.entries.gateways import LinkedService, TerminatingGateway
@@ -112,3 +112,10 @@ def lost_tls(
         text = f"calls to {quoted(name)} would lose their TLS, and may have secrets: {remedy}"
         return Refused("conflict", text, 409)
     return None
+
+
+def scheme_of(protocol: str, *, has_tls: bool) -> str:
+    """Return the scheme in the URL of a service with a protocol."""
+    if protocol == "grpc":
+        return "grpcs" if has_tls else "grpc"
+    return "https" if has_tls else "http" if is_http(protocol) else "tcp"

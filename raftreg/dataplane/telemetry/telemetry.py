@@ -9,7 +9,7 @@ import msgspec
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
-from raftreg.core.config.chain import is_http
+from raftreg.core.config.common_rules import is_http
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.telemetry.breakers import breaker_rows
 from raftreg.dataplane.telemetry.calls import CallMeter

@@ -7,7 +7,7 @@ add` wrote it, or if its edge is registered: others may come from Consul, and ne
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from raftreg.core.config.chain import is_http
+from raftreg.core.config.common_rules import is_http
 from raftreg.core.config.entries import INGRESS_GATEWAY, SERVICE_DEFAULTS
 from raftreg.core.config.entries.gateway_effects import EDGE_MARK, EXTERNAL, closed_because
 from raftreg.core.config.entries.gateways import IngressGateway

@@ -10,8 +10,9 @@ from typing import Any, Final
 import msgspec
 
 from raftreg.core.changes import fold
-from raftreg.core.config.chain import Overrides, compile_chain, is_http
+from raftreg.core.config.chain import Overrides, compile_chain
 from raftreg.core.config.chain_graph import Chain
+from raftreg.core.config.common_rules import is_http
 from raftreg.core.config.entries import SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER
 from raftreg.core.config.entries.routing import UpstreamConfig
 from raftreg.core.config.entry_table import ConfigTable

@@ -29,8 +29,6 @@ GATEWAYS: Final = frozenset(
     {"api-gateway", "ingress-gateway", "mesh-gateway", "terminating-gateway"}
 )
 SIDECAR_SUFFIX: Final = "-sidecar-proxy"
-SIDECAR_PORT_MIN: Final = 21_000
-SIDECAR_PORT_MAX: Final = 21_255
 LOCAL_ADDRESS: Final = "127.0.0.1"
 #: Field of `Proxy.Config`. True means that the sidecar has stopped, and calls must bypass it.
 ASIDE: Final = "steps_aside"

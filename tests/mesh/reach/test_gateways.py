@@ -7,11 +7,10 @@ from raftreg.core.commands import Deregister
 from raftreg.core.config.entries.gateway_effects import EDGE_MARK
 from raftreg.mesh.advice import missing
 from raftreg.mesh.chaos.findings import findings
-from raftreg.mesh.outside import TLS_MARK
 from raftreg.mesh.proxy_config import Health, outbound_table
 from raftreg.mesh.reach.endpoints import coverage
 from raftreg.mesh.stats.callers import Called
-from raftreg.model import SERF_HEALTH, Check, ServiceInstance, Status
+from raftreg.model import SERF_HEALTH, TLS_MARK, Check, ServiceInstance, Status
 from raftreg.problems import SETTLE_S
 from raftreg.runtime.slices import at_once
 from tests.agent.mesh.test_compile import instance, sidecar_of
