@@ -88,7 +88,8 @@ def union(tables: Sequence[dict[str, int]]) -> _Lookup:
 
 
 def _strongest(tables: Sequence[dict[str, int]], name: str) -> int:
-    return max([table[name] for table in tables if name in table], key=_rank)
+    found = [table[name] for table in tables if name in table]
+    return found[0] if len(found) == 1 else max(found, key=_rank)
 
 
 def _tables(lookup: _Lookup) -> Sequence[dict[str, int]]:
@@ -174,6 +175,10 @@ class NameLevels:
             min(self.most, other.most),
         )
 
+    def merged(self) -> NameLevels:
+        """Return the same rules in two tables, for a caller that looks up very many names."""
+        return NameLevels(self.default, _merged(self.exact), _merged(self.prefixes))
+
     def described(self) -> tuple[object, ...]:
         """Return data for `digest_of` that is equal for equal rules."""
         return self.default, _described(self.exact, int), _described(self.prefixes, int)
@@ -185,9 +190,11 @@ def _common(
     level_of: Callable[[NameLevels, str], int],
 ) -> _Lookup:
     view = _View(tables, partial(_lowest, level_of), both)
-    if any(isinstance(table, SharedTable) for table in tables):
-        return view
-    return table_of((name, view[name]) for name in view)
+    return view if any(isinstance(table, SharedTable) for table in tables) else _merged(view)
+
+
+def _merged(lookup: _Lookup) -> dict[str, int]:
+    return lookup if isinstance(lookup, dict) else table_of((it, lookup[it]) for it in lookup)
 
 
 def _lowest(

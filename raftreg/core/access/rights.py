@@ -6,6 +6,7 @@ applies, except for access control itself: as in Consul, only a rule for `acl` p
 """
 
 import enum
+import sys
 from collections.abc import Iterable, Iterator
 from copy import copy
 from functools import cached_property
@@ -232,15 +233,17 @@ class Rights(Shared):
         self._keys_digest = self._keys_digest or digest_of(rules.described())
         found = _key_ranges.get(self._keys_digest)
         if found is None:
+            rules = rules.merged()
             named = (*map(key_range, rules.exact), *map(prefix_range, rules.prefixes))
             # No rule begins or ends between two of these keys, so the first one decides for all.
             turns, allowed = [], False
             for start in sorted({"", *chain.from_iterable(named)}):
-                if self.allows(Resource.KEY, start, Level.READ) != allowed:
+                if (rules.of_name(start) >= Level.READ) != allowed:
                     turns.append(start)
                     allowed = not allowed
             found = list(zip_longest(turns[::2], turns[1::2], fillvalue=""))
-            _key_ranges.put(self._keys_digest, found)
+            size_bytes = 200 + 40 * len(turns) + sum(map(sys.getsizeof, turns))
+            _key_ranges.put(self._keys_digest, found, size_bytes)
         return found
 
     def allows_any(self, resource: Resource, level: Level) -> bool:
