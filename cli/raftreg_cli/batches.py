@@ -71,16 +71,13 @@ async def write_keys[T](rows: Iterable[T], write: Callable[[Sequence[T]], Awaita
                 else:
                     errors.append(error)
 
-    async def work_all() -> None:
-        await asyncio.gather(*(work(1) for _ in range(CONCURRENT)))
-        await work(0)
-
-    workers = asyncio.ensure_future(work_all())
-    try:
-        await outcome_of(workers)
-    except asyncio.CancelledError:
-        errors.append(RaftregError("interrupted"))
-        await workers
-        raise
+    for count, left in (CONCURRENT, 1), (1, 0):
+        workers = asyncio.gather(*(work(left) for _ in range(count)))
+        try:
+            await outcome_of(workers)
+        except asyncio.CancelledError:
+            errors.append(RaftregError("interrupted"))
+            await workers
+            raise
     if errors:
         raise min(errors, key=attrgetter("definite"))
