@@ -194,7 +194,9 @@ def _common(
 
 
 def _merged(lookup: _Lookup) -> dict[str, int]:
-    return lookup if isinstance(lookup, dict) else table_of((it, lookup[it]) for it in lookup)
+    if isinstance(lookup, _View) and lookup.sources is not lookup.tables:  # no union
+        return table_of((name, lookup[name]) for name in lookup)
+    return table_of(chain(*map(dict.items, _tables(lookup))))
 
 
 def _lowest(
