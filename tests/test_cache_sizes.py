@@ -67,6 +67,7 @@ from raftreg_agent.registration.state import _times
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running
 from tests.core.access.test_principals import add_token
+from tests.support.tools import unable
 from tests.support.waiting import eventually
 
 ROOT = Path(__file__).parents[1]
@@ -469,7 +470,9 @@ class MallocInfo(ctypes.Structure):
 
 def held_by_malloc(fill):
     """Return the memory that C has allocated for the caches that a call fills, and their count."""
-    mallinfo = getattr(ctypes.CDLL(None), "mallinfo2", None) or pytest.skip("needs glibc")
+    mallinfo = getattr(ctypes.CDLL(None), "mallinfo2", None) or unable(
+        "this C library has no mallinfo2"
+    )
     mallinfo.restype = MallocInfo
 
     def empty():
