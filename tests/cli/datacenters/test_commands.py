@@ -153,6 +153,10 @@ async def test_commands_act_on_the_named_datacenter(
     )
     await asyncio.to_thread(subprocess.run, render, env=west.dev.environment(), check=True)
     assert target.read_text() == "1 81"
+    many = "{% for n in range(600) %}{{ service('s'~n)|join }}{{ kv('a/' ~ n, '') }}{% endfor %}"
+    source.write_text(f"{many}{source.read_text()} from shared queries")
+    await asyncio.to_thread(subprocess.run, render, env=west.dev.environment(), check=True)
+    assert target.read_text() == "1 81 from shared queries"
     session = await west("session create --node east-1 --datacenter east")
     assert session.strip() in await east("session list")
 
