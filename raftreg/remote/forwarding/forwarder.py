@@ -6,6 +6,7 @@ are, without the headers of the connection.
 """
 
 import asyncio
+import re
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Mapping
 from contextlib import asynccontextmanager
@@ -86,6 +87,7 @@ ANSWER_BYTES_MAX = 256 << 20
 #: A blocking query that fails later than this is sent anew, with the rest of its wait.
 _SAME_WAIT_S = 1.0
 _CHUNK_BYTES = 64 * 1024
+_PLAIN_TARGET = re.compile(r"/[!-~]*")
 #: For a `?cached` read whose client set no limit of age (RFC 9111, section 5.2.1.2). Without the
 #: field, a server of 0.5 confirms the read.
 _ANY_AGE = "max-stale"
@@ -295,11 +297,17 @@ class Forwarder:
 
     async def read(self, read: SharedRead, headers: Headers) -> ServerResponse:
         """Send a read that many clients share."""
+        sent = _Read(read.target, {}, dict(headers), 0.0, not read.is_stale)
+        return await self._read_short(sent, ShortRequest("GET", read.target, headers))
+
+    async def _read_short(self, read: _Read, request: ShortRequest) -> ServerResponse:
+        """Send a read that does not wait. The client takes over only if the first attempt fails."""
         ended = asyncio.Event()
-        request = ShortRequest("GET", read.target, headers)
         with self.begin(request, lambda _: ended.set()) as attempt:
             await ended.wait()
-            return attempt.response or await self.finish(attempt, is_stale=read.is_stale)
+            if attempt.response is not None:
+                return attempt.response
+            return ServerResponse.of(await self._read(read, attempt.continuation()[1]))
 
     async def watch(
         self, read: SharedRead, headers: Headers, index: int, wait_s: float
@@ -324,6 +332,9 @@ class Forwarder:
             read = _Read(
                 path, params, headers, wait_s, is_data and not is_stale, datacenter_of(request)
             )
+            if not (wait_s or read.datacenter) and _PLAIN_TARGET.fullmatch(request.raw_path):
+                short = ShortRequest("GET", request.raw_path, tuple(headers.items()))
+                return (await self._read_short(read, short)).reply(gzip=wants_gzip(request))
             sent = self._read(read, Progress())
         else:
             body = await self._body(request)
