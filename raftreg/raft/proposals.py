@@ -17,7 +17,7 @@ Key = tuple[str, int]
 #: Takes (result, None) or (None, error).
 ProposalDone = Callable[[Any, RaftregError | None], None]
 
-#: A batch of this load may keep a leader from its heartbeats.
+#: A single command of this load may keep a leader from its heartbeats.
 HEAVY_LOAD = 0.25
 WAITING_MAX = 20_000
 WAITING_BYTES_MAX = 128 * 1024 * 1024
@@ -93,7 +93,7 @@ class ProposalQueue:
         in_flight_max: Number of batches in flight at the same time, while commits are fast.
 
     Attributes:
-        took_heavy: The last batch of `take_batch` has at least `HEAVY_LOAD`.
+        took_heavy: The last batch of `take_batch` has a command of `HEAVY_LOAD` or more.
     """
 
     def __init__(self, proposer: str, retry_s: float, in_flight_max: int = 1) -> None:
@@ -170,7 +170,7 @@ class ProposalQueue:
         batch = _Batch(0, now + commit_s)
         proposals: list[Proposal] = []
         low = next(iter(self._own), 0)
-        size, load = 0, 0.0
+        size, load, self.took_heavy = 0, 0.0, False
         while self._waiting and len(proposals) < BATCH_PROPOSALS_MAX and size < BATCH_BYTES_MAX:
             if proposals and load + self._waiting[0].load > 1:
                 break
@@ -185,8 +185,10 @@ class ProposalQueue:
             proposals.append(Proposal(*pending.key, low if own else pending.low, pending.command))
             size += len(pending.command)
             load += pending.load
+            if pending.load >= HEAVY_LOAD:
+                self.took_heavy = True
             pending.batch, pending.proposed = batch, True
-        batch.remaining, self.took_heavy = len(proposals), load >= HEAVY_LOAD
+        batch.remaining = len(proposals)
         transfer_s = size // _BYTES_A_SECOND
         batch.expected_at += transfer_s
         self._overlaps_at = now + transfer_s + _OVERLAP_AFTER_S

@@ -110,6 +110,13 @@ def test_a_leader_that_falls_silent_before_a_heavy_command_is_replaced(lab: Enve
     assert lab.leads("B") or lab.leads("C")
 
 
+def test_many_light_commands_do_not_delay_a_failover(lab: EnvelopeLab) -> None:
+    propose(lab, "A", 9, 0.1)
+    lab.tick("A", dt=0.0)
+    run(lab, "BC", 1.0)
+    assert lab.leads("B") or lab.leads("C")
+
+
 def test_a_broken_connection_ends_the_wait_for_a_heavy_command(lab: EnvelopeLab) -> None:
     propose(lab, "A", 1, HEAVY_LOAD)
     lab.tick("A", dt=0.0)
