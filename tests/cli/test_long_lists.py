@@ -57,6 +57,7 @@ async def shell(server, tmp_path, monkeypatch):
         (NODES + SERVICES + 'service "pay" { policy = "deny" }', 3),
         (NODES + SERVICES + 'service "pay" { policy = "read" intentions = "deny" }', 3),
         (SERVICES, 3),
+        (SERVICES + 'node_prefix "external-" { policy = "read" }', 3),
     ],
 )
 @pytest.mark.parametrize("is_anonymous", [False, True])

@@ -8,7 +8,6 @@ from raftreg.core.changes import fold
 from raftreg.core.config.entries import SERVICE_DEFAULTS, SERVICE_INTENTIONS, TERMINATING_GATEWAY
 from raftreg.core.config.entries.gateways import LinkedService
 from raftreg.core.config.outside_services import listed_services, scheme_of
-from raftreg.model import OUTSIDE_NODE_PREFIX
 from raftreg_cli.call import Call
 from raftreg_cli.config import editing
 from raftreg_cli.config.draft import Draft, Json
@@ -70,19 +69,17 @@ async def _from_lists(call: Call, names: Sequence[str], read: Read) -> _Known:
     for row in await call.services(**read.params(filter=only), instances=""):
         known.setdefault((_HEALTH, fold(row["Name"])), []).extend(row["Instances"])
     missing = {
-        need: (kind, name)
+        (resource, name): (kind, name)
         for name in names
-        for kind, need in (
-            (SERVICE_DEFAULTS, ("service", name)),
-            (SERVICE_INTENTIONS, ("intention", name)),
-            (_HEALTH, ("node", OUTSIDE_NODE_PREFIX + name)),
-        )
+        for kind, resource in ((SERVICE_DEFAULTS, "service"), (SERVICE_INTENTIONS, "intention"))
         if (kind, name) not in known
     }
     if call.client.was_filtered or not call.client.present_token():  # only tokens are told
         for need in await denied(call.client, "read", missing):
             del missing[need]
-    return known | {(kind, name): [] if kind == _HEALTH else {} for kind, name in missing.values()}
+    else:  # an instance may be on any node, so no permission proves that there is none
+        known = {(_HEALTH, name): [] for name in names} | known
+    return known | {key: {} for key in missing.values()}
 
 
 def _description(linked: LinkedService, draft: Draft, rows: Sequence[Json]) -> Json:
