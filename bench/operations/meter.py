@@ -14,6 +14,7 @@ from bench.operations.site import Site
 #: CPU time at which a turn aims, and the most calls of one client in it.
 TURN_S = 0.015
 _ROUNDS_MAX = 16
+_IDLE_S = 0.5
 _STEP_S_MAX = 120.0
 #: A cluster is quiet if it uses at most this share of a core during a pause.
 _QUIET_SHARE, _PAUSE_S, _QUIET_S_MAX = 0.2, 0.003, 3.0
@@ -31,17 +32,26 @@ class Meter:
         self.site = site
         # What clock_getcpuclockid(3) returns: nanoseconds of all threads of a process.
         self._clocks = [~each.pid << 3 | 2 for each in servers.processes.values()]
-        self._idle_share = 0.0
+        #: Least share of a core that the idle cluster has used in `_IDLE_S`.
+        self._idle_share = 1.0
+        self._pause_began = self._now()
+        self._paused_s = self._paused_cpu_s = 0.0
 
-    async def measure_idle_work(self, seconds: float) -> None:
-        """Find the share of a core that the idle cluster uses, which `turn` then subtracts."""
-        await self._until_quiet()
-        shares = []
-        for _ in range(5):
-            before_s = self._cluster_s()
-            await asyncio.sleep(seconds / 5)
-            shares.append((self._cluster_s() - before_s) * 5 / seconds)
-        self._idle_share = min(shares)
+    def _end_pause(self) -> None:
+        """Count the time since the last turn as idle. Just after its filling a cluster is not."""
+        (began_s, began_cpu_s), (now_s, cpu_s) = self._pause_began, self._now()
+        self._paused_s += now_s - began_s
+        self._paused_cpu_s += cpu_s - began_cpu_s
+        if self._paused_s >= _IDLE_S:
+            self._idle_share = min(self._idle_share, self._paused_cpu_s / self._paused_s)
+            self._paused_s = self._paused_cpu_s = 0.0
+        self._pause_began = now_s, cpu_s
+
+    async def measure_idle_work(self, periods: int) -> None:
+        """Make a first estimate of the idle work, which `turn` subtracts and improves."""
+        for _ in range(periods):
+            await asyncio.sleep(_IDLE_S)
+            self._end_pause()
 
     async def turn(self, operation: Operation, call_s: float | None = None) -> float:
         """Call an operation, and return the CPU seconds of a call.
@@ -55,6 +65,7 @@ class Meter:
         Raises:
             BenchFailure: A step failed, or a process has ended.
         """
+        self._end_pause()
         rounds = 1
         if call_s and not (operation.before or operation.after):
             rounds = max(1, min(_ROUNDS_MAX, round(TURN_S / call_s / operation.at_once)))
@@ -71,6 +82,7 @@ class Meter:
         if operation.after:
             await self._call(operation.after, clients)
             await self._until_quiet()
+        self._pause_began = self._now()
         return (own_s + cluster_s) / (rounds * operation.at_once)
 
     async def _call(self, step: Step, clients: Sequence[Sequence[dict[str, Any]]]) -> None:
@@ -94,6 +106,9 @@ class Meter:
             await asyncio.sleep(_PAUSE_S)
             if self._cluster_s() - before_s <= _PAUSE_S * _QUIET_SHARE:
                 return
+
+    def _now(self) -> tuple[float, float]:
+        return time.perf_counter(), self._cluster_s()
 
     def _cluster_s(self) -> float:
         try:

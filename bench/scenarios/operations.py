@@ -119,8 +119,8 @@ async def _start(
             settings.say(f"filling {system.name} with {size.services:,} services")
             site = filled(settings.directory, system, size, secured=secured)
             meters[name, factor] = Meter(*await stack.enter_async_context(site))
-    seconds = 0.1 if settings.quick else 2.0
-    await asyncio.gather(*(each.measure_idle_work(seconds) for each in meters.values()))
+    periods = 1 if settings.quick else 20
+    await asyncio.gather(*(each.measure_idle_work(periods) for each in meters.values()))
     return meters
 
 
