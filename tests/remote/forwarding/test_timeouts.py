@@ -13,7 +13,7 @@ from raftreg.config import HttpLimits
 from raftreg.http.middleware import answer_errors
 from raftreg.listening import AppRunner
 from raftreg.remote.forwarding.forwarder import Forwarder
-from tests.client.rigs import Handler, Server, client_of, drops, running, says
+from tests.client.rigs import Handler, InOrder, Server, drops, running, says
 
 
 @asynccontextmanager
@@ -22,7 +22,9 @@ async def _agent(*script: Handler) -> AsyncIterator[tuple[str, Server, Server]]:
     async with (
         running(*script) as one,
         running(*script) as two,
-        client_of(one.address, two.address, attempt_timeout_s=0.05) as client,
+        ForwardingClient(
+            [one.address, two.address], rng=InOrder(), attempt_timeout_s=0.05
+        ) as client,
     ):
         forwarder = Forwarder(
             client, client, Mock(address=one.address, reads={}), HttpLimits(), "host-1"
