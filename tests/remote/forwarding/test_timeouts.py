@@ -12,6 +12,7 @@ from aiohttp import web
 from raftreg.config import HttpLimits
 from raftreg.http.middleware import answer_errors
 from raftreg.listening import AppRunner
+from raftreg.remote.forwarding.first_attempts import ForwardingClient
 from raftreg.remote.forwarding.forwarder import Forwarder
 from tests.client.rigs import Handler, InOrder, Server, drops, running, says
 
