@@ -137,6 +137,21 @@ async def test_a_hidden_result_is_not_rendered(server, tmp_path, share, rules, t
     assert not (tmp_path / "out").exists()
 
 
+async def test_refused_queries_are_repeated_in_turns(server, tmp_path):
+    """All of them follow once the first one is allowed."""
+    text, pauses, go_on = NUMBERS % "kv('app/s' ~ n ~ '/port', '')", [], asyncio.Event()
+    looping = loop_of(server.address, await token(server, NODES), tmp_path, text, once=False)
+    async with looping as (loop, paths), asyncio.TaskGroup() as tasks:
+        loop._client.pause = lambda number: pauses.append(number) or go_on.wait()
+        tasks.create_task(loop.run())
+        await eventually(lambda: len(paths) >= ROWS + 2 and pauses)
+        await put_policy(server, SOME)
+        assert len(pauses) == 1
+        go_on.set()
+        await eventually((tmp_path / "out").exists)
+        loop.stop()
+
+
 @pytest.mark.parametrize("at_agent", [False, True])
 async def test_each_change_costs_few_requests(server, tmp_path, share, monkeypatch, at_agent):
     monkeypatch.setattr("raftreg_cli.template.functions._PAGE_SIZE", ROWS // 2)
