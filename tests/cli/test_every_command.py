@@ -55,9 +55,9 @@ def _example(param: click.Parameter, file: Path) -> str:
     return "10s" if kind.name == "duration" else "1" if param.name == "index" else "x"
 
 
-def example_line(name: str, file: Path) -> list[str]:
+def example_line(name: str, file: Path, *options: str) -> list[str]:
     """The words of a command, with all arguments and options that it requires."""
-    words = name.split()
+    words = [*name.split(), *options]
     for param in LEAVES[name].params:
         if param.required:
             words += [param.opts[0]] if isinstance(param, click.Option) else []
@@ -129,7 +129,7 @@ def test_without_a_server_every_command_exits_with_8(
     monkeypatch.setattr("raftreg_cli.call.CONNECT_S_MAX", 60.0)
     file = tmp_path / "file.json"
     file.write_text("{}")
-    ran = CliRunner().invoke(cli, [*example_line(name, file), "--http-addr", NOBODY])
+    ran = CliRunner().invoke(cli, example_line(name, file, "--http-addr", NOBODY))
     assert ran.exit_code == 8, ran.output
     sentence, advice = ran.stderr.splitlines()
     assert sentence == f"Error: can't connect to {NOBODY}: Connection refused"
