@@ -1,11 +1,10 @@
 """`raftreg lock`: runs a program while holding a lock."""
 
 import asyncio
-import signal
 import sys
 from asyncio.subprocess import Process
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import click
@@ -19,11 +18,11 @@ from raftreg.runtime.clock import new_id
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.harms import harmless
+from raftreg_cli.sigterm import cancelled_by_sigterm
 from raftreg_cli.supervise import child, lock_guard
 from raftreg_cli.values import not_blank
 
 CLEAN_UP_TIMEOUT_S = 3.0
-_TERMINATED = 128 + signal.SIGTERM
 
 
 @click.command()
@@ -126,14 +125,8 @@ async def lock(
     CONSUL_LOCK_HELD=true and RAFTREG_FENCING_TOKEN, a number that grows with each holder.
     """  # noqa: D301  # click reads the \b
     held = _lock(call.client, prefix, limit, _options(prefix, **given))
-    terminated = asyncio.Event()
-    with _cancelled_by_sigterm(terminated):
-        try:
-            code = await _run(held, command, hold_s, terminated)
-        except asyncio.CancelledError:
-            if not terminated.is_set():
-                raise
-            return _TERMINATED
+    with cancelled_by_sigterm():  # a running program gets the signal instead
+        code = await _run(held, command, hold_s)
     await _clean_up(call.client, prefix, limit)
     return code if pass_code else 0
 
@@ -175,9 +168,7 @@ def _lock(client: RegistryClient, prefix: str, limit: int, options: LockOptions)
     return client.semaphore(prefix, limit, options)
 
 
-async def _run(
-    lock: BaseLock, command: tuple[str, ...], hold_s: float, terminated: asyncio.Event
-) -> int:
+async def _run(lock: BaseLock, command: tuple[str, ...], hold_s: float) -> int:
     """Acquire the lock, run the program, and release the lock. Return the program's exit code."""
     now, code = asyncio.get_running_loop().time, None
     mark = f"RAFTREG_LOCK_{new_id().replace('-', '')}"
@@ -189,7 +180,7 @@ async def _run(
             _dismiss(guard)
             code = await program.wait()
             if hold_s and not program.ending:
-                with _cancelled_by_sigterm(terminated):
+                with cancelled_by_sigterm():
                     await asyncio.sleep(until_s - now())
     except LockLost as error:
         if code is None or not hold_s:
@@ -240,26 +231,6 @@ async def _guard(mark: str, grace_s: float) -> AsyncIterator[Process]:
 def _dismiss(guard: Process) -> None:
     with suppress(ProcessLookupError):
         guard.kill()
-
-
-@contextmanager
-def _cancelled_by_sigterm(terminated: asyncio.Event) -> Iterator[None]:
-    """Cancel the present task on SIGTERM, which ends its session, and set the event.
-
-    While the program runs, the signal is forwarded to it instead (see `child.started`).
-    """
-    loop, task = asyncio.get_running_loop(), asyncio.current_task()
-
-    def end() -> None:
-        terminated.set()
-        if task is not None:
-            task.cancel()
-
-    loop.add_signal_handler(signal.SIGTERM, end)
-    try:
-        yield
-    finally:
-        loop.remove_signal_handler(signal.SIGTERM)
 
 
 async def _clean_up(client: RegistryClient, prefix: str, limit: int) -> None:

@@ -233,7 +233,7 @@ async def import_entries(
         try:
             outcome = await client.txn.run(sets)
         except RaftregError as error:
-            counts.unknown += [] if error.definite else [entry.key for entry in group]
+            counts.unknown += [] if error.definite else [[entry.key for entry in group]]
             raise
         for index, reason in outcome.errors:
             raise Conflict(f"{group[index].key!r} was refused: {reason}")

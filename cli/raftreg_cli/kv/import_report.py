@@ -12,6 +12,7 @@ from raftreg_cli.call import Call
 from raftreg_cli.history.reading import note
 from raftreg_cli.kv.undo_offer import offer_undo
 from raftreg_cli.output import printable
+from raftreg_cli.sigterm import cancelled_by_sigterm
 
 
 class Tally(msgspec.Struct):
@@ -20,7 +21,7 @@ class Tally(msgspec.Struct):
     Attributes:
         indexes: Indexes of the transactions that changed a key.
         replacing: Those of `indexes` that replaced a key.
-        unknown: Keys of the transactions whose outcome is unknown.
+        unknown: Keys of each transaction whose outcome is unknown.
     """
 
     created: list[str] = []
@@ -28,7 +29,7 @@ class Tally(msgspec.Struct):
     unchanged: int = 0
     indexes: list[int] = []
     replacing: list[int] = []
-    unknown: list[str] = []
+    unknown: list[list[str]] = []
 
     def add(self, outcome: TxnOutcome) -> None:
         """Count the keys of a transaction; not if the response has no index, as Consul's."""
@@ -53,16 +54,17 @@ class Tally(msgspec.Struct):
 
 @asynccontextmanager
 async def reported(call: Call) -> AsyncIterator[Tally]:
-    """Give a tally, and print it with the undo to stderr at the end, also after a failure."""
+    """Give a tally, and print it with the undo to stderr afterwards, also on an error or signal."""
     tally = Tally()
     try:
-        yield tally
+        with cancelled_by_sigterm():
+            yield tally
     finally:
         if text := tally.text():
             note(f"Keys: {text}.")
         is_own = {*tally.created, *tally.replaced}.__contains__
         await offer_undo(call, sorted(tally.indexes), is_own, {*tally.indexes} - {*tally.replacing})
-        if keys := tally.unknown:
+        for keys in tally.unknown:
             note(
                 f"{counted(len(keys), 'further key')} may have been written: {listed(keys)}. To "
                 f"undo that, find its index: raftreg kv history {shlex.quote(keys[0])}{call.where}"

@@ -2,8 +2,10 @@
 
 import asyncio
 import json
+import re
 import shlex
 from base64 import b64encode
+from types import SimpleNamespace
 
 import pytest
 
@@ -12,6 +14,7 @@ from raftreg.client.kv import KVAPI
 from raftreg.errors import Forbidden, NoLeader, UnknownOutcome
 from raftreg_cli.kv import bulk
 from raftreg_cli.kv.entry import Entry
+from tests.cli.conftest import command_line
 from tests.cli.history.conftest import client, server, shell
 
 __all__ = ["client", "server", "shell"]
@@ -84,6 +87,30 @@ async def test_half_an_import_is_reverted(shell, client, file, monkeypatch, fail
     written = sum(before.get(key, value) != value for key, value in (await values(client)).items())
     assert (await shell.row(*undo_of(ran)))["restored"] == written == (128 if failure else 372)
     assert await values(client) == before
+
+
+async def test_each_batch_of_unknown_outcome_is_named(shell, file, monkeypatch):
+    async def lost(_self, _operations):
+        await asyncio.sleep(0)
+        raise UnknownOutcome("lost")
+
+    monkeypatch.setattr(TxnAPI, "run", lost)
+    ran = await shell.run("kv", "import", file)
+    assert re.findall(r"kv history (\S+)", ran.err) == KEYS[:512:128]
+
+
+async def test_sigterm_ends_an_import_with_its_undo(server, shell, client, tmp_path):
+    (tmp_path / "many").write_text(json.dumps([{"key": f"k/{n}"} for n in range(50_000)]))
+    words = command_line("kv", "import", str(tmp_path / "many"), "--http-addr", server.url)
+    process = await asyncio.create_subprocess_exec(*words, stderr=asyncio.subprocess.PIPE)
+    has_begun = asyncio.Event()
+    server.machine.on_change(lambda *_: "k/0" in server.machine.state.kv.rows and has_begun.set())
+    await has_begun.wait()
+    process.terminate()
+    err = (await process.communicate())[1].decode()
+    assert process.returncode == 143, err
+    assert (await shell.row(*undo_of(SimpleNamespace(err=err))))["deleted"] < 50_000
+    assert await values(client) == {}
 
 
 @pytest.mark.parametrize("failure", [NoLeader, TimeoutError, asyncio.CancelledError])
