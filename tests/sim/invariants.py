@@ -270,6 +270,10 @@ class Invariants:
                 raise Violation(f"the leader {source} agrees to be deposed by {target}")
             case "read_echo" | "read_request":
                 self.reads.echoed(source, target, message["term"])
+            case "read_reply":
+                self.reads.count_echoes(
+                    source, self._world.servers[source].journal.getCurrentTerm()
+                )
 
     def _voted(self, name: str, term: int, candidate: str) -> None:
         if not self._world.servers[name].journal.has_stored_vote(term, candidate):

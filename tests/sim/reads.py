@@ -48,7 +48,12 @@ class ReadRules:
             self._world.scheduler.violate(f"{voter} confirmed a read of another term, {term}")
         times = self._echoed_at[term]
         times[voter] = times[leader] = self._world.scheduler.now
-        if (node := servers[leader].node) is not None and (voters := node.configuration.voters()):
+        self.count_echoes(leader, term)
+
+    def count_echoes(self, leader: str, term: int) -> None:
+        """Find the last time with a majority of echoes. A voter may be newer than its echo."""
+        node, times = self._world.servers[leader].node, self._echoed_at[term]
+        if node is not None and (voters := node.configuration.voters()):
             newest = sorted((times.get(name, -math.inf) for name in voters), reverse=True)
             self._confirmed_at = max(self._confirmed_at, newest[len(voters) // 2])
 
