@@ -74,12 +74,13 @@ async def _from_lists(call: Call, names: Sequence[str], read: Read) -> _Known:
         for kind, resource in ((SERVICE_DEFAULTS, "service"), (SERVICE_INTENTIONS, "intention"))
         if (kind, name) not in known
     }
+    absent = {name for name in names if (_HEALTH, name) not in known}
     if call.client.was_filtered or not call.client.present_token():  # only tokens are told
         for need in await denied(call.client, "read", missing):
             del missing[need]
-    else:  # an instance may be on any node, so no permission proves that there is none
-        known = {(_HEALTH, name): [] for name in names} | known
-    return known | {key: {} for key in missing.values()}
+        if absent:  # only this list has the services whose instances are on hidden nodes
+            absent -= set(map(fold, await call.client.catalog.services(read=read)))
+    return known | {(_HEALTH, name): [] for name in absent} | {key: {} for key in missing.values()}
 
 
 def _description(linked: LinkedService, draft: Draft, rows: Sequence[Json]) -> Json:
