@@ -503,7 +503,8 @@ def test_patterns_count_what_they_hold(pattern, is_selector):
                 patterns.search(f"{pattern}|{number}", "/api/v1/web")
 
     held, counted = held_by_malloc(fill)
-    assert is_near(held, counted)
+    # No lower factor: the count has room for later matches, and malloc misses Python's objects.
+    assert 0 < held < HELD_MAX * counted + NOISE_BYTES
 
 
 @pytest.mark.parametrize("count", [1, 30, 150])
