@@ -120,10 +120,14 @@ class PackedTable[R: ServiceInstance | Check]:
         """Drop all unpacked rows."""
         #: Results of `find`.
         self._cache: Cache[tuple[str, int, str], tuple[R, ...]] = Cache("rows", CACHE_BYTES_MAX)
+        #: The last row that was too large for that cache. Each check of an instance needs it.
+        self._too_large: dict[tuple[str, int, str], tuple[R, ...]] = {}
 
     def find(self, node: str, column: int, key: str, *, cache: bool) -> tuple[R, ...]:
         """Return the rows of a node that have a key, by id. `cache` keeps them unpacked."""
         if (known := self._cache.get((node, column, key))) is not None:
+            return known
+        if self._too_large and (known := self._too_large.get((node, column, key))):
             return known
         if self.original is not None and (owner := self._cache_owner(node)) is not self:
             return owner.find(node, column, key, cache=cache)
@@ -155,6 +159,8 @@ class PackedTable[R: ServiceInstance | Check]:
         found = tuple(sorted(rows, key=self._columns[ID]) if len(rows) > 1 else rows)
         if cache and query not in self._cache:
             self._cache.put(query, found, size_bytes)
+            if query[1] == ID and query not in self._cache:
+                self._too_large = {query: found}
         return found
 
     def matching(self, node: str, column: int, key: str) -> Iterator[R]:
@@ -221,6 +227,7 @@ class PackedTable[R: ServiceInstance | Check]:
 
     def _evict(self, node: str, row: R | None) -> None:
         """Drop the cached results that a row belongs to."""
+        self._too_large = {}
         if row is not None and self._cache:
             for column, key in enumerate(self._columns):
                 self._cache.pop((node, column, key(row)))

@@ -198,3 +198,18 @@ def test_a_saved_catalog_has_nothing_of_a_former_row(others):
     saved = restored(packed)
     assert b"hunter2" not in b"".join(saved.packed_instances.dictionaries)
     assert saved.instances("web") == server.instances("web")
+
+
+def test_the_checks_of_an_instance_above_the_cache_do_not_unpack_it_each(monkeypatch):
+    monkeypatch.setattr(packed_table, "CACHE_BYTES_MAX", 5000)
+    server, found, unpacked = Catalog(), PackedCatalog(), []
+    server.load(
+        [Node(name="n", address="")],
+        [ServiceInstance(node="n", id="a", name="web", tags=("x" * 20_000,))],
+        [Check(node="n", check_id=f"c{n}", service_id="a") for n in range(100)],
+    )
+    unpack = found.packed_instances._unpack
+    found.packed_instances._unpack = lambda *args: unpacked.append(1) or unpack(*args)
+    found.apply_deltas(decode_deltas(encode_deltas(list(server.rows()))))
+    assert found.check("n", "c99").service_tags == ("x" * 20_000,)
+    assert len(unpacked) < 5
