@@ -21,7 +21,7 @@ from raftreg.mesh.resilience.fault import FaultRule, Outage
 from raftreg.mesh.types import Instance
 from raftreg.mesh.upstream import MeshTable, Moment
 from raftreg.runtime.clock import Clock
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 
 #: Interval at which `sweep` must be called.
 SWEEP_S = 1.0

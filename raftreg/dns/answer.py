@@ -28,7 +28,7 @@ from raftreg.dns.datacenters import RemoteSource, directory_in
 from raftreg.dns.drafts import Draft, Zone
 from raftreg.dns.external_data import NO_EXTERNAL_DATA, ExternalData, NeedsData, QueryKey
 from raftreg.dns.fit import fit
-from raftreg.runtime.slices import Steps, at_once
+from raftreg.runtime.steps import Steps, at_once
 
 HEADER_BYTES = 12
 _QR, _OPCODE, _RD = 0x80, 0x78, 0x01  # bits of the third byte

@@ -52,7 +52,8 @@ from raftreg.dns.question import (
 )
 from raftreg.dns.visible_view import visible_in
 from raftreg.model import SERVER_SERVICE, Node
-from raftreg.runtime.slices import Steps, listed
+from raftreg.runtime.slices import listed
+from raftreg.runtime.steps import Steps
 
 NAME_SERVERS_MAX = 3
 CNAME_CHAIN_MAX = 3

@@ -17,7 +17,7 @@ import dns.renderer
 import dns.rrset
 import msgspec
 
-from raftreg.runtime.slices import Steps
+from raftreg.runtime.steps import Steps
 
 
 class Fitted(msgspec.Struct, frozen=True):

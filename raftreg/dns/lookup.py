@@ -12,7 +12,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.reads import look_up, topics_nodes
 from raftreg.dns.question import IPAddress
 from raftreg.model import Node, ServiceInstance, Status, worst_status
-from raftreg.runtime.slices import Steps
+from raftreg.runtime.steps import Steps
 
 #: Instances with one address that are read for a reverse query.
 REVERSE_INSTANCES_MAX = 2048

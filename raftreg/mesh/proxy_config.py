@@ -7,7 +7,7 @@ protocol: https://www.envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol).
 """
 
 import enum
-from collections.abc import Collection, Generator, Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -26,6 +26,7 @@ from raftreg.mesh.settings import ServiceSettings, for_customers
 from raftreg.mesh.settings_reader import service_settings, with_upstream_config
 from raftreg.mesh.types import Instance
 from raftreg.mesh.upstream import MeshTable, UpstreamConfig
+from raftreg.runtime.steps import Steps
 
 ERROR_CHARS_MAX: Final = 1024
 _EXPOSED: Final = "exposed:"
@@ -284,7 +285,7 @@ read_request: Final[JsonDecoder[ConfigRequest]] = JsonDecoder(ConfigRequest)
 # -- outbound calls --------------------------------------------------------------------------------
 
 
-def outbound_table(config: ProxyConfig) -> Generator[None, None, MeshTable]:
+def outbound_table(config: ProxyConfig) -> Steps[MeshTable]:
     """Return the table for calls to other services, a service in each step.
 
     Raises:

@@ -1,9 +1,8 @@
 """Long computations on the event loop, in slices between which it serves others.
 
 A leader that does nothing else for a few hundred milliseconds loses its leadership. So work that
-grows with the registry is written as `Steps`: a generator that yields after each row and returns
-the result. The state may change between two steps, so they read only rows that were picked before,
-or a frozen copy of their table.
+grows with the registry is written as `Steps`. The state may change between two steps, so they read
+only rows that were picked before, or a frozen copy of their table.
 
 The first slice runs at once, and is enough for most requests. After that all unfinished jobs take
 turns, one slice in each turn of the loop.
@@ -11,7 +10,7 @@ turns, one slice in each turn of the loop.
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass
 from operator import attrgetter
@@ -20,8 +19,7 @@ from typing import Any, ClassVar, Final
 
 from raftreg import caches
 from raftreg.errors import RaftregError, TooLarge
-
-type Steps[T] = Generator[None, None, T]
+from raftreg.runtime.steps import Steps
 
 SLICE_S: Final = 0.003
 JOBS_MAX: Final = 1_024
@@ -73,16 +71,6 @@ def start[T](steps: Steps[T]) -> T | asyncio.Future[T]:
         steps.close()
         raise Busy(f"{JOBS_MAX} long responses are being made already; retry later")
     return _add(steps)
-
-
-def at_once[T](steps: Steps[T]) -> T:
-    """Run all steps of a job that is known to be short."""
-    try:
-        while True:
-            next(steps)
-    except StopIteration as end:
-        result: T = end.value
-        return result
 
 
 async def finish[T](steps: Steps[T]) -> T:

@@ -18,7 +18,8 @@ from raftreg.http.params import DEFAULT_READ, ReadOptions, uncached
 from raftreg.http.reads.discovery import ReadHead, read_head_bytes
 from raftreg.http.reply import Reply, value_reply
 from raftreg.http.request_options import options_of
-from raftreg.runtime.slices import Steps, finish_on_copy
+from raftreg.runtime.slices import finish_on_copy
+from raftreg.runtime.steps import Steps
 from raftreg.server.context import Context
 from raftreg.server.store import Stores
 

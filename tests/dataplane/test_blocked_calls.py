@@ -15,7 +15,7 @@ from raftreg.mesh.stats.call_statistics import CallStatistics
 from raftreg.mesh.stats.own_rows import own_rows
 from raftreg.mesh.stats.report import MeshReport, ReportBuffer, decode_report
 from raftreg.mesh.types import Call, Instance, Outcome, Reason
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 from raftreg_cli.mesh.top import NONE_ARRIVED, instance_table, table
 from tests.dataplane.agent_stand import document
 from tests.dataplane.authority_stand import authority_stand

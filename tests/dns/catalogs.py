@@ -6,7 +6,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.dns.answer import LongAnswer
 from raftreg.model import Check, Node, ServiceInstance, Status, Weights
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 
 
 class Builder:

@@ -11,7 +11,7 @@ import trustme
 from raftreg.core.config.entries.access import Permission
 from raftreg.core.config.intentions import Intention
 from raftreg.mesh.proxy_config import Health, InboundBody, ProxyConfig, SettingsBody
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 from raftreg_agent.mesh.xds.resources.build import Kind, Resources, resources
 from raftreg_agent.mesh.xds.resources.secrets import Certificates
 from tests.envoy.configs import at, config, entry

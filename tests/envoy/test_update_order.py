@@ -6,7 +6,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 from raftreg_agent.mesh.xds.resources.build import Kind, Resources
 from raftreg_agent.mesh.xds.update_order import (
     CLUSTER_WAIT_S,

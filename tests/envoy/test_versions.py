@@ -8,7 +8,7 @@ import pytest
 from raftreg.mesh.events import VersionCalled
 from raftreg.mesh.rollout.legs import Leg
 from raftreg.mesh.types import Outcome
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 from raftreg_agent.mesh.xds.resources.build import Kind, resources
 from raftreg_agent.mesh.xds.resources.version_log import NAME
 from raftreg_cli.envoy.version_log import VersionLog, events

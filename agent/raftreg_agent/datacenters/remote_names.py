@@ -24,6 +24,7 @@ from raftreg.errors import NotProposed, RaftregError
 from raftreg.model import ConfigEntry
 from raftreg.runtime import slices
 from raftreg.runtime.background import keep_running
+from raftreg.runtime.steps import Steps
 from raftreg.schema.remote_rows import (
     NAME_CHARS_MAX,
     QUERY_NAMES_MAX,
@@ -281,7 +282,7 @@ class RemoteNames:
                 self._drop(datacenter, key)
 
 
-def _unpack(packed: PackedRows) -> slices.Steps[Catalog]:
+def _unpack(packed: PackedRows) -> Steps[Catalog]:
     catalog = Catalog(packed.index)
     for page in packed.pages:
         catalog.load(*_pages.decode(zlib.decompress(page)))

@@ -53,7 +53,7 @@ from raftreg.mesh.route import compile_routes
 from raftreg.mesh.settings_reader import service_settings, with_upstream_config
 from raftreg.mesh.types import UPSTREAMS_MAX
 from raftreg.model import ServiceInstance
-from raftreg.runtime.slices import Steps
+from raftreg.runtime.steps import Steps
 from raftreg_agent.mesh.inbound import inbound_of
 from raftreg_agent.mesh.parts import Made, Part, UsedParts, digest_of, encode, part_of
 from raftreg_agent.mesh.proxy_context import ProxyContext

@@ -15,7 +15,7 @@ from raftreg.mesh.proxy_config import Endpoint, Health
 from raftreg.mesh.reach.endpoints import Endpoints, Instances, remote_ip, remote_rows
 from raftreg.mesh.types import REMOTE_KEY
 from raftreg.model import Node, ServiceInstance
-from raftreg.runtime.slices import Steps
+from raftreg.runtime.steps import Steps
 from raftreg.schema.fields import WEIGHT_MAX
 
 #: Healthy endpoints of a target; there may be as many failing ones.

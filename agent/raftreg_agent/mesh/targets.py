@@ -22,7 +22,7 @@ from raftreg.mesh.reach.endpoints import (
     topics_endpoints,
 )
 from raftreg.mesh.reach.route_changes import changed_parts, rules_of
-from raftreg.runtime.slices import Steps
+from raftreg.runtime.steps import Steps
 from raftreg_agent.datacenters.remote_names import RemoteRows
 from raftreg_agent.mesh.caller_rules import guarded, outside_of
 from raftreg_agent.mesh.parts import Part, UsedParts, part_of

@@ -12,7 +12,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.http.metrics.exposition import label
 from raftreg.model import Status, worst_status
-from raftreg.runtime.slices import Steps
+from raftreg.runtime.steps import Steps
 
 NAME: Final = "raftreg_service_instances"
 #: Of more services, those with the smallest share of critical instances are left out.

@@ -5,7 +5,7 @@ The rules are Consul's (`agent/structs/aclfilter`): a node needs `node:read`; an
 as its node if it belongs to none. Only the list of service names does without `node:read`.
 """
 
-from collections.abc import Generator, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from copy import copy
 from itertools import filterfalse
 from typing import Final
@@ -17,6 +17,7 @@ from raftreg.core.catalog.frozen import frozen
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic
 from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.runtime.steps import Steps
 
 #: Names of services, and of nodes, whose decisions a catalog remembers.
 NAMES_MAX: Final = 65_536
@@ -237,9 +238,7 @@ class VisibleCatalog(Catalog):
         rows = self._complete.scan_checks(status)
         return (row if row and self._shows(row) else None for row in rows)
 
-    def scan_instances(
-        self, name: str, *, connected: bool = False
-    ) -> Generator[None, None, list[ServiceInstance]]:
+    def scan_instances(self, name: str, *, connected: bool = False) -> Steps[list[ServiceInstance]]:
         """See `CatalogRows.scan_instances`."""
         rows = yield from self._complete.scan_instances(name, connected=connected)
         return [] if connected and rows and not self.shows_service(name) else self._only(rows)

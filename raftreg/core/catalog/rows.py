@@ -8,7 +8,7 @@ case, as in DNS (RFC 4343): `instances`, `connected`, `node_named` and `find_nod
 spelling. All other methods expect a name as it is stored.
 """
 
-from collections.abc import Generator, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Self
 
@@ -20,6 +20,7 @@ from raftreg.core.catalog.interning import intern_check, intern_instance, intern
 from raftreg.core.changes import fold
 from raftreg.core.limits.sizes import size_of
 from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.runtime.steps import Steps
 
 _Spellings = dict[tuple[str, str], set[str]]
 _NO_KEYS: dict[tuple[str, str], ServiceInstance] = {}
@@ -244,9 +245,7 @@ class CatalogRows:
             return iter(self.checks_by_state(status))
         return iter(sorted(self.all_checks(), key=lambda row: (row.node, row.check_id)))
 
-    def scan_instances(
-        self, name: str, *, connected: bool = False
-    ) -> Generator[None, None, list[ServiceInstance]]:
+    def scan_instances(self, name: str, *, connected: bool = False) -> Steps[list[ServiceInstance]]:
         """Return `instances` or `connected` in steps. Only a packed catalog needs any."""
         yield from ()
         return self.connected(name) if connected else self.instances(name)

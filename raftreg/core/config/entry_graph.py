@@ -5,7 +5,7 @@ example by a restored snapshot, do not block other changes.
 """
 
 import math
-from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Set
+from collections.abc import Collection, Iterable, Iterator, Mapping, Set
 from typing import Final
 
 import msgspec
@@ -34,6 +34,7 @@ from raftreg.core.config.entry_table import (
 )
 from raftreg.core.results import quoted
 from raftreg.model import ConfigEntry
+from raftreg.runtime.steps import Steps
 
 #: Kinds that chains are made of, with the fields besides references that can break a chain.
 _OF_CHAINS: Final = {
@@ -87,7 +88,7 @@ class _Budget:
 
 def replace_rows(
     table: ConfigTable, rows: NewRows, steps_max: float = math.inf
-) -> Generator[None, None, BrokenChain | None]:
+) -> Steps[BrokenChain | None]:
     """Put new entries into the table, unless this breaks a discovery chain; a chain in each step.
 
     Deleted entries are only deactivated; the caller removes them. The chains of the written entries
@@ -112,7 +113,7 @@ def replace_rows(
 
 def _first_broken(
     table: ConfigTable, old: NewRows, rows: NewRows, budget: _Budget
-) -> Generator[None, None, BrokenChain | None]:
+) -> Steps[BrokenChain | None]:
     """Write entries, and return the first chain that this breaks; None if there is none."""
     own = {key[1]: None for key, row in rows.items() if row is not None}
     reshaped = [key for key, row in rows.items() if _is_reshaped(table, key, row)]
@@ -285,7 +286,7 @@ def _listeners(table: ConfigTable, kind: str) -> dict[str, set[str]]:
 
 def _chain_errors(
     table: ConfigTable, names: Iterable[str], budget: _Budget, count: int
-) -> Generator[None, None, dict[str, ChainError]]:
+) -> Steps[dict[str, ChainError]]:
     """Compile the chains of services until `count` have an error; return these by service."""
     listeners: Mapping[str, Set[str]] = table.derived(INGRESS_GATEWAY, _listeners)
     errors = {}

@@ -5,7 +5,7 @@ All changes are applied, then validated together, and reverted if a discovery ch
 """
 
 import math
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
@@ -23,8 +23,8 @@ from raftreg.core.config.outside_services import lost_tls
 from raftreg.core.former_rules import NO_FORMER_RULES, FormerRules
 from raftreg.core.results import Refused, quoted
 from raftreg.core.state import State
-from raftreg.core.steps import finished
 from raftreg.model import ConfigEntry
+from raftreg.runtime.steps import Steps, at_once
 
 ENTRIES_MAX = 20_000
 OPERATIONS_MAX = 1024  #: in one batch
@@ -64,12 +64,10 @@ def write(state: State, command: ConfigSet | ConfigDelete, changes: Changes) -> 
 
 def run_batch(state: State, command: ConfigBatch, changes: Changes) -> bool | Refused:
     """Apply all operations, or none. A refusal names the position of the failed one, from 0."""
-    return finished(_batch(state, command, changes))
+    return at_once(_batch(state, command, changes))
 
 
-def _batch(
-    state: State, command: ConfigBatch, changes: Changes
-) -> Generator[None, None, bool | Refused]:
+def _batch(state: State, command: ConfigBatch, changes: Changes) -> Steps[bool | Refused]:
     if len(command.operations) > OPERATIONS_MAX:
         return Refused("too_large", f"more than {OPERATIONS_MAX} entries at once", 413)
     planned: list[Change] = []
@@ -92,9 +90,7 @@ def _batch(
     return outcome
 
 
-def dry_run(
-    state: State, command: ConfigBatch
-) -> Generator[None, None, tuple[State, bool | Refused]]:
+def dry_run(state: State, command: ConfigBatch) -> Steps[tuple[State, bool | Refused]]:
     """Apply a batch to a copy of the entries, in steps.
 
     Returns:
@@ -178,13 +174,13 @@ def _entry(state: State, operation: ConfigSet | ConfigDelete) -> ConfigEntry | N
 
 def _write_one(state: State, planned: Change, stamp: Stamp, changes: Changes) -> bool | Refused:
     """Apply a single change. A broken chain is a refusal."""
-    outcome = finished(_write_all(state, (planned,), stamp, changes))
+    outcome = at_once(_write_all(state, (planned,), stamp, changes))
     return Refused("graph", outcome.text, 400) if isinstance(outcome, BrokenChain) else outcome
 
 
 def _write_all(
     state: State, planned: Sequence[Change], stamp: Stamp, changes: Changes
-) -> Generator[None, None, bool | Refused | BrokenChain]:
+) -> Steps[bool | Refused | BrokenChain]:
     """Apply all changes, unless there is a `_refusal` or a chain would break.
 
     Successful changes are recorded in the history and published.

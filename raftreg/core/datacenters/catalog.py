@@ -18,6 +18,7 @@ from raftreg.core.view.delta import CatalogDelta, Row, decode_delta
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import TooLarge
 from raftreg.model import NAME_BYTES_MAX, Check, Node, ServiceInstance
+from raftreg.runtime.steps import Steps
 
 #: More than `row_limits` permits. It is checked before a row is decoded.
 ROW_BYTES_MAX: Final = 768 * 1024
@@ -75,9 +76,7 @@ class RemoteCatalog(Catalog):
         rows = self.instances(name), self.connected(name)
         return heapq.merge(*rows, key=lambda row: row.node)
 
-    def _decoded(
-        self, data: msgspec.Raw, bytes_max: int
-    ) -> Generator[None, None, list[CatalogDelta]]:
+    def _decoded(self, data: msgspec.Raw, bytes_max: int) -> Steps[list[CatalogDelta]]:
         if memoryview(data)[0] == _LONG_LIST:
             raise TooLarge("a frame has more than 65,535 rows")
         deltas, size_bytes = [], self.size_bytes

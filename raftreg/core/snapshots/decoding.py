@@ -1,7 +1,7 @@
 """Decoding of a snapshot: checks its frames and rows, and builds the state from them."""
 
 import zlib
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
@@ -12,8 +12,8 @@ from raftreg.core.snapshots.layout import FORMAT, FRAME, FRAME_BYTES_MAX, MAGIC,
 from raftreg.core.snapshots.source import Source
 from raftreg.core.snapshots.tables import Rows, Table
 from raftreg.core.state import State
-from raftreg.core.steps import finished
 from raftreg.errors import RaftregError
+from raftreg.runtime.steps import Steps, at_once
 
 _INDEX_MAX = 1 << 62
 
@@ -57,10 +57,10 @@ def restore(chunks: Iterable[bytes], cluster_level: int = NEWEST) -> State:
         SnapshotError: It is truncated, damaged or of an unknown format, it needs a higher level, or
             its rows are inconsistent.
     """
-    return finished(restoring(chunks, cluster_level))
+    return at_once(restoring(chunks, cluster_level))
 
 
-def restoring(chunks: Iterable[bytes], cluster_level: int) -> Generator[None, None, State]:
+def restoring(chunks: Iterable[bytes], cluster_level: int) -> Steps[State]:
     """Do the same as `restore`, in steps of about a millisecond."""
     tables: dict[Table, Rows] = {table: [] for table in Table}
     for table, payload in _read_frames(chunks):

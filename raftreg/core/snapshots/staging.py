@@ -1,11 +1,11 @@
 """Parts of a snapshot that is being restored through the log."""
 
 import hashlib
-from collections.abc import Generator
 from dataclasses import dataclass
 from typing import Any
 
 from raftreg.core.commands import RestoreChunk
+from raftreg.runtime.steps import Steps
 
 RESTORE_BYTES_MAX = 1 << 30
 #: A restore without a new part for this much cluster time is dropped.
@@ -23,7 +23,7 @@ class Decoding:
     """
 
     level: int
-    steps: Generator[None, None, Any]
+    steps: Steps[Any]
     result: Any = None
 
 

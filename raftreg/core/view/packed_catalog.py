@@ -3,7 +3,7 @@
 Two reads of a row return equal objects, but not always the same one.
 """
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from copy import copy
 from itertools import islice
 from operator import attrgetter
@@ -21,6 +21,7 @@ from raftreg.core.changes import Changes, Topic, fold
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.core.view.packed_table import ID, PackedTable
 from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.runtime.steps import Steps
 
 _id, _check_id = attrgetter("id"), attrgetter("check_id")
 
@@ -171,9 +172,7 @@ class PackedCatalog(Catalog):
                     yield None
             yield from map(self._tagged, sorted(rows, key=_check_id)) if rows else (None,)
 
-    def scan_instances(
-        self, name: str, *, connected: bool = False
-    ) -> Generator[None, None, list[ServiceInstance]]:
+    def scan_instances(self, name: str, *, connected: bool = False) -> Steps[list[ServiceInstance]]:
         """See `CatalogRows.scan_instances`. A `frozen` copy caches only its last service."""
         if not self._is_copy:
             return (yield from super().scan_instances(name, connected=connected))

@@ -8,7 +8,7 @@ hashes.
 
 import sys
 import zlib
-from collections.abc import Callable, Generator, Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from copy import copy
 from itertools import chain
 from typing import Final, Self
@@ -18,6 +18,7 @@ from msgspec.structs import force_setattr, replace
 
 from raftreg.caches import BY_CATALOG, KIB, MIB, Cache
 from raftreg.model import Check, ServiceInstance
+from raftreg.runtime.steps import Steps
 
 #: The column with the key that is unique on a node.
 ID: Final = 0
@@ -133,7 +134,7 @@ class PackedTable[R: ServiceInstance | Check]:
             return owner.find(node, column, key, cache=cache)
         return self._collect((node, column, key), self._search(node, column, key), cache=cache)
 
-    def scan(self, node: str, column: int, key: str) -> Generator[None, None, tuple[R, ...]]:
+    def scan(self, node: str, column: int, key: str) -> Steps[tuple[R, ...]]:
         """Do as `find` in a copy, with a step for each row that has to be unpacked."""
         query = node, column, key
         if (known := self._cache_owner(node)._cache.get(query)) is not None:  # noqa: SLF001

@@ -36,7 +36,8 @@ from raftreg.dns.fastpath.wire import (
     authority,
     wire_name,
 )
-from raftreg.runtime.slices import Steps, at_once, start
+from raftreg.runtime.slices import start
+from raftreg.runtime.steps import Steps, at_once
 
 FORMS_BYTES_MAX = BY_CATALOG.limit(64 * KIB, 4 * MIB)
 TEMPLATES_BYTES_MAX = BY_CATALOG.limit(256 * KIB, 48 * MIB)

@@ -14,7 +14,7 @@ import dns.rrset
 import msgspec
 
 from raftreg.dns.drafts import Draft
-from raftreg.runtime.slices import Steps
+from raftreg.runtime.steps import Steps
 
 HEADER_BYTES = 12
 _QUESTION_POINTER = b"\xc0\x0c"

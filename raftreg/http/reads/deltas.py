@@ -27,7 +27,7 @@ from raftreg.caches import weigh_rows
 from raftreg.core.changes import Topic
 from raftreg.errors import TooLarge
 from raftreg.http.reply import CHUNK_BYTES
-from raftreg.runtime.slices import Steps
+from raftreg.runtime.steps import Steps
 from raftreg.schema.json import dumps, pieces
 
 KEPT_DELTAS_MAX: Final = 256

@@ -12,7 +12,8 @@ from raftreg.caches import BY_CATALOG, KIB, MIB, Cache
 from raftreg.errors import TooLarge
 from raftreg.http.access.denials import Missing
 from raftreg.http.reply import GZIP_BYTES_MIN, GZIP_HEAD, packed
-from raftreg.runtime.slices import Busy, Steps, start
+from raftreg.runtime.slices import Busy, start
+from raftreg.runtime.steps import Steps
 
 RENDERED_BYTES_MAX: Final = BY_CATALOG.limit(768 * KIB, 64 * MIB)
 #: Memory of a response with its query and version, besides their bytes.

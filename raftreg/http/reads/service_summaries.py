@@ -13,7 +13,8 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.reads import ServiceEntry
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.model import ServiceInstance, Status
-from raftreg.runtime.slices import Steps, listed
+from raftreg.runtime.slices import listed
+from raftreg.runtime.steps import Steps
 from raftreg.schema.catalog.json import HealthEntryJson
 from raftreg.schema.filter_fields import fields_of
 

@@ -4,7 +4,7 @@ Every function in `_FINDERS` looks for one kind of finding. A text in a command 
 users choose the names of services and keys.
 """
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypedDict
 
 from raftreg.core import reads
@@ -25,6 +25,7 @@ from raftreg.mesh.settings import DEFAULTS
 from raftreg.mesh.settings_reader import service_settings
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, KVEntry, Status
 from raftreg.problems import Problem
+from raftreg.runtime.steps import Steps
 from raftreg.schema.catalog.proxies import PASSED_AS_TCP
 from raftreg.wording import with_and
 
@@ -90,7 +91,7 @@ def findings(
     service: str = "",
     ending_root: Problem | None = None,
     only: str = "",
-) -> Generator[None, None, FindingsJson]:
+) -> Steps[FindingsJson]:
     """Return the findings about all services and keys, or about one service, in small steps.
 
     Args:
@@ -118,7 +119,7 @@ def findings(
     return found
 
 
-def _first(rows: _Rows) -> Generator[None, None, list[FindingJson]]:
+def _first(rows: _Rows) -> Steps[list[FindingJson]]:
     """Return the first `FINDINGS_MAX` findings."""
     found: list[FindingJson] = []
     for row in rows:
@@ -130,7 +131,7 @@ def _first(rows: _Rows) -> Generator[None, None, list[FindingJson]]:
     return found
 
 
-def _services(state: State, only: str) -> Generator[None, None, list[Service]]:
+def _services(state: State, only: str) -> Steps[list[Service]]:
     """Return the services of users, by name; `only` names one of them, or is ""."""
     catalog = state.catalog
     names = {}

@@ -5,7 +5,7 @@ that list it, and the services with recent calls. The list of problems and the t
 both use `Reach.cuts`.
 """
 
-from collections.abc import Container, Generator, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from itertools import product
 from typing import Any, Final, NamedTuple
@@ -31,6 +31,7 @@ from raftreg.mesh.reach.supply import Cause, Supply, supply_of
 from raftreg.mesh.reach.upstreams import Upstream, registered_upstreams
 from raftreg.mesh.stats.callers import Called
 from raftreg.model import SERF_HEALTH, Check, ServiceInstance, Status
+from raftreg.runtime.steps import Steps
 
 #: Results that are kept, of entries and of catalogs each. Then all are computed anew.
 KEPT_MAX: Final = 50_000
@@ -56,6 +57,10 @@ class Caller(msgspec.Struct, frozen=True):
     is_declared: bool = False
     is_failing: bool = False
     was_allowed: bool = True
+
+
+#: The callers of each upstream, by their names.
+type Callers = dict[Upstream, dict[str, Caller]]
 
 
 class Gap(NamedTuple):
@@ -182,11 +187,9 @@ class Reach:
             of_entries[_DIVERTED] = diversions(entries)
         return tuple(outside.leaking(of_entries[_DIVERTED], self.needs_tls))
 
-    def cuts(
-        self, calls: Iterable[Called], also: Iterable[str]
-    ) -> Generator[None, None, list[Cut]]:
+    def cuts(self, called: Callers, also: Iterable[str]) -> Steps[list[Cut]]:
         """Return the cuts of all called services, and `also` of some without callers."""
-        callers = yield from self._callers(calls)
+        callers = dict(called)
         resolved = [Upstream(key="", service=service) for service in also]
         for upstream in resolved:
             callers.setdefault(upstream, {})
@@ -209,9 +212,7 @@ class Reach:
             yield
         return found
 
-    def served(
-        self, calls: Iterable[Called], cuts: Iterable[Cut]
-    ) -> Generator[None, None, set[tuple[str, str]]]:
+    def served(self, called: Callers, cuts: Iterable[Cut]) -> Steps[set[tuple[str, str]]]:
         """Return the pairs of service and caller with a path that works, given their `cuts`."""
         failing: dict[tuple[Upstream, Path], set[str]] = {}
         for cut in cuts:
@@ -219,13 +220,13 @@ class Reach:
             failing.setdefault((cut.upstream, cut.path), set()).update(names)
             yield
         found: set[tuple[str, str]] = set()
-        for upstream, by_name in (yield from self._callers(calls)).items():
+        for upstream, by_name in called.items():
             # Without its subset, `v2.api` would be the name of another service.
-            called = upstream.service, f"{upstream.subset}.{upstream.service}"
+            services = upstream.service, f"{upstream.subset}.{upstream.service}"
             for path in self.of_entries[upstream]:
                 own = by_name.keys() - failing.get((upstream, path), ())
                 taken = [name for name in own if not path.sources or fold(name) in path.sources]
-                found.update(product(called, taken))
+                found.update(product(services, taken))
                 yield
         return found
 
@@ -250,7 +251,7 @@ class Reach:
 
     def cuts_of(
         self, upstream: Upstream, path: Path, callers: tuple[Caller, ...]
-    ) -> Generator[None, None, list[Cut]]:
+    ) -> Steps[list[Cut]]:
         """Return the cuts of one path."""
         changed = [place for place in path.places if place.changed]
         groups: dict[tuple[Place, ...], list[Caller]] = {}
@@ -274,7 +275,7 @@ class Reach:
 
     def _cuts_of(
         self, upstream: Upstream, path: Path, callers: tuple[Caller, ...], guarded: Container[Place]
-    ) -> Generator[None, None, list[Cut]]:
+    ) -> Steps[list[Cut]]:
         """Calls go to the first target that has an instance; in `guarded`, one with a sidecar."""
         gaps: list[Gap] = []
         found: list[Cut] = []
@@ -297,10 +298,9 @@ class Reach:
             found.append(cut._replace(gaps=latent, is_latent=True))
         return found
 
-    def _callers(
-        self, calls: Iterable[Called]
-    ) -> Generator[None, None, dict[Upstream, dict[str, Caller]]]:
-        found: dict[Upstream, dict[str, Caller]] = {}
+    def callers(self, calls: Iterable[Called]) -> Steps[Callers]:
+        """Return the callers of all called services, given the recent calls."""
+        found: Callers = {}
         declared: dict[str, list[tuple[str, Upstream]]] = {}
         for name in self.state.catalog.connected_names():
             index = self.state.catalog.last_change(topics_health_connected(name))
@@ -333,7 +333,7 @@ class Reach:
             yield
         return found
 
-    def _declared(self, service: str, index: int) -> Generator[None, None, tuple[Upstream, ...]]:
+    def _declared(self, service: str, index: int) -> Steps[tuple[Upstream, ...]]:
         """Return the upstreams of a service's running sidecars, whose rows have this index."""
         known = self._of_catalogs.get((service, self.counts_failing))
         if known is not None and known[0] == index:
@@ -353,7 +353,7 @@ class Reach:
         other = self.others.get(place.datacenter)
         return other is None or other.granted is None or is_granted(other.granted, place.service)
 
-    def _supply(self, place: Place) -> Generator[None, None, Supply]:
+    def _supply(self, place: Place) -> Steps[Supply]:
         catalog: Catalog | None = self.state.catalog
         peer = self.routing.directory.peers.get(place.datacenter)
         if place.datacenter:
@@ -374,7 +374,7 @@ class Reach:
 
     def _denied(
         self, service: str, callers: tuple[Caller, ...]
-    ) -> Generator[None, None, tuple[Cause, tuple[Caller, ...]]]:
+    ) -> Steps[tuple[Cause, tuple[Caller, ...]]]:
         """Return the callers whose calls to a service are all denied, and the cause."""
         entries = self.state.config
         if intentions.needs_token(entries, service):

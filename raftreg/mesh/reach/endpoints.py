@@ -21,7 +21,7 @@ This module decides for all proxies which instances get calls (ADR 44):
 """
 
 import ipaddress
-from collections.abc import Generator, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any, Final, TypedDict
 
@@ -50,6 +50,7 @@ from raftreg.model import (
     Weights,
     worst_status,
 )
+from raftreg.runtime.steps import Steps
 from raftreg.schema.catalog.json import health_entry_json
 from raftreg.schema.catalog.proxies import CONNECT_PROXY, steps_aside
 from raftreg.schema.catalog.zones import ZONE, sidecar_meta
@@ -137,7 +138,7 @@ class Endpoints:
         """Estimated memory of the rows of the last `read`."""
         return weigh_rows(self._known.values()) + 100 * len(self._known)
 
-    def read(self, catalog: Catalog) -> Generator[None, None, tuple[Endpoint, ...]]:
+    def read(self, catalog: Catalog) -> Steps[tuple[Endpoint, ...]]:
         """Return the endpoints at the time of the first step, sorted by node and id."""
         pinned, called = catalog.pinned(self._wanted.service), []
         for each in called_rows(pinned or catalog, self._wanted):

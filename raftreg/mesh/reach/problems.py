@@ -1,6 +1,6 @@
 """Problems of calls that the state cuts off. Pure."""
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from copy import copy
 from functools import partial
 from typing import Final
@@ -29,6 +29,7 @@ from raftreg.mesh.remedies import command
 from raftreg.mesh.stats.callers import Called
 from raftreg.model import ConfigEntry
 from raftreg.problems import SETTLE_S, Found, Problem
+from raftreg.runtime.steps import Steps
 
 #: Problems of one pass for which an undo is searched: each search copies the entries.
 _UNDOS_MAX: Final = 20
@@ -42,7 +43,8 @@ def reach_problems(reach: Reach, calls: Iterable[Called]) -> Found:
     A caller that does not declare its upstream counts only while its calls fail.
     """
     failing = [each for each in calls if each.is_failing or each.has_failed]
-    cuts = yield from reach.cuts(failing, reach.state.config.names(SERVICE_RESOLVER))
+    called = yield from reach.callers(failing)
+    cuts = yield from reach.cuts(called, reach.state.config.names(SERVICE_RESOLVER))
     worst: dict[object, Cut] = {}
     for found in cuts:
         if (cut := _harmful(reach, found)) is not None:
@@ -146,9 +148,7 @@ def _is_lasting(reach: Reach, cut: Cut) -> bool:
 # -- earlier versions of entries -------------------------------------------------------------------
 
 
-def before_revision(
-    state: State, keys: Iterable[Key], revision: int
-) -> Generator[None, None, State]:
+def before_revision(state: State, keys: Iterable[Key], revision: int) -> Steps[State]:
     """Return a state in which some entries are as they were before a revision."""
     found = copy(state)
     found.config = state.config.fork()
@@ -175,7 +175,7 @@ def _entries(state: State, cut: Cut) -> Iterator[Key]:
             yield kind, state.config.spelling(kind, service)
 
 
-def undo_command(reach: Reach, cut: Cut) -> Generator[None, None, str]:
+def undo_command(reach: Reach, cut: Cut) -> Steps[str]:
     """Return the command that reverts the last change of an entry; "" if that ends no cut.
 
     An entry that is older than the last change of the instances may be right, and is kept.

@@ -1,7 +1,7 @@
 """Tells whether a target has an instance that takes calls, and why not. Pure."""
 
 import enum
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from functools import partial
 from typing import NamedTuple
 
@@ -19,6 +19,7 @@ from raftreg.mesh.reach.endpoints import (
     remote_rows,
 )
 from raftreg.model import Check, ServiceInstance, Status
+from raftreg.runtime.steps import Steps
 
 
 class Cause(enum.Enum):
@@ -55,9 +56,7 @@ class Supply(NamedTuple):
     is_plaintext: bool = False
 
 
-def supply_of(
-    catalog: Catalog, wanted: Instances, *, is_remote: bool
-) -> Generator[None, None, Supply]:
+def supply_of(catalog: Catalog, wanted: Instances, *, is_remote: bool) -> Steps[Supply]:
     """Examine the instances of a target, up to the first one that takes calls."""
     try:
         endpoints = Endpoints(wanted)

@@ -1,7 +1,7 @@
 """Finds the calls that a change of entries cuts off, and which of them work now. Pure."""
 
 from collections import Counter
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from raftreg.core.changes import fold
@@ -14,6 +14,7 @@ from raftreg.mesh.reach.cuts import Caller, Cut, Reach
 from raftreg.mesh.reach.problems import undo_command
 from raftreg.mesh.stats.callers import Called
 from raftreg.problems import Read
+from raftreg.runtime.steps import Steps
 
 #: Sentences of each list of `Effects`.
 LINES_MAX: Final = 20
@@ -44,7 +45,7 @@ def write_effects(
     shows: Callable[[Read], bool],
     *,
     is_trial: bool,
-) -> Generator[None, None, Effects]:
+) -> Steps[Effects]:
     """Describe the calls that a change of entries cuts off, as far as the writer may read.
 
     Services whose routing it changes get warnings without callers, too.
@@ -53,9 +54,10 @@ def write_effects(
     calls = [each for each in calls if (INGRESS_GATEWAY, each.caller) not in before.state.config]
     routed = [name for kind, name in changed if kind in CHAIN_KINDS]
     chained = set(after.state.config.chained())
-    old = yield from before.cuts(calls, routed)
-    new = yield from after.cuts(calls, [name for name in routed if name in chained])
-    served = yield from before.served(calls, old)
+    called_before, called = (yield from before.callers(calls)), (yield from after.callers(calls))
+    old = yield from before.cuts(called_before, routed)
+    new = yield from after.cuts(called, [name for name in routed if name in chained])
+    served = yield from before.served(called_before, old)
     dropped = yield from _dropped_sources(before, after, changed, shows)
     for edge, site, former, service in _sites(before, after, changed):
         if (former, edge) in served and service:
@@ -69,7 +71,7 @@ def write_effects(
     return Effects(_limited(warnings), _limited(harms), _limited(dropped))
 
 
-def _losses(cuts: Iterable[Cut]) -> Generator[None, None, Counter[_Pair]]:
+def _losses(cuts: Iterable[Cut]) -> Steps[Counter[_Pair]]:
     """Return the failing shares in hundredths of a percent, summed over the routes."""
     found: Counter[_Pair] = Counter()
     for cut in cuts:
@@ -81,7 +83,7 @@ def _losses(cuts: Iterable[Cut]) -> Generator[None, None, Counter[_Pair]]:
 
 def _new_cuts(
     old: Iterable[Cut], new: Iterable[Cut], shows: Callable[[Read], bool]
-) -> Generator[None, None, list[Cut]]:
+) -> Steps[list[Cut]]:
     """Return the cuts that are new or larger, each with only the callers for which it is."""
     known: dict[object, float] = {}
     for cut in old:
@@ -110,7 +112,7 @@ def _described(
     harmed: Collection[_Pair],
     shows: Callable[[Read], bool],
     is_trial: bool,
-) -> Generator[None, None, tuple[list[str], list[str]]]:
+) -> Steps[tuple[list[str], list[str]]]:
     """Return the sentences for all cuts, and for the harmful ones."""
     warnings: dict[str, None] = {}
     harms: dict[str, None] = {}
@@ -135,7 +137,7 @@ def _described(
 
 def _dropped_sources(
     before: Reach, after: Reach, changed: Iterable[Key], shows: Callable[[Read], bool]
-) -> Generator[None, None, list[str]]:
+) -> Steps[list[str]]:
     """Describe the allowed sources that are left out, and then denied.
 
     Such a source may be a job that calls once a night. It counts if the called service has an

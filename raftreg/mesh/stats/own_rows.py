@@ -6,7 +6,7 @@ through. Other rows are left out, and the report is not refused: an agent's repo
 many proxies.
 """
 
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Mapping
 from functools import cache, partial
 
 import msgspec
@@ -18,6 +18,7 @@ from raftreg.core.config import intentions
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.mesh.stats.report import MeshReport
 from raftreg.mesh.stats.traffic import OTHERS
+from raftreg.runtime.steps import Steps
 
 #: Calling service ("": unknown) and called service.
 Call = tuple[str, str]
@@ -26,7 +27,7 @@ SpeaksFor = Callable[[str], bool]
 
 def own_rows(
     report: MeshReport, speaks_for: SpeaksFor, catalog: Catalog, entries: ConfigTable
-) -> Generator[None, None, MeshReport]:
+) -> Steps[MeshReport]:
     """Return a report with the rows that count, in steps (`raftreg.runtime.slices`).
 
     Calls of unknown or remote callers and blocked TCP connections are reported by the called

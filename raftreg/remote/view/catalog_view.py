@@ -32,7 +32,8 @@ from raftreg.http.reads.source_age import AGING_S, CURRENT_S
 from raftreg.http.reads.watch import WatchHub
 from raftreg.remote.view.packed_frames import restore_frame
 from raftreg.runtime.clock import Clock
-from raftreg.runtime.slices import Steps, finish_own, listed
+from raftreg.runtime.slices import finish_own, listed
+from raftreg.runtime.steps import Steps
 from raftreg.schema.servers import IDENTITY_PATH, Identity, ListedServer
 from raftreg.schema.view_frames import ACL_ROWS, CAPABILITIES, acl_rows
 

@@ -21,6 +21,7 @@ from raftreg.core.reads import topics_health_service, topics_node
 from raftreg.core.view.delta import Row
 from raftreg.model import Check, Node, ServiceInstance
 from raftreg.runtime import slices
+from raftreg.runtime.steps import Steps
 from raftreg.schema.remote_rows import Key, PackedRows
 from raftreg.server.datacenters.catalog_copy import CatalogCopy
 
@@ -69,9 +70,7 @@ class PackedNames:
         is_recent = asyncio.get_running_loop().time() - cached.made_s < _RECENT_S
         return cached.rows if is_recent else None
 
-    def _fill(
-        self, copy: CatalogCopy, name: tuple[str, Key], version: Hashable
-    ) -> slices.Steps[None]:
+    def _fill(self, copy: CatalogCopy, name: tuple[str, Key], version: Hashable) -> Steps[None]:
         kind, service = name[1]
         terms = copy.terms_of(service) if kind == "service" else CallTerms()
         rows = yield from _pack(copy.catalog, name[1], terms)
@@ -94,7 +93,7 @@ def version_of(copy: CatalogCopy, topics: tuple[Topic, ...]) -> Hashable:
     return copy.resets_total, copy.terms_total, copy.catalog.last_change(topics)
 
 
-def _pack(catalog: RemoteCatalog, key: Key, terms: CallTerms) -> slices.Steps[PackedRows]:
+def _pack(catalog: RemoteCatalog, key: Key, terms: CallTerms) -> Steps[PackedRows]:
     index, digest, pages, size_bytes, paged_bytes = catalog.index, hashlib.sha256(), [], 0, 0
     page: dict[type, list[msgspec.Raw]] = {Node: [], ServiceInstance: [], Check: []}
 

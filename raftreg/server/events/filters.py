@@ -13,7 +13,7 @@ from raftreg.core.events import Event
 from raftreg.core.patterns import check_pattern, pattern_budget, search
 from raftreg.errors import InvalidRequest
 from raftreg.model import ServiceInstance
-from raftreg.runtime.slices import Steps
+from raftreg.runtime.steps import Steps
 
 _LOW_64_BITS = (1 << 64) - 1
 

@@ -19,7 +19,8 @@ from raftreg.http.reads.discovery import source_topics
 from raftreg.http.reply import AGENT_HEADER, Reply
 from raftreg.http.request_body import read_body
 from raftreg.http.request_options import options_of, query_of
-from raftreg.runtime.slices import Steps, finish
+from raftreg.runtime.slices import finish
+from raftreg.runtime.steps import Steps
 from raftreg.schema.json import dumps
 from raftreg.server.events.filters import check_filters, concerns, list_index
 from raftreg.server.handlers import Endpoints, ReadRequest

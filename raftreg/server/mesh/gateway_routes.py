@@ -14,7 +14,8 @@ from raftreg.http.access.permissions import BY_HANDLER, Authorization, Need
 from raftreg.http.operation import FILTER, Flag, Param, route
 from raftreg.http.reads.catalog_queries import health_json
 from raftreg.http.reply import Reply
-from raftreg.runtime.slices import Steps, finish, listed
+from raftreg.runtime.slices import finish, listed
+from raftreg.runtime.steps import Steps
 from raftreg.schema.catalog.json import HealthEntryJson
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import HEALTH_ENTRY

@@ -16,6 +16,7 @@ from raftreg.http.reads.service_summaries import Selection, Summaries, topics
 from raftreg.mesh.stats.history import STEP_S, HealthHistory, HistoryJson, points, step_of
 from raftreg.runtime import slices
 from raftreg.runtime.clock import Clock
+from raftreg.runtime.steps import Steps
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest, Refusable
 from raftreg.server.cluster.leadership import Leadership
 from raftreg.server.machine import RegistryMachine
@@ -117,7 +118,7 @@ class ServiceHistory:
         if watch is not None and watch.history is not None:
             watch.history.sweep(step_of(self._clock.monotonic()))
 
-    def _note_changes(self, watch: _Watch) -> slices.Steps[None]:
+    def _note_changes(self, watch: _Watch) -> Steps[None]:
         now_s = self._clock.monotonic()
         history = HealthHistory(now_s) if watch.history is None else watch.history
         present = dict.fromkeys(watch.noted, (0, 0))

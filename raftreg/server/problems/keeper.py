@@ -15,7 +15,8 @@ from prometheus_client.registry import Collector
 from raftreg.errors import RaftregError
 from raftreg.problems import LOOK_EVERY_S, Problem, Problems
 from raftreg.problems.json import Receipt, Report, report_of
-from raftreg.runtime.slices import Steps, finish
+from raftreg.runtime.slices import finish
+from raftreg.runtime.steps import Steps
 from raftreg.server.cluster.leader_channel import LeaderRequest
 from raftreg.server.context import Context
 from raftreg.server.handlers import frozen_state

@@ -12,7 +12,7 @@ import msgspec
 
 from raftreg.problems import LOOK_EVERY_S, SETTLE_S, Problem
 from raftreg.problems.json import Report
-from raftreg.runtime.slices import Steps
+from raftreg.runtime.steps import Steps
 
 #: Hosts whose reports are kept; the oldest report gives way.
 HOSTS_MAX: Final = 500

@@ -16,6 +16,7 @@ from raftreg.mesh.rollout.entries import StoredRollout, stored_rollout
 from raftreg.raft.api import ReplicaAPI
 from raftreg.runtime import slices
 from raftreg.runtime.clock import Clock
+from raftreg.runtime.steps import Steps
 from raftreg.server.cluster.leadership import repeat
 from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
@@ -56,7 +57,7 @@ class OrphanedRollouts:
             if not is_record and row.key not in orphans:
                 await self._propose(KVOp(verb=KVVerb.DELETE, key=row.key), term)
 
-    def _orphans(self) -> slices.Steps[dict[str, StoredRollout]]:
+    def _orphans(self) -> Steps[dict[str, StoredRollout]]:
         state, found = self._machine.state, {}
         for service in list(state.config.names(ROLLOUT)):
             if (stored := stored_rollout(state.config, service)) and is_orphan(state, stored):

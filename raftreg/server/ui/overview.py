@@ -13,7 +13,7 @@ from typing import Any, NotRequired, TypedDict
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.reads import ServiceEntry
 from raftreg.model import Check, Node, ServiceInstance, Status, worst_status
-from raftreg.runtime.slices import Steps
+from raftreg.runtime.steps import Steps
 from raftreg.schema.catalog.json import (
     CheckJson,
     Meta,

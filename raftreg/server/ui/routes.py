@@ -29,7 +29,8 @@ from raftreg.http.reads.catalog_queries import CatalogQuery, health_json
 from raftreg.http.reads.discovery import answer
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_options import options_of, query_of
-from raftreg.runtime.slices import Steps, listed
+from raftreg.runtime.slices import listed
+from raftreg.runtime.steps import Steps
 from raftreg.schema.catalog.json import node_json
 from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY, NODE

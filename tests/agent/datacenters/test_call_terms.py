@@ -6,7 +6,7 @@ import pytest
 from raftreg.mesh.advice import advice
 from raftreg.mesh.proxy_config import ProxyConfig, outbound_table
 from raftreg.mesh.types import Call
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 from tests.agent.mesh.test_datacenters import new_engine
 from tests.server.mesh.test_reach import sidecar
 from tests.support.waiting import eventually

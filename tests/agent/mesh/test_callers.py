@@ -14,7 +14,7 @@ from raftreg.mesh.intention import Intentions
 from raftreg.mesh.proxy_config import ConfigRequest, ProxyConfig
 from raftreg.mesh.types import Call
 from raftreg.model import ConfigEntry
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 from raftreg_agent.mesh.compile import Compiler
 from raftreg_agent.mesh.proxy_context import ProxyContext
 from tests.agent.mesh.test_compile import HERE, instance, sidecar_of

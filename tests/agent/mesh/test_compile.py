@@ -21,7 +21,7 @@ from raftreg.mesh.proxy_config import (
 )
 from raftreg.mesh.types import UPSTREAMS_MAX
 from raftreg.model import ConfigEntry, Node, ServiceInstance
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 from raftreg_agent.mesh.compile import Compiled, Compiler
 from raftreg_agent.mesh.ignored_settings import ignored_restrictions, ignored_settings
 from raftreg_agent.mesh.proxy_context import ProxyContext

@@ -17,7 +17,7 @@ from raftreg.mesh.proxy_config import (
     read_config,
 )
 from raftreg.model import Check, ConfigEntry, Node, ServiceInstance, Status
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 from raftreg_agent.mesh.compile import Compiler
 from tests.agent.registry import registry
 from tests.agent.servers_rig import Server, running, servers, settings_for

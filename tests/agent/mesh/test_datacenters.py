@@ -21,7 +21,7 @@ from raftreg.mesh.steps import Send, Wait
 from raftreg.mesh.types import Call, Failure, Outcome
 from raftreg.model import ConfigEntry, Node, ServiceInstance, Weights
 from raftreg.runtime.clock import SystemClock
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 from raftreg_agent.datacenters.remote_names import RemoteRows
 from raftreg_agent.mesh.compile import Compiler
 from raftreg_agent.mesh.proxy_context import ProxyContext

@@ -12,7 +12,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.mesh.proxy_config import ConfigRequest, Wanted
 from raftreg.model import Node, ServiceInstance
 from raftreg.runtime.clock import ManualClock
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 from raftreg.schema.config.body import config_entry
 from raftreg_agent.mesh.compile import Compiler
 from raftreg_agent.mesh.proxy_context import ProxyContext

@@ -10,8 +10,8 @@ from raftreg.core.config import entry_writes
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.results import Refused
 from raftreg.core.snapshots.encoding import snapshot
-from raftreg.core.steps import finished
 from raftreg.model import ConfigEntry
+from raftreg.runtime.steps import at_once
 from tests.core.registry_rig import Registry
 
 
@@ -89,12 +89,12 @@ def test_a_dry_run_changes_nothing() -> None:
     registry = Registry()
     registry.run(HTTP)
     image = b"".join(snapshot(registry.state))
-    trial, result = finished(entry_writes.dry_run(registry.state, batch(SPLIT, SUBSETS)))
+    trial, result = at_once(entry_writes.dry_run(registry.state, batch(SPLIT, SUBSETS)))
     assert result is True
     assert ("service-splitter", "web") in trial.config
-    _, result = finished(entry_writes.dry_run(registry.state, batch(SPLIT)))
+    _, result = at_once(entry_writes.dry_run(registry.state, batch(SPLIT)))
     assert isinstance(result, Refused)
-    _, result = finished(entry_writes.dry_run(registry.state, batch(drop("defaults", "web"))))
+    _, result = at_once(entry_writes.dry_run(registry.state, batch(drop("defaults", "web"))))
     assert result is True
     assert b"".join(snapshot(registry.state)) == image
 

@@ -12,7 +12,7 @@ from raftreg.mesh.reach.endpoints import coverage
 from raftreg.mesh.stats.callers import Called
 from raftreg.model import SERF_HEALTH, TLS_MARK, Check, ServiceInstance, Status
 from raftreg.problems import SETTLE_S
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 from tests.agent.mesh.test_compile import instance, sidecar_of
 from tests.mesh.reach.test_problems import API, Rig
 

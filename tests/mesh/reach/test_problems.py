@@ -13,7 +13,7 @@ from raftreg.mesh.stats.traffic import Traffic
 from raftreg.mesh.types import Outcome
 from raftreg.model import Check, Status, Weights
 from raftreg.problems import SETTLE_S
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 from tests.agent.mesh.test_compile import Mesh, instance, sidecar_of
 
 SUBSETS = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}

@@ -15,7 +15,7 @@ from raftreg.mesh.stats.report import ReportBuffer, decode_report
 from raftreg.mesh.steps import Done, Send, Wait
 from raftreg.mesh.types import Call, Cause, Failure, Outcome, Reason
 from raftreg.model import ConfigEntry, Node, ServiceInstance
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 from raftreg.server.mesh.call_problems import failing_calls
 from tests.dataplane.mesh_stand import OK, Stand
 from tests.mesh.report_stand import Proxy

@@ -8,7 +8,7 @@ from raftreg.mesh.stats.callers import RecentCallers
 from raftreg.mesh.stats.own_rows import own_rows
 from raftreg.mesh.stats.report import MeshReport
 from raftreg.mesh.types import Reason
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 
 
 def report():

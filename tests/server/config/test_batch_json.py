@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 from raftreg.core import commands
 from raftreg.core.config.entry_writes import dry_run
 from raftreg.core.state import State
-from raftreg.core.steps import finished
 from raftreg.errors import RaftregError
+from raftreg.runtime.steps import at_once
 from raftreg.server.config.batch_json import operations
 from tests.schema.config.test_body import names, values
 
@@ -42,4 +42,4 @@ def test_a_batch_is_read_or_refused(found: Any) -> None:
         return
     batch = commands.ConfigBatch(operations=read)
     assert commands.decode(commands.encode(batch)) == batch
-    finished(dry_run(State(), batch))
+    at_once(dry_run(State(), batch))

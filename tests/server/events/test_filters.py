@@ -5,7 +5,7 @@ import pytest
 from raftreg.core.events import Event
 from raftreg.errors import InvalidRequest
 from raftreg.model import ServiceInstance
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 from raftreg.server.events.filters import check_filters, concerns
 
 

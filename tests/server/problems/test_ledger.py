@@ -2,7 +2,7 @@
 
 from raftreg.problems import SETTLE_S, Problem
 from raftreg.problems.json import Reported
-from raftreg.runtime.slices import at_once
+from raftreg.runtime.steps import at_once
 from raftreg.server.problems.ledger import (
     AFTERMATH_S,
     HOSTS_MAX,

@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from raftreg.runtime.slices import Steps
+from raftreg.runtime.steps import Steps
 from raftreg_agent.mesh.xds.resources.build import Kind, Resources
 from raftreg_agent.mesh.xds.resources.messages import Json, digest
 

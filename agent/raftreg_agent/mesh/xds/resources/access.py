@@ -21,7 +21,7 @@ from raftreg.core.config.entries.common import HeaderMatch
 from raftreg.core.config.intentions import WILDCARD, Intention, rank
 from raftreg.mesh.intention import SOURCE_DATACENTER_HEADER, SOURCE_HEADER, CallerRules
 from raftreg.mesh.proxy_config import InboundBody, ProxyConfig, caller_datacenters
-from raftreg.runtime.slices import Steps
+from raftreg.runtime.steps import Steps
 from raftreg_agent.mesh.xds.resources.matching import one_of, path_matcher, value_matcher
 from raftreg_agent.mesh.xds.resources.messages import FILTERS, SPIFFE, Json, typed
 

@@ -7,7 +7,7 @@ import msgspec
 
 from raftreg.mesh.proxy_config import ProxyConfig, exposed_at, inbound_table, outbound_table
 from raftreg.mesh.upstream import MeshTable
-from raftreg.runtime.slices import Steps
+from raftreg.runtime.steps import Steps
 from raftreg_agent.mesh.xds.resources.cluster_specs import cluster_specs
 from raftreg_agent.mesh.xds.resources.clusters import assignment, cluster, local_cluster
 from raftreg_agent.mesh.xds.resources.faults import next_end_s

@@ -12,7 +12,7 @@ from raftreg.mesh.proxy_config import InboundBody, ProxyConfig, UpstreamBody, ex
 from raftreg.mesh.resilience.retry_on import UNBEGUN_HEADER
 from raftreg.mesh.types import Failure, Reason
 from raftreg.mesh.upstream import MeshTable
-from raftreg.runtime.slices import Steps
+from raftreg.runtime.steps import Steps
 from raftreg_agent.mesh.xds.resources.access import (
     CLAIMS,
     connection_filter,

@@ -19,7 +19,7 @@ from raftreg.mesh.resilience.retry_on import IDEMPOTENT, UNBEGUN_HEADER
 from raftreg.mesh.route import Routed
 from raftreg.mesh.settings import DEFAULTS, ServiceSettings, retries_of_route, timeouts_of_route
 from raftreg.mesh.upstream import MeshTable
-from raftreg.runtime.slices import Steps
+from raftreg.runtime.steps import Steps
 from raftreg_agent.mesh.xds.resources.access import (
     CLAIMS,
     DATACENTER_HEADER,
