@@ -148,13 +148,13 @@ def member_stats(members: Iterable[Mapping[str, Any]]) -> Stats:
 
 
 def members(catalog: Catalog) -> Iterator[Json | None]:
-    """Yield the member of each node, or None if it has no lease. The catalog may change meanwhile.
+    """Yield the members; None is a step without one. The catalog may change meanwhile.
 
     A host is a server if it runs the servers' own service.
     """
     servers = reversed(catalog.instances(SERVER_SERVICE))
     ports = {row.node: row.port for row in servers if row.name == SERVER_SERVICE}
-    for node in list(catalog.nodes.values()):
+    for node in [each for each in catalog.nodes.values() if catalog.check_count(each.name, "")]:
         if (health := catalog.check(node.name, SERF_HEALTH)) is None:
             yield None
         else:
