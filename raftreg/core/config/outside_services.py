@@ -25,7 +25,7 @@ _ELSEWHERE: Final = ("Datacenter", "Datacenters", "Peer", "SamenessGroup")
 
 def wants_tls(linked: LinkedService) -> bool:
     """Return whether the entry of a service has a setting of TLS."""
-    return any(linked.get(field) for field in _TLS_FIELDS)
+    return any(map(linked.get, _TLS_FIELDS))
 
 
 def listed_services(entries: ConfigTable) -> dict[str, LinkedService]:

@@ -45,10 +45,7 @@ class MeshReach:
 
     def problems(self, moment: Moment) -> Found:
         """Yield the present problems, on the leader."""
-        now_s = self._context.clock.monotonic()
-        if now_s - self._kept_since_s > _KEPT_S:
-            self._kept, self._kept_since_s = Kept(), now_s
-        return reach_problems(self._reach(moment.state, self._kept), self._records.callers())
+        return reach_problems(self._reach(moment.state, self._recent()), self._records.callers())
 
     async def of_revision(self, revision: int, rights: Rights) -> list[str]:
         """Describe the calls that are cut off now, and would not be without a past write."""
@@ -80,7 +77,7 @@ class MeshReach:
             calls = []
         shows = partial(may_read, rights)
         kept = Kept()
-        kept.of_catalogs |= self._kept.of_catalogs
+        kept.of_catalogs = self._recent().of_catalogs  # they hold for any entries
         old, new = (self._reach(state, kept, counts_failing=True) for state in (before, after))
         found = await finish(write_effects(old, new, keys, calls, shows, is_trial=is_trial))
         found.warnings.extend(await finish(listed(unknown_peers(after.config, keys, shows))))
@@ -89,6 +86,12 @@ class MeshReach:
         if is_routed and not rights.reads_nodes:
             found.warnings.append(_UNKNOWN)
         return found
+
+    def _recent(self) -> Kept:
+        now_s = self._context.clock.monotonic()
+        if now_s - self._kept_since_s > _KEPT_S:
+            self._kept, self._kept_since_s = Kept(), now_s
+        return self._kept
 
     def _reach(self, state: State, kept: Kept, *, counts_failing: bool = False) -> Reach:
         others = {

@@ -39,3 +39,18 @@ async def test_warnings_name_only_what_the_reader_may_read(api):
     assert (await seen(nodes, 'service "api"')).startswith("Calls to api would fail")
     assert (await seen('service "api"')).startswith("It is unknown")
     assert await seen(nodes, 'service "job"') == ""
+
+
+async def test_warnings_follow_the_catalog_after_an_earlier_request(api):
+    await api.register("n1", "api")
+    *_, response = await api.ask("PUT", "/v1/config", json=EMPTY_SUBSET)
+    path = f"/v1/mesh/config/warnings?revision={response.headers['X-Consul-Index']}"
+
+    async def after_registering(service):
+        body = {"Node": "n1", "Address": "10.0.0.1", "Service": service}
+        await api.json("PUT", "/v1/catalog/register", json=body)
+        return "".join((await api.json("GET", path))["Warnings"])
+
+    assert (await after_registering(sidecar("web"))).startswith("Calls to api would fail")
+    assert (await after_registering(sidecar("web", "api"))).startswith("Calls from web to api fail")
+    assert await after_registering({"Service": "api", "Port": 80, "Meta": {"version": "v1"}}) == ""
