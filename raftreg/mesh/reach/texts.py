@@ -58,8 +58,8 @@ _REMEDIES: Final = {
 }
 
 
-def fact(reach: Reach, cut: Cut, *, is_trial: bool = False) -> str:
-    """Say whose calls fail, and why."""
+def fact(reach: Reach, cut: Cut, *, is_trial: bool = False, per_s: float = 0.0) -> str:
+    """Say whose calls fail, and why. `per_s` counts the callers' calls on all routes."""
     path, callers = cut.path, _callers(cut)
     if why := _WITHOUT_EFFECT.get(cut.gaps[0].cause):
         names = ", ".join(gap.place.datacenter for gap in cut.gaps[:_NAMED_MAX])
@@ -70,10 +70,16 @@ def fact(reach: Reach, cut: Cut, *, is_trial: bool = False) -> str:
     calls = "Calls" if path.percent >= 100 else f"{path.percent:g} % of the calls"
     more = len(cut.callers) - len(callers)
     source = f" from {', '.join(callers)}{f' and {more} more' if more else ''}" if callers else ""
-    route = " on one route" if path.is_routed else ""
+    route = " on one route" + rate(per_s, "all routes: ") if path.is_routed else rate(per_s)
     verb = "fail" if callers and not is_trial else "would fail"
     verb += " over" if cut.is_latent and len(cut.gaps) < len(path.places) else ""
     return f"{calls}{source} to {cut.upstream.service}{route} {verb}: {reasons}."
+
+
+def rate(per_s: float, label: str = "") -> str:
+    """Return a rate of calls to append to a phrase, such as " (3 a minute)"; "" for 0."""
+    count, unit = (per_s, "second") if per_s >= 0.95 else (60 * per_s, "minute")
+    return f" ({label}{count:{',.0f' if count >= 10 else '.2g'}} a {unit})" if per_s else ""
 
 
 def remedy(reach: Reach, cut: Cut, undo: str) -> str:

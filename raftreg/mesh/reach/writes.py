@@ -1,6 +1,6 @@
 """Finds the calls that a change of entries cuts off, and which of them work now. Pure."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
@@ -21,6 +21,7 @@ LINES_MAX: Final = 20
 
 #: A called service, and its caller.
 type _Pair = tuple[str, str]
+type _Rates = defaultdict[_Pair, float]
 
 
 class Effects(NamedTuple):
@@ -50,6 +51,12 @@ def write_effects(
 
     Services whose routing it changes get warnings without callers, too.
     """
+    rates: _Rates = defaultdict(float)
+    for call in calls:
+        service = call.upstream.partition(":")[0]
+        if shows(("service", service)) and shows(("service", call.caller)):
+            rates[service, call.caller] += call.per_s
+        yield
     # The entry of an edge says what it calls. Its past calls may be those of a removed site.
     calls = [each for each in calls if (INGRESS_GATEWAY, each.caller) not in before.state.config]
     routed = [name for kind, name in changed if kind in CHAIN_KINDS]
@@ -58,17 +65,18 @@ def write_effects(
     old = yield from before.cuts(called_before, routed)
     new = yield from after.cuts(called, [name for name in routed if name in chained])
     served = yield from before.served(called_before, old)
-    dropped = yield from _dropped_sources(before, after, changed, shows)
+    dropped = yield from _dropped_sources(before, after, changed, shows, rates)
     for edge, site, former, service in _sites(before, after, changed):
         if (former, edge) in served and service:
             served.add((service, edge))
         elif (former, edge) in served and shows(("service", edge)):
-            dropped.append(f"The site {site} of {edge} would go offline.")
+            rate = texts.rate(rates[former, edge], f"calls from {edge} to {former}: ")
+            dropped.append(f"The site {site} of {edge} would go offline{rate}.")
         yield
     worse = (yield from _losses(new)) - (yield from _losses(old))
     found = yield from _new_cuts(old, new, shows)
-    warnings, harms = yield from _described(after, found, served & worse.keys(), shows, is_trial)
-    return Effects(_limited(warnings), _limited(harms), _limited(dropped))
+    lines = yield from _described(after, found, served & worse.keys(), shows, is_trial, rates)
+    return Effects(*map(limited, (*lines, dropped)))
 
 
 def _losses(cuts: Iterable[Cut]) -> Steps[Counter[_Pair]]:
@@ -112,6 +120,7 @@ def _described(
     harmed: Collection[_Pair],
     shows: Callable[[Read], bool],
     is_trial: bool,
+    rates: _Rates,
 ) -> Steps[tuple[list[str], list[str]]]:
     """Return the sentences for all cuts, and for the harmful ones."""
     warnings: dict[str, None] = {}
@@ -124,7 +133,8 @@ def _described(
             continue
         shown = tuple(each for each in found.callers if shows(("service", each.name)))
         cut = found._replace(callers=shown)
-        line = texts.fact(after, cut, is_trial=is_trial)
+        per_s = sum(rates[cut.upstream.service, each.name] for each in shown)
+        line = texts.fact(after, cut, is_trial=is_trial, per_s=per_s)
         # The remedy of a denial is an intention, which the tried write would replace.
         if not (is_trial and cut.is_denial) and all(map(shows, texts.remedy_reads(after, cut))):
             undo = "" if is_trial else (yield from undo_command(after, cut))
@@ -136,7 +146,7 @@ def _described(
 
 
 def _dropped_sources(
-    before: Reach, after: Reach, changed: Iterable[Key], shows: Callable[[Read], bool]
+    before: Reach, after: Reach, keys: Iterable[Key], shows: Callable[[Read], bool], rates: _Rates
 ) -> Steps[list[str]]:
     """Describe the allowed sources that are left out, and then denied.
 
@@ -144,7 +154,7 @@ def _dropped_sources(
     instance; for the destination `*`, if the source has one.
     """
     entries, found = after.state.config, []
-    for name in (name for kind, name in changed if kind == SERVICE_INTENTIONS):
+    for name in (name for kind, name in keys if kind == SERVICE_INTENTIONS):
         kept = {fold(each.caller) for each in intentions.of_destination(entries, name)}
         for old in intentions.of_destination(before.state.config, name):
             yield
@@ -155,8 +165,8 @@ def _dropped_sources(
             is_used = shows(("service", used)) and any(after.state.catalog.iter_instances(used))
             if rule and rule.action == "deny" and is_used and shows(("intention", name)):
                 found.append(
-                    f"The intention {old.caller} => {name} would be dropped, and "
-                    f"{rule.caller} => {rule.destination} denies these calls."
+                    f"The intention {old.caller} => {name}{texts.rate(rates[name, old.caller])} "
+                    f"would be dropped, and {rule.caller} => {rule.destination} denies these calls."
                 )
     return found
 
@@ -173,5 +183,6 @@ def _sites(
                 yield edge, f"{host}:{old.port}", former, new.service(host) if new else ""
 
 
-def _limited(lines: list[str]) -> list[str]:
-    return [*lines[:LINES_MAX], "More calls are cut off."] if len(lines) > LINES_MAX else lines
+def limited(lines: list[str], more: str = "More calls are cut off.") -> list[str]:
+    """Return the first sentences, with `more` in place of the others."""
+    return [*lines[:LINES_MAX], more] if len(lines) > LINES_MAX else lines
