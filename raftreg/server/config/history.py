@@ -16,6 +16,7 @@ from raftreg.core.commands import ConfigBatch, ConfigSet
 from raftreg.core.config.entries import KINDS
 from raftreg.core.config.entry_history import Version
 from raftreg.core.config.entry_writes import dry_run
+from raftreg.core.config.owners import owner_of, with_owner
 from raftreg.core.reads import Found
 from raftreg.core.results import Outcome, Refused, quoted
 from raftreg.core.state import State
@@ -56,7 +57,7 @@ from raftreg.server.config.json import (
 from raftreg.server.config.routes import log_ineffective, require_entry_read
 from raftreg.server.context import Context
 from raftreg.server.handlers import Endpoints, ReadRequest
-from raftreg.server.mesh.reach import MeshReach
+from raftreg.server.mesh.reach import MeshReach, owner_warnings
 from raftreg.server.writes import RefusedByRules, write_head
 
 _CAS = Param(
@@ -92,8 +93,8 @@ class ChangeJson(TypedDict):
 class BatchJson(TypedDict):
     """The changes of a batch, and their common revision.
 
-    `Warnings` names the calls that would be cut off. `Harms` repeats those that work now. `Dropped`
-    names the allowed sources and the sites of running edges that the new entries leave out.
+    `Warnings` names the calls that would be cut off, and changed entries with an owner. `Harms` has
+    the calls that work now, `Dropped` the allowed sources and running sites that are left out.
     """
 
     Revision: int
@@ -182,7 +183,7 @@ class ConfigHistory(Endpoints):
         """Names the calls that a write of entries or intentions has cut off.
 
         Compares the present entries with their versions before the write, for the present instances
-        and callers. Services that the caller may not read are left out.
+        and callers. Also names changed entries with an owner. Hidden services are left out.
         """
         revision = _revision(query_of(request).get("revision", ""))
         await self._context.reads.ready(ReadOptions())
@@ -270,7 +271,7 @@ class ConfigHistory(Endpoints):
         command = restore_operation(self._context.reads.state, kind, name, revision)
         _require(authorization_of(request), command)
         try:
-            outcome = await self._run(request, replace(command, cas=cas))
+            outcome = await self._run(request, replace(self._owned(command), cas=cas))
         except RefusedByRules as error:
             text = f"revision {revision} no longer fits: {error.message}"
             raise RefusedByRules(Refused(error.code, text, error.http_status)) from error
@@ -282,6 +283,7 @@ class ConfigHistory(Endpoints):
         query=[
             Param("dry-run", "validate and return the changes, but write nothing", Flag),
             Param("warnings", "with `dry-run`: name the calls that would be cut off", Flag),
+            Param("ignore-owners", "with `warnings`: do not name entries with an owner", Flag),
             *STAMP,
         ],
         body=BatchBody,
@@ -305,7 +307,7 @@ class ConfigHistory(Endpoints):
             for verb in ("Write", "Delete", "Restore"):
                 refuse_entry_early(access, given.get(verb))
         await self._context.reads.ready(ReadOptions())
-        batch = operations(body, self._context.reads.state)
+        batch = tuple(map(self._owned, operations(body, self._context.reads.state)))
         for one in batch:
             _require(access, one)
         answer, head = await self._write(request, batch, is_trial="dry-run" in params)
@@ -335,17 +337,17 @@ class ConfigHistory(Endpoints):
         cas = parse_uint(params["cas"], "Invalid cas value") if params.get("cas") else None
         await self._context.reads.ready(ReadOptions())
         plan = rollback_of(self._context.reads.state, service)
-        newest, batch, is_trial = plan.last_change, plan.operations, "dry-run" in params
+        newest, batch = plan.last_change, tuple(map(self._owned, plan.operations))
         if cas not in (None, newest):
             raise Conflict(f"the routing of {quoted(service)} was changed at index {newest}")
-        if not batch and not is_trial:
+        if not batch and "dry-run" not in params:
             raise Conflict(
                 f"the rollout of {quoted(service)} was undone, and its new version gets no calls. "
                 "To give it calls again, use raftreg rollout start or raftreg mesh split"
             )
         for one in batch:
             _require(authorization_of(request), one)
-        done, head = await self._write(request, batch, is_trial=is_trial)
+        done, head = await self._write(request, batch, is_trial="dry-run" in params)
         changes = [
             RestoredJson(
                 **change,
@@ -360,6 +362,14 @@ class ConfigHistory(Endpoints):
             Changes=changes,
         )
         return Reply(dumps(answer), head=head)
+
+    def _owned(self, one: Operation) -> Operation:
+        """Give a restored version the owner that its entry has now, if it has one."""
+        if not isinstance(one, ConfigSet) or one.restored is None:
+            return one
+        entries, old = self._context.reads.state.config, one.entry
+        owner = owner_of(entries.body(old.kind, old.name)) or owner_of(old.body)
+        return replace(one, entry=replace(old, body=with_owner(old.body, owner)))
 
     async def _write(
         self, request: web.Request, batch: tuple[Operation, ...], *, is_trial: bool
@@ -376,6 +386,8 @@ class ConfigHistory(Endpoints):
                 rights = authorization_of(request).rights
                 effects = await self._reach.of_trial(trial.config, keys, rights)
                 found["Warnings"], found["Harms"], found["Dropped"] = effects
+                own = () if "ignore-owners" in query_of(request) else keys
+                found["Warnings"] += owner_warnings(self._context.reads.state, trial, own, rights)
             return found, b""
         outcome = await self._run(request, command)
         for one in batch:

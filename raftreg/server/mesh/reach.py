@@ -5,19 +5,22 @@ from copy import copy
 from functools import partial
 from typing import Final
 
-from raftreg.core.access.rights import Rights
+from raftreg.core.access.rights import Level, Rights
 from raftreg.core.config.entries import OF_THE_MESH
+from raftreg.core.config.entries.rollout import ROLLOUT
 from raftreg.core.config.entry_table import CHAIN_KINDS, ConfigTable, Key
+from raftreg.core.config.owners import owner_of
 from raftreg.core.state import State
 from raftreg.errors import RaftregError
 from raftreg.mesh.reach.cuts import Kept, Other, Reach
 from raftreg.mesh.reach.gateways import outside_warnings
 from raftreg.mesh.reach.peers import unknown_peers
 from raftreg.mesh.reach.problems import before_revision, reach_problems
-from raftreg.mesh.reach.writes import Effects, write_effects
+from raftreg.mesh.reach.writes import Effects, limited, write_effects
 from raftreg.mesh.stats.callers import Called
 from raftreg.problems import Found
 from raftreg.runtime.slices import finish, listed
+from raftreg.server.access.permissions import entry_permission
 from raftreg.server.catalog.departures import Departures
 from raftreg.server.cluster.leader_channel import LeaderRequest
 from raftreg.server.context import Context
@@ -32,6 +35,8 @@ _CALLERS_S: Final = 1.0
 #: All results are computed again after this time, so that those of former services end.
 _KEPT_S: Final = 300.0
 _UNKNOWN: Final = "It is unknown whether the targets have instances: that needs read on all nodes."
+_KEPT = "is kept in the files of {}: their next write will undo this change. Make it there too."
+_GIVEN = "now belongs to {}: their next write with --prune deletes it, unless their files have it."
 
 
 class MeshReach:
@@ -48,14 +53,16 @@ class MeshReach:
         return reach_problems(self._reach(moment.state, self._recent()), self._records.callers())
 
     async def of_revision(self, revision: int, rights: Rights) -> list[str]:
-        """Describe the calls that are cut off now, and would not be without a past write."""
+        """Describe the calls that a past write cuts off now, and add its `owner_warnings`."""
         state = frozen_state(self._context.reads.state)
         rows = state.config_history.rows()
         keys = await finish(
             listed((row.kind, row.name) if row.revision == revision else None for row in rows)
         )
         before = await finish(before_revision(state, keys, revision))
-        return (await self._effects(before, state, keys, rights, is_trial=False)).warnings
+        own = () if ROLLOUT in dict(keys) else keys  # the files leave a rollout its fields
+        found = await self._effects(before, state, keys, rights, is_trial=False)
+        return found.warnings + owner_warnings(before, state, own, rights)
 
     async def of_trial(
         self, entries: ConfigTable, changed: Collection[Key], rights: Rights
@@ -100,3 +107,14 @@ class MeshReach:
         }
         datacenter, departed = self._context.settings.datacenter, self._departures.hosts
         return Reach(state, datacenter, others, kept, departed, counts_failing=counts_failing)
+
+
+def owner_warnings(before: State, after: State, keys: Collection[Key], rights: Rights) -> list[str]:
+    """Name the readable entries whose change the next write of their owner will undo."""
+    found = []
+    for key in keys:
+        old, new = before.config.body(*key), after.config.body(*key)
+        owner, needed = owner_of(old) or owner_of(new), entry_permission(*key, Level.READ)
+        if owner and old != new and (needed is None or rights.allows(*needed, Level.READ)):
+            found.append(" ".join((*key, (_KEPT if owner_of(old) else _GIVEN).format(owner))))
+    return limited(found, "More entries with an owner are changed.")
