@@ -16,6 +16,8 @@ from raftreg.mesh.chaos.picture import svg
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.chaos.text import headline, plan_lines, report_lines, verdict
+from raftreg_cli.config.cut_calls import try_write, warn
+from raftreg_cli.config.editing import entry_of
 from raftreg_cli.durations import Duration
 from raftreg_cli.harms import harmless
 from raftreg_cli.lazy import LazyGroup
@@ -157,19 +159,19 @@ async def allow(call: Call, service: str, author_headers: Mapping[str, str]) -> 
     This sets Raftreg.Chaos.Enabled in its service-defaults, and keeps their other fields.
     """
     await call.warn_if_unregistered(service)
-    path = f"/v1/config/service-defaults/{segment(service)}"
-    found = await call.client.request("GET", path, accept=(200, 404))
     entry: dict[str, Any] = {"Kind": "service-defaults", "Name": service}
-    entry |= found.json() if found.status == 200 else {}
+    entry |= await entry_of(call, "service-defaults", service)
     params = {"cas": entry.pop("ModifyIndex", 0)}
     entry.pop("CreateIndex", None)
     entry.setdefault("Raftreg", {}).setdefault("Chaos", {})["Enabled"] = True
+    warnings = await try_write(call, [{"Write": entry}])
     written = await call.client.request(
         "PUT", "/v1/config", params=params, json=entry, headers=author_headers
     )
     if written.json() is not True:
         raise Conflict(f"the service-defaults of {service!r} were changed meanwhile: try again")
     call.show(entry, _text([f"The owner of {service} agrees to experiments."]))
+    warn(warnings)
 
 
 @chaos.command("on")

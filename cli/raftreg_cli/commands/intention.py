@@ -61,7 +61,7 @@ async def create(
     action = "allow" if allow else "deny"
     body = {"Action": action, "Description": description}
     name, peer = split_caller(source)
-    cuts = await _try(call, name, peer, destination, action)
+    cuts = await _try(call, name, peer, destination, **body)
     response = await call.client.request(
         "PUT", f"{_PATH}/exact", params=pair, json=body, headers=author_headers
     )
@@ -71,8 +71,8 @@ async def create(
     warn(cuts)
 
 
-async def _try(call: Call, source: str, peer: str, destination: str, action: str = "") -> list[str]:
-    """Run `try_write` for the entry with this intention; without an action, for its deletion."""
+async def _try(call: Call, source: str, peer: str, destination: str, **fields: str) -> list[str]:
+    """Run `try_write` for the entry with this intention; without fields, for its deletion."""
     entry: dict[str, Any] = {"Kind": SERVICE_INTENTIONS, "Name": destination}
     with suppress(InvalidRequest):  # the write names the invalid argument
         entry |= await entry_of(call, SERVICE_INTENTIONS, destination)
@@ -81,8 +81,8 @@ async def _try(call: Call, source: str, peer: str, destination: str, action: str
         for each in entry.get("Sources", ())
         if (fold(each["Name"]), fold(each.get("Peer", ""))) != (fold(source), peer)
     ]
-    if action:
-        sources.append({"Name": source, "Peer": peer, "Action": action})
+    if fields:
+        sources.append({"Name": source, "Peer": peer, **fields})
     key = {"Kind": SERVICE_INTENTIONS, "Name": entry["Name"]}
     operation = {"Write": entry | {"Sources": sources}} if sources else {"Delete": key}
     return await try_write(call, [operation])

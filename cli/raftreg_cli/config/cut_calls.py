@@ -5,6 +5,7 @@ from typing import Any, Final
 
 import click
 
+from raftreg.client.options import flag
 from raftreg_cli.call import Call
 from raftreg_cli.harms import confirm, harms, harms_of
 from raftreg_cli.output import printable
@@ -21,6 +22,7 @@ async def try_write(
     *,
     replaces: bool = False,
     only_warns: bool = False,
+    ignores_owners: bool = False,
 ) -> list[str]:
     """Try operations of `PUT /v1/mesh/config`, and return the warnings to print after the write.
 
@@ -31,6 +33,7 @@ async def try_write(
         operations: The write, or one with the same effect.
         replaces: Whole entries are replaced, so the user may not see which sources and sites end.
         only_warns: No write follows.
+        ignores_owners: The owner of the entries will not undo this write.
 
     Raises:
         NotConfirmed: Calls that work now would fail.
@@ -40,7 +43,7 @@ async def try_write(
     response = await call.client.request(
         "PUT",
         "/v1/mesh/config",
-        params={"dry-run": "", "warnings": ""},
+        params={"dry-run": "", "warnings": "", "ignore-owners": flag(ignores_owners)},
         json={"Operations": operations},
         accept=(200, *_NO_VERDICT),
     )

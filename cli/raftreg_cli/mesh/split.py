@@ -7,6 +7,7 @@ import click
 
 from raftreg.client.options import segment
 from raftreg.client.requester import ANY_STATUS
+from raftreg.core.config.owners import owner_of, with_owner
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.rollout.split_plan import plan
 from raftreg_cli.author import with_author
@@ -67,9 +68,11 @@ async def split(
     found = plan(
         service, percentages, dict(map(_pair, subsets)), resolver=resolver, splitter=splitter
     )
-    operations = [_write("splitter", service, splitter, Splits=found.splits)]
+    # A new entry goes with the other one: the owner could not remove subsets that it still needs.
+    new = with_owner({}, owner_of(splitter or resolver))
+    operations = [_write("splitter", service, splitter or new, Splits=found.splits)]
     if found.subsets is not None:
-        operations.append(_write("resolver", service, resolver, Subsets=found.subsets))
+        operations.append(_write("resolver", service, resolver or new, Subsets=found.subsets))
     cuts = await try_write(call, operations)
     result = (await send(call, operations, author_headers)).json()
     shown = f"{service}: {shares_text(service, found.splits)} (revision {result['Revision']})"
