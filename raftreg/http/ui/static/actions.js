@@ -1,6 +1,7 @@
 // Buttons that write: one write at a time, a question before those that can't be taken back, and the outcome.
 
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
+import { ask } from "./api.js";
 
 /**
  * Let a view write. Returns `[run, outcome, forget]`.
@@ -8,7 +9,7 @@ import { html, useEffect, useRef, useState } from "./vendor/preact.js";
  * `run(done, write, id = done)` calls the async function `write` after the earlier writes. Then it shows the text
  * `done`, or the reason why nothing was written: a text that `write` has returned, or its error. `outcome` is the
  * place for the text of the latest write, and `forget` removes it. A write with the `id` of the last unfinished write
- * is a repeated click, and is ignored.
+ * is a repeated click, and is ignored. If `write` returns a number, the `Warnings` of that revision are shown too.
  */
 export function useWrites() {
   const [note, setNote] = useState({});
@@ -23,17 +24,31 @@ export function useWrites() {
     setNote({});
     try {
       const reason = await write();
-      setNote(typeof reason === "string" && reason ? { isBad: true, text: reason } : { text: done });
+      setNote(typeof reason === "string" && reason ? { isBad: true, text: reason } : { text: done, revision: typeof reason === "number" && reason });
     } catch (error) {
       const lead = error.status === 0 ? "May not have been saved" : "Not saved";
       setNote({ isBad: true, text: `${lead}: ${error.message}` });
     }
   }
-  return [run, html`<p role="status" class=${note.isBad ? "note bad" : "quiet"}>${note.text}</p>`, () => setNote({})];
+  return [run, html`<p role="status" class=${note.isBad ? "note bad" : "quiet"}>${note.text}</p>${note.revision && html`<${Warnings} revision=${note.revision} />`}`, () => setNote({})];
 }
 
-/** A button that asks before it calls `run`. `sure` is the text of the second button. */
-export function Asking({ label, question, sure, lack = "", run }) {
+/** The registry's warnings about a written `revision` of entries, or about `operations` once the user stops typing. */
+export function Warnings({ revision, operations }) {
+  const [lines, setLines] = useState([]);
+  const body = JSON.stringify({ Operations: operations });
+  useEffect(() => {
+    const end = new AbortController();
+    const [target, options] = revision ? [`mesh/config/warnings?revision=${revision}`] : ["mesh/config?dry-run&warnings", { method: "PUT", body }];
+    const read = () => ask(target, { ...options, signal: end.signal }).then(({ data }) => setLines(data.Warnings), () => end.signal.aborted || setLines([]));
+    setTimeout(read, revision ? 0 : 300); // an aborted request is not sent
+    return () => end.abort();
+  }, [revision, body]);
+  return lines.map((text) => html`<p class="note" role="alert">${text}</p>`);
+}
+
+/** A button that asks before it calls `run`. `sure` is the text of the second button. Children follow the question. */
+export function Asking({ label, question, sure, lack = "", run, children }) {
   const [isOpen, setOpen] = useState(false);
   const group = useRef();
   // Not on a button: a key that is held down would press it.
@@ -49,5 +64,5 @@ export function Asking({ label, question, sure, lack = "", run }) {
     <span>${question}</span>
     <button type="button" class="danger" onClick=${act}>${sure}</button>
     <button type="button" onClick=${() => setOpen(false)}>Cancel</button>
-  </span>`;
+  </span>${children}`;
 }

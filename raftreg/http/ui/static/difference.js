@@ -1,6 +1,7 @@
 // The difference between versions of a configuration entry, and its undo. Pure.
 
 const INTENTIONS = "service-intentions";
+const OWNER = "raftreg-owner";
 
 /** Later changes touch the same fields as the one to undo. */
 export class Overlap extends Error {}
@@ -25,6 +26,9 @@ export function settings(entry) {
   const byName = Object.fromEntries(own.Sources.map((source) => [key(source), source]));
   return Object.keys(byName).length === own.Sources.length ? { ...own, Sources: byName } : own;
 }
+
+/** Return an entry with the owner of another one, if that has an owner. */
+export const ownedLike = (entry, other) => (entry && other?.Meta?.[OWNER] ? { ...entry, Meta: { ...entry.Meta, [OWNER]: other.Meta[OWNER] } } : entry);
 
 /** Return the entry with these settings; undefined if it has none. */
 export function entryOf(Kind, Name, own) {

@@ -4,7 +4,7 @@ import { html, useState } from "../vendor/preact.js";
 import { useWrites } from "../actions.js";
 import { ask, path, token } from "../api.js";
 import { author } from "../author.js";
-import { Overlap, difference, entryOf, settings, undone } from "../difference.js";
+import { Overlap, difference, entryOf, ownedLike, settings, undone } from "../difference.js";
 import { ago, moment } from "../figures.js";
 import { Page, Refused, Search, Some, useLive } from "../parts.js";
 import { Lack, needOf, useLack } from "../rights.js";
@@ -145,12 +145,13 @@ function planOf({ Kind, Name, Revision, Change, Entry }, before, present) {
   const cas = present?.ModifyIndex ?? 0;
   const isNewest = Change === "deleted" ? !present : present?.ModifyIndex === Revision;
   const send = (to, options) => async () => {
-    const { data } = await ask(to, { reason: `Undo of revision ${Revision}`, ...options });
-    return data === false ? "Not undone: somebody has changed the entry meanwhile. Please look again." : "";
+    const done = await ask(to, { reason: `Undo of revision ${Revision}`, ...options });
+    return done.data === false ? "Not undone: somebody has changed the entry meanwhile. Please look again." : done.index;
   };
+  if (before && !difference(settings(ownedLike(before, Entry)), settings(Entry)).length) return { reason: "Only the owner was changed, and an undo keeps the owner." };
   if (isNewest && before) return { write: send(`mesh/${entry}/restore?revision=${Revision - 1}&cas=${cas}`, { method: "PUT" }) };
   try {
-    const wanted = entryOf(Kind, Name, undone(settings(before), settings(Entry), settings(present)));
+    const wanted = ownedLike(entryOf(Kind, Name, undone(settings(before), settings(Entry), settings(present))), present);
     if (!wanted) return { write: send(`${entry}?cas=${cas}`, { method: "DELETE" }) };
     if (wanted.PrivateKey) throw new Overlap(); // the registry does not show private keys
     if (!difference(settings(wanted), settings(present)).length) return { reason: "This change was already undone." };

@@ -64,7 +64,7 @@ function Answer({ source, peer, destination, check, rules }) {
 
 /**
  * Set the rule for a pair, or remove it (`action` is null). The other rules of the called service are in the same
- * entry, so the write names the version that it replaces. Returns the reason if it was refused, else "".
+ * entry, so the write names the version that it replaces. Returns the reason if it was refused, else the revision.
  */
 async function write(source, peer, destination, action) {
   const target = path`config/${KIND}/${destination}`;
@@ -77,7 +77,7 @@ async function write(source, peer, destination, action) {
   const done = Sources.length
     ? await ask(`config?${cas}`, { method: "PUT", body: JSON.stringify({ ...entry, Sources }) })
     : await ask(`${target}?${cas}`, { method: "DELETE" });
-  return done.data === false ? "Not saved: somebody has changed the rules meanwhile. Please try again." : "";
+  return done.data === false ? "Not saved: somebody has changed the rules meanwhile. Please try again." : done.index;
 }
 
 function Rules({ rows, total }) {

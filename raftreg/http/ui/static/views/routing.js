@@ -2,7 +2,8 @@
 
 import { html, useEffect, useState } from "../vendor/preact.js";
 import { Refusal, ask, path } from "../api.js";
-import { Asking, useWrites } from "../actions.js";
+import { Asking, Warnings, useWrites } from "../actions.js";
+import { ownedLike } from "../difference.js";
 import { ago, moment } from "../figures.js";
 import { count, shellWord, subsetOf } from "../parts.js";
 import { Lack, useLack } from "../rights.js";
@@ -33,13 +34,15 @@ export function Routing({ name, splitter, changes, calls, version, reload, isEdi
   const lack = useLack("service", name);
   const undo = useUndo(name, changes[0]?.Revision);
   const takeBack = () => run("Undone.", async () => {
-    await ask(path`mesh/rollback/${name}?cas=${undo.LastChange}`, { method: "PUT" });
+    const done = await ask(path`mesh/rollback/${name}?cas=${undo.LastChange}`, { method: "PUT" });
     reload();
+    return done.index;
   });
   const save = (Operations) => run("The new split is active.", async () => {
-    await ask("mesh/config", { method: "PUT", body: JSON.stringify({ Operations }) });
+    const done = await ask("mesh/config", { method: "PUT", body: JSON.stringify({ Operations }) });
     edit(false);
     reload();
+    return done.index;
   }, JSON.stringify(Operations));
   // The undo arrives later, so it comes last: it must not take the place of a button under the pointer.
   return html`<section class="card routing" aria-label="Routing">
@@ -81,7 +84,8 @@ function Undo({ changes, name, lack, run }) {
   const split = changes.find((change) => change.Kind === SPLITTER);
   if (!split) {
     const what = `the last change of the ${changes.map((change) => WORDS[change.Kind]).join(" and ")}`;
-    return html`<${Asking} label="Undo ${what}" question="Undo ${what} of ${name}?" sure="Undo it" lack=${lack} run=${run} />`;
+    const operations = changes.map(({ Kind, Name, Entry }) => (Entry ? { Write: { ...Entry, Kind, Name } } : { Delete: { Kind, Name } }));
+    return html`<${Asking} label="Undo ${what}" question="Undo ${what} of ${name}?" sure="Undo it" lack=${lack} run=${run}><${Warnings} operations=${operations} /><//>`;
   }
   return html`<button class="undo" disabled=${lack} onClick=${run}>Undo: back to ${split.Entry ? shares(split.Entry.Splits, name) : "no split"}</button>`;
 }
@@ -142,11 +146,11 @@ function Editor({ name, splitter, version, save, cancel }) {
     const rest = WHOLE - hundredths({ text });
     return legs.length === 2 && rest >= 0 && rest <= WHOLE ? { ...leg, text: String(rest / 100) } : leg;
   }));
+  const Splits = legs.filter((leg) => leg.isOld || hundredths(leg)).map((leg) => ({ ...leg.fields, Weight: hundredths(leg) / 100 }));
+  const operations = [...(defaults ? [writing(defaults)] : []), writing({ ...(base ?? ownedLike({}, legs[0].resolver)), Kind: SPLITTER, Name: name, Splits })];
   const submit = (event) => {
     event.preventDefault();
-    const kept = legs.filter((leg) => leg.isOld || hundredths(leg));
-    const Splits = kept.map((leg) => ({ ...leg.fields, Weight: hundredths(leg) / 100 }));
-    save([...(defaults ? [writing(defaults)] : []), writing({ ...base, Kind: SPLITTER, Name: name, Splits })]);
+    save(operations);
   };
   const beginAnew = () => {
     setLegs(null); // at once: the old shares must not be saved over the new split
@@ -167,6 +171,7 @@ function Editor({ name, splitter, version, save, cancel }) {
       <button class="main" disabled=${isOld || left !== 0}>Save</button>${back}
       <span role="status" class="quiet">${left ? `${Math.abs(left) / 100} % ${left > 0 ? "are missing" : "too much"}` : ""}</span>
     </div>
+    <${Warnings} operations=${operations} />
   </form>`;
 }
 
@@ -175,14 +180,14 @@ const writing = (entry) => ({ Write: entry, Cas: entry.ModifyIndex ?? 0 });
 
 const hundredths = ({ text }) => Math.round(Number(text) * 100);
 
-/** Return the parts of a split: those of the present one, and the other subsets of the service. */
+/** Return the parts of a split: those of the present one, and the other subsets of the service with their resolver. */
 async function readLegs(name, splitter, signal) {
   const { data } = await ask(path`config/${RESOLVER}/${name}`, { accept: [404], signal });
   const { Subsets = {}, DefaultSubset } = data; // a text if there is no resolver
   // The mark of a rollout is left out: it compares only its own splits.
   const legs = (splitter?.Splits ?? []).map(({ Raftreg, Weight = 0, ...fields }) => ({ fields, text: String(Weight), isOld: true }));
   const known = new Set(legs.filter(({ fields }) => !fields.Service || fields.Service === name).map(({ fields }) => fields.ServiceSubset));
-  for (const ServiceSubset of Object.keys(Subsets)) if (!known.has(ServiceSubset)) legs.push({ fields: { ServiceSubset }, text: "0" });
+  for (const ServiceSubset of Object.keys(Subsets)) if (!known.has(ServiceSubset)) legs.push({ fields: { ServiceSubset }, text: "0", resolver: data });
   if (!splitter && legs.length) (legs.find(({ fields }) => fields.ServiceSubset === DefaultSubset) ?? legs[0]).text = "100";
   await Promise.all(legs.slice(0, SUBSETS_MAX).map(async (leg) => {
     const subset = !leg.fields.Service || leg.fields.Service === name ? Subsets[leg.fields.ServiceSubset] : null;
