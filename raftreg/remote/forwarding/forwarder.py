@@ -38,6 +38,7 @@ from raftreg.errors import (
 )
 from raftreg.http.access.authorizer import TOKEN_FROM_HEADER, Token, or_default, token_of
 from raftreg.http.access.permissions import PUBLIC
+from raftreg.http.access.terraform import GO_CLIENT, is_terraform
 from raftreg.http.connection_kind import connection_kind
 from raftreg.http.datacenters import datacenter_of
 from raftreg.http.error_responses import TooManyWatches
@@ -470,6 +471,8 @@ class Forwarder:
         """Return the headers for the server, with this agent's name and the client's address."""
         headers = request.headers
         kept = {name: headers[name] for name in _FORWARDED if name in headers}
+        if is_terraform(request.method, headers):
+            kept["User-Agent"] = GO_CLIENT
         if "cached" in request.query:
             kept.setdefault("Cache-Control", _ANY_AGE)
         is_local = connection_kind(request.transport).is_local

@@ -23,6 +23,7 @@ from raftreg.core.access.writes import missing
 from raftreg.core.results import quoted
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest, NotFound
+from raftreg.http.access.terraform import UNKNOWN_VALUE
 from raftreg.schema.fields import seconds
 from raftreg.server.access.json import (
     GrantsJson,
@@ -140,6 +141,8 @@ def uuid_of(text: str, what: str) -> str:
     """
     if not is_uuid(text):
         raise InvalidRequest(f"Invalid Token: {what} is not a valid UUID")
+    if text.upper() == UNKNOWN_VALUE:
+        raise InvalidRequest(f"Invalid Token: {what} is the placeholder of a hidden secret")
     if text.startswith(_RESERVED):
         raise InvalidRequest(f"Invalid Token: {what}s with the prefix {_RESERVED!r} are reserved")
     return text.lower()

@@ -23,7 +23,7 @@ from raftreg.core.access.records import (
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.access.writes import bootstrap_refusal
 from raftreg.durations import parse_duration
-from raftreg.errors import InvalidRequest
+from raftreg.errors import Conflict, InvalidRequest
 from raftreg.http.access.authorizer import token_of as token_of_request
 from raftreg.http.access.exposure import require_this_host
 from raftreg.http.access.permissions import (
@@ -32,6 +32,7 @@ from raftreg.http.access.permissions import (
     AclNotFound,
     authorization_of,
 )
+from raftreg.http.access.terraform import UNKNOWN_VALUE, is_terraform
 from raftreg.http.operation import Param
 from raftreg.http.reply import Reply
 from raftreg.http.request_body import json_body
@@ -79,6 +80,7 @@ _FILTERS = (
     Param("authmethod", "only tokens of this auth method"),
     Param("unused", "only tokens of logins whose last recorded use is this old", Duration),
 )
+_LOST = {409: "the request is a repetition, and the secret of its token is lost"}
 _CLONED = (*GrantsJson.__annotations__, "Roles", "Local", "ExpirationTTL", "ExpirationTime")
 
 
@@ -135,7 +137,7 @@ class Tokens(AclEndpoints):
         shown = {"ID": secret, **token_json(token, self.table, secret)}
         return Reply(json.dumps(shown), head=write_head(outcome))
 
-    @acl_route("PUT /v1/acl/token", needs=WRITE, body=TokenBody, answer=TokenJson)
+    @acl_route("PUT /v1/acl/token", needs=WRITE, body=TokenBody, answer=TokenJson, also=_LOST)
     async def create(self, request: web.Request) -> Reply:
         """Creates a token.
 
@@ -156,7 +158,11 @@ class Tokens(AclEndpoints):
         return await self._created(request, token, secret)
 
     @acl_route(
-        "PUT /v1/acl/token/{id}/clone", needs=WRITE, body=TokenBody, answer=TokenJson, also=MISSING
+        "PUT /v1/acl/token/{id}/clone",
+        needs=WRITE,
+        body=TokenBody,
+        answer=TokenJson,
+        also=MISSING | _LOST,
     )
     async def clone(self, request: web.Request) -> Reply:
         """Creates a token with the permissions of another one."""
@@ -185,13 +191,15 @@ class Tokens(AclEndpoints):
         """Create a token and return it with its secret.
 
         If the request is a repetition, the token of the first one is returned. Its secret was given
-        to the leader before the token was created.
+        to the leader before the token was created; `Conflict` is raised if the leader has lost it.
         """
         await self._secrets.keep(secret)
         outcome = await self._context.writes.run(request, AclTokenSet(token=token))
         row = self._row(str(outcome.result))
         if row.secret_hash != token.secret_hash:
-            secret = await self._secrets.find(row.secret_hash) or HIDDEN
+            secret = await self._secrets.find(row.secret_hash)
+        if not secret:
+            raise Conflict(f"the secret of the new token {row.accessor} is lost: delete the token")
         return Reply(json.dumps(token_json(row, self.table, secret)), head=write_head(outcome))
 
     @acl_route(
@@ -254,11 +262,14 @@ class Tokens(AclEndpoints):
         """Shows a token.
 
         The secret is shown for some minutes after its creation, to callers with `acl:write`.
+        In place of `<hidden>`, Terraform's provider gets its own mark for an unknown value.
         """
         reading, index = await self._read(request)
         row = self._existing(request)
-        shown = token_json(row, self.table, await self._secret(request, row))
-        return reading.reply(index, shown)
+        secret = await self._secret(request, row)
+        if secret == HIDDEN and is_terraform(request.method, request.headers):
+            secret = UNKNOWN_VALUE
+        return reading.reply(index, token_json(row, self.table, secret))
 
     @acl_route("GET /v1/acl/token/self", needs=BY_HANDLER, answer=TokenJson)
     async def own(self, request: web.Request) -> Reply:
@@ -308,7 +319,7 @@ class Tokens(AclEndpoints):
 def _check_unchanged(body: TokenBody, old: AclToken, new: AclToken) -> None:
     """Raise InvalidRequest if an update changes what must stay."""
     secret, time = body.get("SecretID", ""), body.get("ExpirationTime", "")
-    if secret not in ("", HIDDEN) and hash_secret(secret) != old.secret_hash:
+    if secret not in ("", HIDDEN, UNKNOWN_VALUE) and hash_secret(secret) != old.secret_hash:
         raise InvalidRequest("Changing a tokens SecretID is not permitted")
     if body.get("AuthMethod", "").lower() not in ("", old.origin.method.lower()):
         raise InvalidRequest(f"Cannot change AuthMethod of {old.accessor}")

@@ -180,6 +180,11 @@ async def test_a_repeated_request_returns_the_first_token(acl: Acl) -> None:
     assert first[0] == 200
     assert len(await acl.get("GET tokens")) == 3
 
+    acl.api.advance(KEPT_S + 1)
+    status, text = await acl.ask("PUT token", {"Description": "x"}, **name)
+    assert status == 409
+    assert f"{first[1]['AccessorID']} is lost" in str(text)
+
 
 async def test_a_token_made_again_shows_its_own_secret(acl: Acl) -> None:
     """Not that of the deleted token with the same accessor."""
@@ -311,3 +316,20 @@ async def test_terraform_may_send_its_content_type_twice(acl: Acl) -> None:
         body = {"Name": name}
         row = await acl.api.json("PUT", "/v1/acl/policy", json=body, headers=headers)
         assert row["Name"] == name
+
+
+async def test_only_terraform_gets_its_mark_of_an_unknown_value_for_an_old_secret(acl: Acl) -> None:
+    go, typed = {"User-Agent": "Go-http-client/1.1"}, {"Content-Type": "application/json"}
+    made = await acl.get("PUT token", {})
+    path = f"token/{made['AccessorID']}"
+    assert await acl.ask(f"GET {path}", **go, **typed) == (200, made)
+
+    acl.api.advance(KEPT_S + 1)
+    for headers in (go, typed):
+        assert (await acl.ask(f"GET {path}", **headers))[1]["SecretID"] == "<hidden>"
+    _, shown = await acl.ask(f"GET {path}", **go, **typed)
+    assert shown == made | {"SecretID": "74D93920-ED26-11E3-AC10-0800200C9A66"}
+    await acl.get(f"PUT {path}", shown)
+    await Acl(acl.api, made["SecretID"]).get("GET token/self")
+    for secret in (shown["SecretID"], shown["SecretID"].lower(), "<hidden>"):
+        assert (await acl.ask("PUT token", {"SecretID": secret}))[0] == 400
