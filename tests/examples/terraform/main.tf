@@ -44,6 +44,17 @@ resource "consul_service" "db" {
   }
 }
 
+resource "consul_service" "plain" {
+  name = "plain"
+  node = consul_node.db.name
+  port = 80
+}
+
+resource "consul_prepared_query" "plain" {
+  name    = "plain"
+  service = "api"
+}
+
 resource "consul_prepared_query" "db" {
   name         = "db"
   service      = consul_service.db.name
@@ -60,15 +71,19 @@ resource "consul_config_entry" "defaults" {
 
 resource "consul_config_entry_service_defaults" "web" {
   name     = "web"
-  protocol = "http"
+  protocol = var.release == 1 ? "http" : "grpc"
+  expose {}
+  # The provider puts both blocks into its state, whatever a server returns.
+  lifecycle { ignore_changes = [mesh_gateway, transparent_proxy] }
+}
 
-  # The API always returns these three. Without them, each plan shows a change.
-  expose { checks = false }
-  mesh_gateway { mode = "" }
-  transparent_proxy {
-    dialed_directly        = false
-    outbound_listener_port = 0
-  }
+resource "consul_config_entry" "timeouts" {
+  kind = "service-defaults"
+  name = "search"
+  config_json = jsonencode({
+    Protocol = "http", Expose = {}, MeshGateway = {}, TransparentProxy = {}
+    Raftreg  = { Timeouts = { Request = "${var.release}s" } }
+  })
 }
 
 resource "consul_config_entry_service_resolver" "api" {
@@ -159,6 +174,14 @@ resource "consul_acl_binding_rule" "ci" {
   selector    = "value.repository == \"shop-${var.release}\""
   bind_type   = "role"
   bind_name   = consul_acl_role.shop.name
+}
+
+resource "consul_keys" "app_secret" {
+  key {
+    path   = "token"
+    value  = local.app_secret
+    delete = true
+  }
 }
 
 data "consul_keys" "motd" {
