@@ -40,3 +40,5 @@ CLOSED_BY_DEFAULT: Final = 5
 LASTING_TLS: Final = 5
 #: A restore can keep the configuration entries, and keeps the default policy `deny`.
 LASTING_REVOCATIONS: Final = 5
+#: The history of an entry names the changed items of a list, and sources by their names.
+SOURCES_BY_NAME: Final = 5

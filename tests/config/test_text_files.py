@@ -92,7 +92,11 @@ KINDS: dict[str, tuple[str, str, Callable[[Path], object]]] = {
         lambda path: read_client_file(path.parent),
     ),
     "definitions": ("web.hcl", 'service {\n  name = "größe"\n}\n', definitions),
-    "entries": ("web.json", '{"Kind": "a",\n"Name": "größe"}\n', lambda path: read_entries([path])),
+    "entries": (
+        "web.json",
+        '{"Kind": "a",\n"Name": "größe"}\n',
+        lambda path: read_entries([path], 1),
+    ),
     "template": ("a.j2", "größe\n{{ 1 + 1 }}\n", lambda path: Template(path, {})._text().split()),
     "included template": ("a.j2", "größe\n{{ 1 + 1 }}\n", included),
     "list of templates": (

@@ -53,8 +53,8 @@ ROWS = [
     "EVENTS_MAX",
     "core.prepared_queries.operations.QUERIES_MAX "
     "server.prepared_queries.json.BODY_BYTES_MAX LIST_ITEMS_MAX",
-    "core.config.entry_writes.ENTRIES_MAX schema.config.body.ENTRY_BYTES_MAX "
-    "core.config.entry_writes.OPERATIONS_MAX",
+    "core.config.entries.ENTRIES_MAX schema.config.body.ENTRY_BYTES_MAX "
+    "core.config.entries.OPERATIONS_MAX",
     "STEPS_MAX",
     "core.config.chain.NODES_MAX core.config.chain_graph.SPLITS_MAX",
     "core.config.entry_history.FORMER_MAX BYTES_MAX",

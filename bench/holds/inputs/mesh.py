@@ -16,8 +16,8 @@ from bench.holds.inputs.variants import (
 )
 from bench.holds.request import BODY_BYTES_MAX, Kept, Request, Token, filling
 from bench.holds.store import QUICK, Size, write_entry
+from raftreg.core.config.entries import OPERATIONS_MAX
 from raftreg.core.config.entries.access import SOURCES_MAX
-from raftreg.core.config.entry_writes import OPERATIONS_MAX
 from raftreg.core.patterns import ENTRY_INSTRUCTIONS_MAX
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.mesh.rollout import legs

@@ -9,13 +9,13 @@ import click
 
 from raftreg.client.options import segment
 from raftreg.durations import format_duration
-from raftreg.errors import Forbidden
+from raftreg.errors import Conflict, Forbidden
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.config.cut_calls import cuts_calls, try_write, warn
 from raftreg_cli.config.editing import entry_of
 from raftreg_cli.durations import Duration
-from raftreg_cli.harms import harmless
+from raftreg_cli.harms import confirm, harmless, harms
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
 from raftreg_cli.rollout.text import (
@@ -299,17 +299,23 @@ rollout.add_command(undo, "abort")
 
 @rollout.command()
 @click.argument("service")
-@harmless
+@harms("sends the calls to other instances")
 @with_author
 @with_client
 async def delete(call: Call, service: str, author_headers: Mapping[str, str]) -> None:
     """Delete a rollout that has ended, or whose service is gone.
 
-    Its split stays if the service has instances, or routing that a person has written.
+    Its subsets, failovers and weights go with it, unless somebody else has changed the routing.
     """
     path = f"{PATH}/{segment(service)}"
-    await call.client.request("GET", path)  # fails for a mistyped name
-    await call.client.request("DELETE", path, headers=author_headers)
+    found = await call.get(path)  # fails for a mistyped name
+    try:
+        await call.client.request("DELETE", path, headers=author_headers)
+    except Conflict as error:
+        if found["State"] not in ("done", "undone"):
+            raise
+        confirm(error.message)
+        await call.client.request("DELETE", path, params={"force": ""}, headers=author_headers)
     call.show({"Deleted": service}, f"The rollout of {service} was deleted.")
 
 

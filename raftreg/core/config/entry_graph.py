@@ -218,7 +218,7 @@ def _affected_services(table: ConfigTable, keys: Iterable[Key]) -> dict[str, Non
             names |= dict.fromkeys(table.names(SERVICE_INTENTIONS))
             names |= dict.fromkeys(_ingress_services(table))
         elif kind == INGRESS_GATEWAY:
-            names |= dict.fromkeys(_ingress_protocols(table, name))
+            names |= dict.fromkeys(ingress_protocols(table, name))
         elif kind == SERVICE_INTENTIONS:
             names[name] = None
     return names | dict.fromkeys(table.dependents(chained))
@@ -279,7 +279,7 @@ def _listeners(table: ConfigTable, kind: str) -> dict[str, set[str]]:
     """Return the protocols of the listeners of ingress gateways, by `_lookup_name` of a service."""
     found: dict[str, set[str]] = {}
     for gateway in table.names(kind):
-        for service, protocols in _ingress_protocols(table, gateway).items():
+        for service, protocols in ingress_protocols(table, gateway).items():
             found.setdefault(_lookup_name(table, service), set()).update(protocols)
     return found
 
@@ -336,7 +336,7 @@ def _chain_error(
     return None
 
 
-def _ingress_protocols(table: ConfigTable, gateway: str) -> dict[str, list[str]]:
+def ingress_protocols(table: ConfigTable, gateway: str) -> dict[str, list[str]]:
     """Return the listener protocols of an ingress gateway, by the service that they expose."""
     body: IngressGateway | None = table.body(INGRESS_GATEWAY, gateway)
     found: dict[str, list[str]] = {}
@@ -351,4 +351,4 @@ def _ingress_protocols(table: ConfigTable, gateway: str) -> dict[str, list[str]]
 def _ingress_services(table: ConfigTable) -> Iterator[str]:
     """Iterate over the services that ingress gateways expose."""
     for gateway in table.names(INGRESS_GATEWAY):
-        yield from _ingress_protocols(table, gateway)
+        yield from ingress_protocols(table, gateway)

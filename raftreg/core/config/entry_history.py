@@ -13,13 +13,13 @@ decision.
 """
 
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Mapping
-from itertools import compress, count, islice
-from operator import is_not
+from collections.abc import Iterable, Mapping
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
 
+from raftreg.core.config.entry_diff import differences
 from raftreg.core.limits.sizes import ROW_BYTES, size_of
 from raftreg.model import ConfigEntry
 
@@ -30,6 +30,8 @@ CHANGED_MAX = 6  #: paths in `Version.changed`
 PATH_CHARS_MAX = 100
 #: Secret fields: never shown, and not stored in former versions.
 SECRETS: Final[Mapping[str, tuple[str, ...]]] = {"inline-certificate": ("PrivateKey",)}
+#: Stands for a secret in responses. In a batch it means "unchanged".
+HIDDEN_SECRET: Final = "hidden"
 
 Key = tuple[str, str]
 
@@ -141,6 +143,8 @@ class History:
         stamp: Stamp,
         restored: int | None,
         packed: ConfigEntry | None = None,
+        *,
+        by_position: bool = False,
     ) -> None:
         """Record a write.
 
@@ -150,11 +154,13 @@ class History:
             stamp: Author, time and reason.
             restored: See `Version`.
             packed: The previous entry from `ConfigTable.packed`, which is encoded faster.
+            by_position: See `differences`.
         """
         key = (new.kind, new.name)
         changed: tuple[str, ...] = ()
         if old is not None:
-            changed = differences(old.body, new.body)
+            found = differences(old.body, new.body, by_position=by_position)
+            changed = tuple(each.path[:PATH_CHARS_MAX] for each in islice(found, CHANGED_MAX))
             if not changed:
                 self._set_present(self._present.get(key) or _without_stamp(old))
                 return
@@ -260,30 +266,6 @@ def body_of(version: Version, entry: ConfigEntry | None) -> dict[str, Any] | Non
         found: dict[str, Any] = _decode(version.body)
         return found
     return None if version.deleted or entry is None else entry.body
-
-
-def differences(old: Mapping[str, Any], new: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the paths of the first few fields that differ between two bodies."""
-    paths = islice(_differing_paths(old, new, ""), CHANGED_MAX)
-    return tuple(path[:PATH_CHARS_MAX] for path in paths)
-
-
-def _differing_paths(old: Any, new: Any, prefix: str) -> Iterator[str]:
-    """Compare recursively while both values have the same shape."""
-    if isinstance(old, Mapping) and isinstance(new, Mapping):
-        for key in dict.fromkeys((*old, *new)):
-            path = f"{prefix}.{key}" if prefix else str(key)
-            if key in old and key in new:
-                yield from _differing_paths(old[key], new[key], path)
-            else:
-                yield path
-    elif isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
-        for at in compress(count(), map(is_not, old, new, strict=True)):
-            yield from _differing_paths(old[at], new[at], f"{prefix}[{at}]")
-    elif isinstance(old, list) and isinstance(new, tuple):  # a snapshot turns tuples into lists
-        yield from _differing_paths(tuple(old), new, prefix)
-    elif type(old) is not type(new) or old != new:
-        yield prefix
 
 
 _encode = msgspec.msgpack.Encoder().encode

@@ -14,7 +14,7 @@ from raftreg.core.catalog.registration import nesting_refusal
 from raftreg.core.changes import Changes, Note, action_of
 from raftreg.core.commands import ConfigBatch, ConfigDelete, ConfigSet
 from raftreg.core.config import intentions
-from raftreg.core.config.entries import KINDS, SERVICE_INTENTIONS
+from raftreg.core.config.entries import ENTRIES_MAX, KINDS, OPERATIONS_MAX, SERVICE_INTENTIONS
 from raftreg.core.config.entry_graph import BrokenChain, TooManySteps, replace_rows
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.config.entry_rules import entry_refusal
@@ -26,8 +26,6 @@ from raftreg.core.state import State
 from raftreg.model import ConfigEntry
 from raftreg.runtime.steps import Steps, at_once
 
-ENTRIES_MAX = 20_000
-OPERATIONS_MAX = 1024  #: in one batch
 #: Steps to compile all discovery chains that one write concerns (`chain.compile_chain`).
 STEPS_MAX = 10_000
 _TOO_MANY_STEPS = Refused(
@@ -199,8 +197,10 @@ def _write_all(
     for change in planned:
         row = rows[change.key]
         if row is not None:
+            # The servers' own entries have tuples, which a snapshot turns into lists.
+            by_position = state.level < levels.SOURCES_BY_NAME or row.kind not in KINDS
             state.config_history.written(
-                change.old, row, stamp, change.restored, packed[change.key]
+                change.old, row, stamp, change.restored, packed[change.key], by_position=by_position
             )
         elif change.old is not None:
             del table[change.key]

@@ -9,14 +9,16 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.http.access.permissions import Authorization
 
 
-def refuse_early(access: Authorization, resource: Resource, name: str) -> None:
-    """Refuse a caller who may not write an object.
+def refuse_early(
+    access: Authorization, resource: Resource, name: str, level: Level = Level.WRITE
+) -> None:
+    """Refuse a caller who lacks a permission for an object.
 
     Raises:
         PermissionDenied: The caller may not, and the mode is `ENFORCE`.
     """
-    if not access.rights.allows(resource, name, Level.WRITE):
-        access.require(resource, name, Level.WRITE)
+    if not access.rights.allows(resource, name, level):
+        access.require(resource, name, level)
 
 
 def writes_on_node(access: Authorization, node: str) -> bool:

@@ -12,7 +12,15 @@ from raftreg.core.config.entries import SERVICE_DEFAULTS, SERVICE_RESOLVER, SERV
 from raftreg.core.config.entries.rollout import ROLLOUT, RolloutState
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.state import State
-from raftreg.mesh.rollout.entries import ROUTING, StoredRollout, entry_of
+from raftreg.mesh.rollout.declared import holder
+from raftreg.mesh.rollout.entries import (
+    ROUTING,
+    Bodies,
+    StoredRollout,
+    declared_bodies,
+    entry_of,
+    write_of,
+)
 from raftreg.model import ConfigEntry
 
 #: A service with an entry may be scaled to zero, and need its split again.
@@ -35,13 +43,14 @@ def kept_s(state: State, service: str) -> float:
 
 
 def deletion(state: State, stored: StoredRollout, stamp: Stamp) -> ConfigBatch:
-    """Return the command that deletes a rollout; for an orphan, also its split."""
-    kinds = (ROLLOUT, *ROUTING) if is_orphan(state, stored) else (ROLLOUT,)
-    operations = (
-        ConfigDelete(kind=entry.kind, name=entry.name, cas=entry.modify_index)
-        for entry in _entries(state, stored.service, *kinds)
-    )
-    return ConfigBatch(operations=tuple(operations), stamp=stamp)
+    """Return the command that deletes a rollout, and its fields in the routing that it holds."""
+    table, service = state.config, stored.service
+    bodies: Bodies = declared_bodies(stored.rollout) if holder(table, service) else {}
+    if is_orphan(state, stored):
+        bodies = dict.fromkeys(ROUTING)
+    writes = (write_of(table, kind, service, body) for kind, body in bodies.items())
+    own = ConfigDelete(kind=ROLLOUT, name=service, cas=stored.index)
+    return ConfigBatch(operations=(own, *filter(None, writes)), stamp=stamp)
 
 
 def _entries(state: State, service: str, *kinds: str) -> list[ConfigEntry]:

@@ -81,9 +81,9 @@ def begun(
     """
     splitter = _body(table, SERVICE_SPLITTER, service)
     resolver = _body(table, SERVICE_RESOLVER, service)
-    splits_alone, own_resolver = splitter is None, resolver
-    if splitter is not None and old is not None and _is_as_written(table, old):
-        splits_alone, own_resolver = old.rollout.splits_alone, old.rollout.own_resolver
+    own_splitter, own_resolver = splitter, resolver
+    if splitter is not None and old is not None and is_as_written(table, old):
+        own_splitter, own_resolver = declared_bodies(old.rollout).values()
         own_subsets = (own_resolver or {}).get("Subsets", {})
         splitter, resolver = without_old_versions(
             dict(splitter), dict(resolver or {}), own_subsets, has_instances
@@ -94,12 +94,21 @@ def begun(
         step_began_ms=now_ms,
         splitter=splitter,
         resolver=resolver,
-        splits_alone=splits_alone,
+        splits_alone=own_splitter is None,
+        own_splitter=own_splitter,
         own_resolver=own_resolver,
     )
 
 
-def _is_as_written(table: ConfigTable, stored: StoredRollout) -> bool:
+def declared_bodies(rollout: Rollout) -> Bodies:
+    """Return the splitter and the resolver without the fields that rollouts have written."""
+    if rollout.splits_alone or rollout.own_splitter is not None:
+        return {SERVICE_SPLITTER: rollout.own_splitter, SERVICE_RESOLVER: rollout.own_resolver}
+    # Data of format 5 has no `own_splitter`, and this one may use subsets of earlier rollouts.
+    return {SERVICE_SPLITTER: rollout.splitter, SERVICE_RESOLVER: rollout.resolver}
+
+
+def is_as_written(table: ConfigTable, stored: StoredRollout) -> bool:
     """Return whether the routing is still that of a rollout."""
     is_taken = stored.rollout.state is RolloutState.TAKEN_OVER
     return not is_taken and changed_kind(table, stored) is None
@@ -135,8 +144,8 @@ def change(
     Raises:
         InvalidRequest: The routing can't be split.
     """
-    wanted = _bodies(service, new) if restored is None else restored
-    planned = (_write(table, kind, service, body) for kind, body in wanted.items())
+    wanted = needed_bodies(service, new) if restored is None else restored
+    planned = (write_of(table, kind, service, body) for kind, body in wanted.items())
     writes = {kind: write for kind, write in zip(wanted, planned, strict=True) if write}
     expected = {
         kind: 0 if isinstance(writes.get(kind), ConfigDelete) else _index(table, kind, service)
@@ -149,7 +158,7 @@ def change(
     return ConfigBatch(operations=(own, *writes.values()), stamp=stamp)
 
 
-def _bodies(service: str, rollout: Rollout) -> Bodies:
+def needed_bodies(service: str, rollout: Rollout) -> Bodies:
     """Return the routing that a rollout needs; empty if it changes nothing."""
     if rollout.state is RolloutState.TAKEN_OVER:
         return {}
@@ -159,7 +168,7 @@ def _bodies(service: str, rollout: Rollout) -> Bodies:
     return {SERVICE_SPLITTER: splitter, SERVICE_RESOLVER: resolver}
 
 
-def _write(
+def write_of(
     table: ConfigTable, kind: str, service: str, body: Mapping[str, Any] | None
 ) -> ConfigSet | ConfigDelete | None:
     """Return the operation after which an entry has this body; None if it has it already."""

@@ -13,6 +13,7 @@
 | watching, paused | errors at 100 % | leader | undone | 0 |
 | all that run, done | undo | person | undone | 0 |
 | all that run | the routing was changed | leader | taken over | stays as others wrote it |
+| done, undone | files replace the split | person | taken over | as they say |
 | done | only the new version has instances | leader | done | the split is removed |
 """
 
@@ -62,7 +63,7 @@ _TABLE: Final[Mapping[Event, tuple[frozenset[RolloutState], RolloutState | None]
             Event.WATCHED: (frozenset({_WATCHING}), _DONE),
             Event.MISSED: (frozenset({_WATCHING, _PAUSED}), _UNDONE),
             Event.UNDO: (_RUNNING | {_DONE}, _UNDONE),
-            Event.CHANGED: (_RUNNING, _TAKEN),
+            Event.CHANGED: (_RUNNING | {_DONE, _UNDONE}, _TAKEN),
             Event.SETTLED: (frozenset({_DONE}), _DONE),
         }
     )

@@ -5,6 +5,7 @@ from collections.abc import Set as AbstractSet
 from typing import Any, Final
 
 from raftreg.core.config.entries.rollout import Rollout
+from raftreg.core.config.owners import owner_of, with_owner
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.rollout.failovers import further_targets
 from raftreg.mesh.rollout.legs import Leg
@@ -42,6 +43,8 @@ def routing(service: str, rollout: Rollout) -> tuple[Body, Body]:
     before = _subsets((rollout.splitter or {}).get("Splits", ()))
     by_calls = _subsets(sorted(splits, key=lambda leg: -leg["Weight"]))
     failover = _failovers(resolver.get("Failover", {}), before, by_calls)
+    if rollout.splits_alone:  # if somebody takes it over, the owner's files can remove it
+        splitter = with_owner(splitter, owner_of(resolver))
     return {**splitter, "Splits": splits}, {**resolver, "Failover": failover}
 
 

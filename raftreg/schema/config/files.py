@@ -4,7 +4,8 @@ The command line sends such entries to a server, and a server reads its initial 
 file of Consul, only the entries in `config_entries { bootstrap … }` are read.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
@@ -12,12 +13,17 @@ import msgspec
 
 from raftreg.config.files import YAML, decoded
 from raftreg.config.text_files import read_bytes
-from raftreg.errors import ConfigurationError
+from raftreg.core.config.entry_rules import entry_refusal
+from raftreg.core.config.entry_table import Key
+from raftreg.core.results import quoted
+from raftreg.errors import ConfigurationError, RaftregError
+from raftreg.model import ConfigEntry
 from raftreg.runtime.durable import exists
+from raftreg.schema.config.body import config_entry
 from raftreg.schema.definition_files import definitions_in
 
-FILE_BYTES_MAX: Final = 1 << 20
-ENTRIES_MAX: Final = 1024  #: the limit of a server for one request
+#: Room for the export of the largest entry of intentions.
+FILE_BYTES_MAX: Final = 8 << 20
 _SUFFIXES: Final = frozenset({".json", ".hcl", ".toml"})
 
 
@@ -33,16 +39,47 @@ class FiledEntry(msgspec.Struct, frozen=True):
     body: dict[str, Any]
 
 
-def read_entries(paths: Iterable[Path]) -> list[FiledEntry]:
+def read_entries(paths: Iterable[Path], entries_max: int) -> list[FiledEntry]:
     """Read files, and directories with all files in them except hidden ones.
 
     Raises:
-        ConfigurationError: A file can't be read, or has other content.
+        ConfigurationError: A file can't be read or has other content, or the limit is exceeded.
     """
-    found = [entry for path in paths for file in _files(path) for entry in _read(file)]
-    if len(found) > ENTRIES_MAX:
-        raise ConfigurationError(f"{len(found)} entries: at most {ENTRIES_MAX}")
+    entries = (entry for path in paths for file in _files(path) for entry in _read(file))
+    found = list(islice(entries, entries_max + 1))
+    if len(found) > entries_max:
+        raise ConfigurationError(f"{found[-1].place}: more than {entries_max:,} entries")
     return found
+
+
+def parsed(filed: FiledEntry, *, is_new: bool = True) -> ConfigEntry:
+    """Return `config_entry` of an entry in a file; a `ConfigurationError` names its place."""
+    try:
+        return config_entry(filed.body, is_new=is_new)
+    except RaftregError as error:
+        raise ConfigurationError(f"{filed.place}: {error.message}") from error
+
+
+def valid_entries(filed: Iterable[FiledEntry]) -> dict[Key, tuple[str, ConfigEntry]]:
+    """Validate each entry by itself, and return it with its place.
+
+    Raises:
+        ConfigurationError: An entry is invalid, or there twice.
+    """
+    found: dict[Key, tuple[str, ConfigEntry]] = {}
+    for each in filed:
+        entry = parsed(each)
+        if text := entry_refusal(entry):
+            raise ConfigurationError(f"{each.place}: {entry.kind} {quoted(entry.name)}: {text}")
+        if (key := (entry.kind, entry.name)) in found:
+            raise defined_twice(key, found[key][0], each.place)
+        found[key] = each.place, entry
+    return found
+
+
+def defined_twice(key: Key, first: str, second: str) -> ConfigurationError:
+    """Return the error for an entry in two places."""
+    return ConfigurationError(f"{key[0]} {quoted(key[1])} is in both {first} and {second}")
 
 
 def entries_in(data: bytes, place: str) -> list[FiledEntry]:
@@ -71,28 +108,36 @@ def entries_in(data: bytes, place: str) -> list[FiledEntry]:
     return [FiledEntry(f"{place}[{at}]", entry) for at, entry in enumerate(found)]
 
 
-def _files(path: Path) -> Iterator[Path]:
-    """Yield a file, or the files in a directory and below it.
+def _files(path: Path) -> list[Path]:
+    """Return a file, or the files in a directory and below it, which must have some.
 
-    A directory without any is an error.
+    A file that is overlooked would be pruned. So links are followed, and any error is raised.
     """
     if not path.is_dir():
         _refuse_yaml(path)
-        yield path
-        return
-    seen = sorted(path.rglob("*"))
-    # Kubernetes keeps the files of a mounted volume in hidden directories too.
-    plain = [file for file in seen if not any(p[0] == "." for p in file.relative_to(path).parts)]
-    for file in plain:
-        _refuse_yaml(file)
-    chosen = [
-        file
-        for file in plain
-        if file.suffix.lower() in _SUFFIXES and exists(file) and file.is_file()
-    ]
-    if not chosen:
+        return [path]
+    found: list[Path] = []
+    seen: set[Path] = set()
+    for folder, folders, names in path.walk(on_error=_refuse_folder, follow_symlinks=True):
+        if (real := folder.resolve()) in seen:
+            folders.clear()
+            continue
+        seen.add(real)
+        # Kubernetes keeps the files of a mounted volume in hidden directories too.
+        folders[:] = sorted(name for name in folders if name[0] != ".")
+        for file in (folder / name for name in sorted(names) if name[0] != "."):
+            _refuse_yaml(file)
+            if file.is_symlink() and not exists(file):
+                raise ConfigurationError(f"{file} is a link to nothing")
+            if file.suffix.lower() in _SUFFIXES and exists(file) and file.is_file():
+                found.append(file)
+    if not found:
         raise ConfigurationError(f"{path} holds no *.json, *.hcl or *.toml")
-    yield from chosen
+    return found
+
+
+def _refuse_folder(error: OSError) -> None:
+    raise ConfigurationError(f"can't read {error.filename}: {error.strerror}") from error
 
 
 def _refuse_yaml(file: Path) -> None:

@@ -108,13 +108,25 @@ def require_entry(access: Authorization, kind: str, name: str, level: Level) -> 
         access.require(*needed, level)
 
 
-def refuse_entry_early(access: Authorization, body: object) -> None:
-    """Refuse the write of an entry by kind and name in its body; see `refuse_early`."""
+def require_entry_plan(access: Authorization, kind: str, name: str) -> None:
+    """Check the permission to try a write of an entry: write, or read on all that it concerns.
+
+    Raises:
+        PermissionDenied: The caller does not have it.
+    """
+    needed = entry_permission(kind, name, WRITE)
+    if needed is not None and not access.has(*needed, WRITE):
+        access.require(*needed, READ)
+        require_entry(access, kind, name, READ)
+
+
+def refuse_entry_early(access: Authorization, body: object, *, is_plan: bool = False) -> None:
+    """Refuse the write or the plan of an entry by kind and name in its body; see `refuse_early`."""
     kind = text_in(body, "Kind")
     if kind in KINDS:
         name = text_in(body, "Name") or ONLY_NAMES.get(kind, "")
         if name and (needed := entry_permission(kind, name, WRITE)) is not None:
-            refuse_early(access, *needed)
+            refuse_early(access, *needed, READ if is_plan else WRITE)
 
 
 def require_entry_write(access: Authorization, entry: ConfigEntry) -> None:

@@ -3,6 +3,7 @@
 from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
+from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http.access.permissions import PUBLIC, Need
 from raftreg.http.operation import Flag, Param, route
@@ -45,6 +46,12 @@ class Operator(Endpoints):
             if server.id == status.leader_id:
                 return Reply(dumps(server.address))
         return Reply(b'""')
+
+    @route("GET /v1/status/cluster", needs=PUBLIC, answer=str)
+    async def cluster(self, request: web.Request) -> Reply:
+        """Returns the id of the cluster, which lasts through restores. Not in Consul."""
+        await self._context.reads.ready(options_of(request))
+        return Reply(dumps(lineage_of(self._context.reads.state).id))
 
     @route("GET /v1/status/peers", needs=PUBLIC, answer=list[str])
     async def peers(self, request: web.Request) -> Reply:

@@ -7,21 +7,21 @@ from msgspec import Meta as Limits
 
 from raftreg.core import reads
 from raftreg.core.commands import ConfigDelete, ConfigSet
+from raftreg.core.config.entries import OPERATIONS_MAX
 from raftreg.core.config.entries.rollout import ROLLOUT, RolloutState
-from raftreg.core.config.entry_history import SECRETS, Version, body_of, in_force
-from raftreg.core.config.entry_writes import OPERATIONS_MAX
+from raftreg.core.config.entry_history import HIDDEN_SECRET, SECRETS, Version, body_of, in_force
+from raftreg.core.config.owners import owner_of, with_owner
 from raftreg.core.patterns import ENTRY_INSTRUCTIONS_MAX, pattern_budget
 from raftreg.core.results import quoted
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, NotFound, RaftregError
+from raftreg.mesh.rollout.declared import Operation
 from raftreg.mesh.rollout.entries import ROUTING, read_rollout
 from raftreg.mesh.rollout.rollback_plan import last_change, plan_undo
 from raftreg.model import ConfigEntry
 from raftreg.schema.bodies import Rules, convert
 from raftreg.schema.config.body import config_entry, known_kind
 from raftreg.server.config.json import version_json
-
-Operation = ConfigSet | ConfigDelete
 
 
 class EntryKey(TypedDict):
@@ -127,7 +127,9 @@ def restore_operation(state: State, kind: str, name: str, revision: int) -> Oper
             )
     # An earlier version of the program may have accepted more.
     again = config_entry({**entry.body, "Kind": kind, "Name": name})
-    return ConfigSet(entry=again, restored=version.revision)
+    # The owner is that of today: the files would not prune an entry without it.
+    body = with_owner(again.body, owner_of(state.config.body(kind, name)) or owner_of(again.body))
+    return ConfigSet(entry=msgspec.structs.replace(again, body=body), restored=version.revision)
 
 
 class Rollback(msgspec.Struct, frozen=True):
@@ -160,7 +162,9 @@ def rollback_of(state: State, service: str) -> Rollback:
 
     def body_at(kind: str, revision: int) -> dict[str, Any] | None:
         entry = version_at(state, kind, service, revision)[1] if revision else None
-        return None if entry is None else entry.body
+        if entry is None:
+            return None
+        return with_owner(entry.body, owner_of(present[kind]) or owner_of(entry.body))
 
     undo = plan_undo(service, known, present, body_at)
     if undo is None:
@@ -219,7 +223,7 @@ def _operation(given: OperationBody, state: State) -> Operation:
     if len(given.keys() - {"Cas"}) != 1:
         raise InvalidRequest("give one of Write, Delete and Restore")
     if "Write" in given:
-        return ConfigSet(entry=config_entry(given["Write"]))
+        return ConfigSet(entry=_with_secrets(config_entry(given["Write"]), state))
     if "Delete" in given:
         key = given["Delete"]
         return ConfigDelete(kind=known_kind(key["Kind"]), name=key["Name"])
@@ -227,3 +231,11 @@ def _operation(given: OperationBody, state: State) -> Operation:
     return restore_operation(
         state, known_kind(version["Kind"]), version["Name"], version["Revision"]
     )
+
+
+def _with_secrets(entry: ConfigEntry, state: State) -> ConfigEntry:
+    """Return an entry with the stored secrets in place of their placeholders."""
+    stored = state.config.body(entry.kind, entry.name) or {}
+    hidden = (each for each in SECRETS.get(entry.kind, ()) if entry.body.get(each) == HIDDEN_SECRET)
+    kept = {field: stored[field] for field in hidden if field in stored}
+    return msgspec.structs.replace(entry, body=entry.body | kept)

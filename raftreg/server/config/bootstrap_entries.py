@@ -6,15 +6,14 @@ import structlog
 
 from raftreg.core import reads
 from raftreg.core.commands import ConfigBatch, ConfigSet
+from raftreg.core.config.entries import OPERATIONS_MAX
 from raftreg.core.config.entry_history import Stamp
-from raftreg.core.config.entry_writes import entry_form_refusal
 from raftreg.core.results import Refused
-from raftreg.errors import ConfigurationError, RaftregError
+from raftreg.errors import ConfigurationError
 from raftreg.model import ConfigEntry
 from raftreg.raft.api import ReplicaAPI
 from raftreg.runtime.clock import Clock
-from raftreg.schema.config.body import config_entry
-from raftreg.schema.config.files import FiledEntry, read_entries
+from raftreg.schema.config.files import read_entries, valid_entries
 from raftreg.server.history.actors import by_servers
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import propose_in_term
@@ -91,23 +90,5 @@ def _read(folder: str) -> tuple[ConfigEntry, ...]:
     """Read the entries in a directory; see `BootstrapEntries` for the error."""
     if not Path(folder).is_dir():
         raise ConfigurationError(f"config_entries_dir: {folder} is not a directory")
-    found: dict[tuple[str, str], ConfigEntry] = {}
-    for filed in read_entries([Path(folder)]):
-        entry = _parse(filed)
-        if found.setdefault((entry.kind, entry.name), entry) is not entry:
-            raise ConfigurationError(
-                f"{filed.place}: {entry.kind} {entry.name!r} is defined more than once"
-            )
-    return tuple(found.values())
-
-
-def _parse(filed: FiledEntry) -> ConfigEntry:
-    """Parse and validate an entry by itself. Errors name its place in the file."""
-    try:
-        entry = config_entry(filed.body)
-    except RaftregError as error:
-        raise ConfigurationError(f"{filed.place}: {error.message}") from error
-    refused = entry_form_refusal(entry)
-    if refused is not None:
-        raise ConfigurationError(f"{filed.place}: {refused.message}")
-    return entry
+    found = valid_entries(read_entries([Path(folder)], OPERATIONS_MAX))
+    return tuple(entry for _, entry in found.values())

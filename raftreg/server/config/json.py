@@ -2,13 +2,17 @@
 
 from typing import Any, Literal, NotRequired, TypedDict
 
+from msgspec.structs import replace
+
 from raftreg.core.config.entries import PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_SPLITTER
 from raftreg.core.config.entries.access import Permission
 from raftreg.core.config.entries.common import Pairs
-from raftreg.core.config.entry_history import SECRETS, Version, body_of
+from raftreg.core.config.entry_history import HIDDEN_SECRET, SECRETS, Version, body_of
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.intentions import Intention
 from raftreg.durations import timestamp
+from raftreg.mesh.rollout.declared import holder
+from raftreg.mesh.rollout.entries import declared_bodies
 from raftreg.model import ConfigEntry
 
 Json = dict[str, Any]
@@ -84,8 +88,20 @@ def config_entry_json(entry: ConfigEntry) -> Json:
     # Readers of entries must not get the private keys of services.
     for field in SECRETS.get(entry.kind, ()):
         if out.get(field):
-            out[field] = "hidden"
+            out[field] = HIDDEN_SECRET
     return out | {"CreateIndex": entry.create_index, "ModifyIndex": entry.modify_index}
+
+
+def declared_json(entries: ConfigTable, entry: ConfigEntry) -> Json | None:
+    """Return a splitter or resolver without the fields of a rollout; None if it has no others."""
+    stored = holder(entries, entry.name)
+    if stored is None:
+        return config_entry_json(entry)
+    rollout = stored.rollout
+    if (body := declared_bodies(rollout)[entry.kind]) is None:
+        return None
+    held = {"Rollout": {"New": rollout.new, "Share": rollout.share}}
+    return config_entry_json(replace(entry, body=dict(body))) | held
 
 
 def version_json(version: Version) -> EntryVersionJson:

@@ -1,5 +1,7 @@
 """/v1/config: https://developer.hashicorp.com/consul/api-docs/config."""
 
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import structlog
@@ -11,12 +13,13 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import ConfigDelete, ConfigSet
 from raftreg.core.config.entries import KINDS
 from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
-from raftreg.http.operation import FILTER, AnyOf, Param, Unsigned, route
+from raftreg.http.operation import FILTER, AnyOf, Flag, Param, Unsigned, route
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import options_of, query_of
 from raftreg.http.request_origin import STAMP, stamp_of
+from raftreg.mesh.rollout.declared import HELD
 from raftreg.model import ConfigEntry
 from raftreg.runtime.slices import finish, listed
 from raftreg.schema import json
@@ -32,13 +35,16 @@ from raftreg.server.access.permissions import (
     require_entry_write,
     shows_entry,
 )
-from raftreg.server.config.json import config_entry_json
+from raftreg.server.config.json import Json, config_entry_json, declared_json
 from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.writes import write_head
 
 _log = structlog.get_logger(__name__)
 _CAS = Param(
     "cas", "only if the entry has this ModifyIndex; 0: only if it does not exist", Unsigned
+)
+_DECLARED = Param(
+    "declared", "without the fields that a rollout has written; `Rollout` then names it", Flag
 )
 _ENTRY = AnyOf(tuple(KINDS.values()))
 
@@ -89,7 +95,7 @@ class ConfigEntries(Endpoints):
         "GET /v1/config/{kind}",
         needs=BY_HANDLER,
         reads=True,
-        query=[FILTER],
+        query=[FILTER, _DECLARED],
         answer=list[dict[str, Any]],
     )
     async def list(self, request: web.Request) -> Reply:
@@ -101,13 +107,14 @@ class ConfigEntries(Endpoints):
             reads.topics_config(kind), lambda state: reads.config_list(state, kind)
         )
         shown = (entry for entry in found.value if shows_entry(reading.access, kind, entry.name))
-        rows = await finish(listed(selected(shown, config_entry_json, matches)))
-        return reading.reply(found.index, rows)
+        rows = map(self._renderer(request, kind), shown)
+        return reading.reply(found.index, await finish(listed(selected(rows, dict, matches))))
 
     @route(
         "GET /v1/config/{kind}/{name:(?s:.+)}",
         needs=BY_HANDLER,
         reads=True,
+        query=[_DECLARED],
         answer=_ENTRY,
         also={404: "no such entry"},
     )
@@ -120,10 +127,11 @@ class ConfigEntries(Endpoints):
             reads.topics_config(kind),
             lambda state: reads.config_get(state, kind, state.config.spelling(kind, name)),
         )
-        if found.value is None:
+        row = found.value and self._renderer(request, kind)(found.value)
+        if row is None:
             text = f'Config entry not found for "{kind}" / "{name}"'
             return Reply(text.encode(), 404, TEXT, reading.head(found.index))
-        return reading.reply(found.index, config_entry_json(found.value))
+        return reading.reply(found.index, row)
 
     @route(
         "DELETE /v1/config/{kind}/{name:(?s:.+)}",
@@ -167,6 +175,13 @@ class ConfigEntries(Endpoints):
                 authorization_of(request).require(resource, name, Level.WRITE)
         await self._context.reads.ready(options_of(request))
         return Reply(json.dumps(Versions(self._context.reads.state.level)))
+
+    def _renderer(self, request: web.Request, kind: str) -> Callable[[ConfigEntry], Json | None]:
+        """Return the function that renders the present entries of a kind; None leaves one out."""
+        if "declared" not in query_of(request) or kind not in HELD:
+            return config_entry_json
+        table = self._context.reads.state.config
+        return partial(declared_json, table if "name" in request.match_info else table.fork())
 
     def _spelling(self, kind: str, name: str) -> str:
         """Return the stored name that equals a name in any letter case; else the name itself."""

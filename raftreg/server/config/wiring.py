@@ -1,5 +1,6 @@
 """Connects configuration entries to a server."""
 
+from raftreg.server.config.batches import ConfigBatches
 from raftreg.server.config.bootstrap_entries import BootstrapEntries
 from raftreg.server.config.chain import DiscoveryChains
 from raftreg.server.config.history import ConfigHistory
@@ -27,6 +28,7 @@ def setup(context: Context, parts: Parts, issuer: CertificateIssuer, reach: Mesh
     parts.routes(
         ConfigEntries(context),
         ConfigHistory(context, reach),
+        ConfigBatches(context, reach),
         Intentions(context),
         DiscoveryChains(context, issuer),
     )

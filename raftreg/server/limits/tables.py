@@ -13,9 +13,8 @@ from msgspec.structs import replace
 from raftreg.core.access import host_writes, invitation_writes
 from raftreg.core.access import writes as access
 from raftreg.core.access.invitations import Standing
-from raftreg.core.config.entries import SERVICE_INTENTIONS
+from raftreg.core.config.entries import ENTRIES_MAX, SERVICE_INTENTIONS
 from raftreg.core.config.entries.access import SOURCES_MAX
-from raftreg.core.config.entry_writes import ENTRIES_MAX
 from raftreg.core.datacenters.records import DATACENTERS_MAX
 from raftreg.core.limits import rules
 from raftreg.core.limits.row_limits import object_bytes

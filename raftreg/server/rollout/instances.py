@@ -1,19 +1,22 @@
 """Instances of the new version of services in a rollout, and of the others."""
 
 from collections.abc import Callable, Sequence
+from typing import Any
 
 import msgspec
 
 from raftreg.core import reads
+from raftreg.core.config.entries import SERVICE_RESOLVER, SERVICE_SPLITTER
 from raftreg.core.mesh import reads as mesh_reads
 from raftreg.core.reads import ServiceEntry
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
-from raftreg.mesh.rollout.entries import StoredRollout
+from raftreg.mesh.rollout.entries import Bodies, StoredRollout
 from raftreg.model import Status
 from raftreg.schema.catalog.json import health_entry_json
 from raftreg.schema.filter import stored_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
+from raftreg.wording import counted
 
 
 class Instances(msgspec.Struct, frozen=True):
@@ -63,6 +66,33 @@ class InstanceTable:
 def has_instances(state: State, service: str, expression: str) -> bool:
     """Return whether any instance of a service matches a filter."""
     return any(map(_matcher(expression), _entries(state, service)))
+
+
+def moved_calls(state: State, service: str, routing: Bodies) -> str:
+    """Describe the instances that would begin or cease to get calls with other routing, or "".
+
+    Failover is left out. Nothing is harmed if no instance gets calls now.
+    """
+    table = state.config
+    now = _called(state, service, table.splitter(service), table.resolver(service))
+    then = _called(state, service, routing[SERVICE_SPLITTER], routing[SERVICE_RESOLVER])
+    if not now or now == then:
+        return ""
+    moved = (("begin", len(then - now)), ("cease", len(now - then)))
+    parts = [f"{counted(n, 'instance')} would {verb} to get calls" for verb, n in moved if n]
+    return f"Without the present split of {service}, {', and '.join(parts)}."
+
+
+def _called(state: State, service: str, splitter: Any, resolver: Any) -> set[str]:
+    """Return the instances in the subsets that have a share of the calls."""
+    resolver, entries = resolver or {}, _entries(state, service)
+    found: set[str] = set()
+    for leg in splitter["Splits"] if splitter else [{"Weight": 100}]:
+        if leg.get("Weight") and leg.get("Service", service) == service:
+            name = leg.get("ServiceSubset") or resolver.get("DefaultSubset", "")
+            matches = _matcher(resolver.get("Subsets", {}).get(name, {}).get("Filter", ""))
+            found.update(map(_identity, filter(matches, entries)))
+    return found
 
 
 def _find(state: State, stored: StoredRollout) -> Instances:

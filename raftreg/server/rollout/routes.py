@@ -9,7 +9,7 @@ from aiohttp import web
 
 from raftreg.core import reads
 from raftreg.core.access.rights import Level, Resource
-from raftreg.core.config.entries import SERVICE_RESOLVER
+from raftreg.core.config.entries import SERVICE_RESOLVER, SERVICE_SPLITTER
 from raftreg.core.config.entries.rollout import ROLLOUT, Rollout, RolloutState
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.kv.reserved_keys import ROLLOUTS
@@ -23,6 +23,7 @@ from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of, with_shown_actor
+from raftreg.mesh.rollout.declared import holder
 from raftreg.mesh.rollout.ending import deletion, is_orphan
 from raftreg.mesh.rollout.entries import (
     Bodies,
@@ -30,6 +31,7 @@ from raftreg.mesh.rollout.entries import (
     begun,
     change,
     changed_kind,
+    declared_bodies,
     stored_rollout,
     stored_rollouts,
 )
@@ -50,7 +52,7 @@ from raftreg.server.access.permissions import require_destinations
 from raftreg.server.context import Context
 from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.mesh.call_records import CallRecords
-from raftreg.server.rollout.instances import has_instances
+from raftreg.server.rollout.instances import has_instances, moved_calls
 from raftreg.server.rollout.json import (
     check_ended,
     check_start,
@@ -231,7 +233,10 @@ class Rollouts(Endpoints):
                 state=RolloutState.UNDONE,
                 reason=f"revision {revision} was restored",
                 settled=False,
+                splitter=restored[SERVICE_SPLITTER],
+                resolver=restored[SERVICE_RESOLVER],
                 splits_alone=False,  # the split is wanted by a person now, whoever has made it
+                own_splitter=restored[SERVICE_SPLITTER],
                 own_resolver=restored[SERVICE_RESOLVER],
             )
             return new, restored
@@ -241,14 +246,14 @@ class Rollouts(Endpoints):
     @route(
         "DELETE /v1/mesh/rollouts/{service}",
         needs=_WRITE,
-        query=STAMP,
+        query=[Param("force", "also if other instances would then get the calls", Flag), *STAMP],
         answer=bool,
-        also={409: "the rollout is in progress"},
+        also={409: "the rollout is in progress, or other instances would get the calls"},
     )
     async def delete(self, request: web.Request) -> Reply:
         """Deletes a rollout that has ended, or whose service is gone.
 
-        Its split stays if the service has instances, or routing that a person has written.
+        Its subsets, failovers and weights go with it, unless somebody else has changed the routing.
         """
         await self._context.reads.ready(ReadOptions())
         state = self._context.reads.state
@@ -257,6 +262,10 @@ class Rollouts(Endpoints):
             return Reply(TRUE)
         if not is_orphan(state, stored):
             check_ended(stored)
+        is_checked = holder(state.config, stored.service) and "force" not in query_of(request)
+        declared = declared_bodies(stored.rollout)
+        if is_checked and (harm := moved_calls(state, stored.service, declared)):
+            raise Conflict(harm)
         command = deletion(state, stored, stamp_of(request, self._context.clock.wall()))
         return Reply(TRUE, head=write_head(await self._context.writes.run(request, command)))
 

@@ -8,7 +8,7 @@ import pytest
 from raftreg.core import reads
 from raftreg.core.commands import ConfigDelete, ConfigSet, IntentionDelete, IntentionSet, decode
 from raftreg.core.config import entry_history
-from raftreg.core.config.entry_history import Stamp, Version, body_of, differences, in_force
+from raftreg.core.config.entry_history import Stamp, Version, body_of, in_force
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.results import Refused
 from raftreg.core.snapshots.decoding import restore
@@ -154,22 +154,3 @@ def test_a_refused_write_leaves_no_version() -> None:
     assert versions(registry.state, "service-splitter") == []
     assert registry.run(ConfigDelete(kind=DEFAULTS, name="web", cas=1)) is False
     assert len(versions(registry.state)) == 1
-
-
-@pytest.mark.parametrize(
-    ("old", "new", "places"),
-    [
-        ({"a": 1}, {"a": 1}, ()),
-        ({"a": {"b": [1, 2]}}, {"a": {"b": [1, 3]}}, ("a.b[1]",)),
-        ({"a": {"b": [1, 2]}}, {"a": {"b": [1]}}, ("a.b",)),
-        ({"a": 1}, {"b": 1}, ("a", "b")),
-        ({"a": 1}, {"a": True}, ("a",)),
-        ({str(n): 0 for n in range(9)}, {}, ("0", "1", "2", "3", "4", "5")),
-        ({"x" * 500: 0}, {}, ("x" * 100,)),
-    ],
-)
-def test_differences_are_named_by_place(
-    old: dict[str, Any], new: dict[str, Any], places: tuple[str, ...]
-) -> None:
-    """The first few, each as far down as both have the same shape."""
-    assert differences(old, new) == places

@@ -11,6 +11,9 @@ from typing import Any, Final
 
 from raftreg.core.config.entries import access, gateways, routing
 
+ENTRIES_MAX: Final = 20_000
+OPERATIONS_MAX: Final = 1024  #: in one batch
+
 SERVICE_DEFAULTS: Final = "service-defaults"
 PROXY_DEFAULTS: Final = "proxy-defaults"
 SERVICE_ROUTER: Final = "service-router"

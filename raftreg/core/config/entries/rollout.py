@@ -67,7 +67,9 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
             none. Those that were written together with this entry are missing.
         splitter, resolver: Bodies from before the rollout; None: there was none.
         splits_alone: Only rollouts have split the calls to this service so far.
-        own_resolver: Body of the resolver as a person has left it; None: there was none.
+        own_splitter, own_resolver: Bodies as a person has left them; None: there was none.
+        rebased_from: ModifyIndex before the last write of the declared routing. It makes each such
+            write a change of this entry, which `expected` relies on.
         settled: The split was removed, since only the new version has instances.
         request_id: Id of the request with the last command of a person; "" if it had none.
     """
@@ -86,7 +88,9 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     splitter: Mapping[str, Any] | None = None
     resolver: Mapping[str, Any] | None = None
     splits_alone: bool = False
+    own_splitter: Mapping[str, Any] | None = None
     own_resolver: Mapping[str, Any] | None = None
+    rebased_from: int = 0
     settled: bool = False
     request_id: str = ""
 

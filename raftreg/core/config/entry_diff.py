@@ -1,0 +1,97 @@
+"""The differences between two bodies of a configuration entry: for plans, diffs and the history.
+
+The order of an entry's `Sources` has no meaning, so they are compared by name. In other lists the
+items that both have at the start and at the end are skipped: a new route is one difference.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import compress, count, zip_longest
+from operator import is_not
+from typing import Any, NamedTuple
+
+from msgspec import UNSET
+
+
+class Difference(NamedTuple):
+    """A value that differs. `old` or `new` is `UNSET` if that body lacks it."""
+
+    path: str
+    old: Any
+    new: Any
+
+
+def differences(
+    old: Any, new: Any, path: str = "", *, by_position: bool = False
+) -> Iterator[Difference]:
+    """Compare recursively while both values have the same shape.
+
+    Args:
+        old: The former body, or a value in it.
+        new: The later one.
+        path: The place of the values in their bodies.
+        by_position: Compare lists item by item, or as a whole if their lengths differ. The history
+            did so below `levels.SOURCES_BY_NAME`.
+    """
+    pairs: Iterator[tuple[str, Any, Any]]
+    if isinstance(old, Mapping) and isinstance(new, Mapping):
+        keys = dict.fromkeys((*old, *new))
+        above = path and f"{path}."
+        pairs = ((f"{above}{key}", old.get(key, UNSET), new.get(key, UNSET)) for key in keys)
+    elif by_position and _are_lists(old, new) and len(old) == len(new):
+        changed = compress(count(), map(is_not, old, new, strict=True))
+        pairs = ((f"{path}[{at}]", old[at], new[at]) for at in changed)
+    elif not by_position and path == "Sources" and _are_lists(old or [], new or []):
+        pairs = _sources(old or [], new or [])
+    elif not by_position and _are_lists(old, new):
+        pairs = _items(old, new, path)
+    else:
+        if isinstance(old, list) and isinstance(new, tuple):  # a snapshot turns tuples into lists
+            old = tuple(old)
+        if type(old) is not type(new) or old != new:
+            yield Difference(path, old, new)
+        return
+    for place, before, after in pairs:
+        yield from differences(before, after, place, by_position=by_position)
+
+
+def _are_lists(old: object, new: object) -> bool:
+    return isinstance(old, list) and isinstance(new, list)
+
+
+def _middles(old: Sequence[Any], new: Sequence[Any]) -> tuple[int, Sequence[Any], Sequence[Any]]:
+    """Return the number of equal items at the start, and both lists without their equal ends."""
+    start = _equal_count(old, new)
+    end = _equal_count(old[start:][::-1], new[start:][::-1])
+    return start, old[start : len(old) - end], new[start : len(new) - end]
+
+
+def _equal_count(old: Sequence[Any], new: Sequence[Any]) -> int:
+    """Return the number of equal items at the start. Most are the same objects."""
+    others = compress(count(), map(is_not, old, new, strict=False))
+    return next((at for at in others if old[at] != new[at]), min(len(old), len(new)))
+
+
+def _items(old: Sequence[Any], new: Sequence[Any], path: str) -> Iterator[tuple[str, Any, Any]]:
+    start, old, new = _middles(old, new)
+    for at, (before, after) in enumerate(zip_longest(old, new, fillvalue=UNSET), start):
+        yield f"{path}[{at}]", before, after
+
+
+def _sources(old: Sequence[Any], new: Sequence[Any]) -> Iterator[tuple[str, Any, Any]]:
+    """Pair the sources with the same name; by position if a name is there twice."""
+    _, *middles = _middles(old, new)
+    before, after = ({_name(each): each for each in middle} for middle in middles)
+    if [len(before), len(after)] != list(map(len, middles)):
+        yield from _items(old, new, "Sources")
+        return
+    for name in before | after:
+        if before.get(name) != after.get(name):
+            yield f"Sources[{name}]", before.get(name, UNSET), after.get(name, UNSET)
+
+
+def _name(source: Any) -> str:
+    """Return the name of a source as commands take it. An inactive entry may hold any value."""
+    if not isinstance(source, Mapping):
+        return ""
+    name, peer = source.get("Name", ""), source.get("Peer")
+    return f"peer:{peer}/{name}" if peer else str(name)
