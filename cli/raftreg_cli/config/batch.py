@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from raftreg.client.http import Response
-from raftreg.client.options import flag, segment
+from raftreg.client.options import segment
 from raftreg.errors import RaftregError
 from raftreg_cli import output
 from raftreg_cli.call import Call, undo_command
@@ -24,7 +24,7 @@ async def send(
     author_headers: Mapping[str, str],
     *,
     places: Sequence[str] = (),
-    dry_run: bool = False,
+    flags: Sequence[str] = (),
 ) -> Response:
     """Send operations to `PUT /v1/mesh/config`.
 
@@ -33,13 +33,13 @@ async def send(
         operations: Operations in the format of the API.
         author_headers: Author and reason of the change.
         places: Origin of each operation (a file and line), for error messages.
-        dry_run: Only validate.
+        flags: Parameters without a value, such as `dry-run`.
 
     Raises:
         RaftregError: The change was refused, and nothing was written.
     """
     body = {"Operations": operations}
-    params = {"dry-run": flag(dry_run)}
+    params = dict.fromkeys(flags, "")
     try:
         response = await call.client.request(
             "PUT", "/v1/mesh/config", params=params, json=body, headers=author_headers

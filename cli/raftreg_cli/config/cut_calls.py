@@ -5,7 +5,6 @@ from typing import Any, Final
 
 import click
 
-from raftreg.client.options import flag
 from raftreg_cli.call import Call
 from raftreg_cli.harms import confirm, harms, harms_of
 from raftreg_cli.output import printable
@@ -17,12 +16,7 @@ _NO_VERDICT: Final = (400, 403, 404, 405, 409, 413)
 
 
 async def try_write(
-    call: Call,
-    operations: Sequence[Mapping[str, Any]],
-    *,
-    replaces: bool = False,
-    only_warns: bool = False,
-    ignores_owners: bool = False,
+    call: Call, operations: Sequence[Mapping[str, Any]], *, replaces: bool = False
 ) -> list[str]:
     """Try operations of `PUT /v1/mesh/config`, and return the warnings to print after the write.
 
@@ -32,8 +26,6 @@ async def try_write(
         call: The running command.
         operations: The write, or one with the same effect.
         replaces: Whole entries are replaced, so the user may not see which sources and sites end.
-        only_warns: No write follows.
-        ignores_owners: The owner of the entries will not undo this write.
 
     Raises:
         NotConfirmed: Calls that work now would fail.
@@ -43,14 +35,14 @@ async def try_write(
     response = await call.client.request(
         "PUT",
         "/v1/mesh/config",
-        params={"dry-run": "", "warnings": "", "ignore-owners": flag(ignores_owners)},
+        params={"dry-run": "", "warnings": ""},
         json={"Operations": operations},
         accept=(200, *_NO_VERDICT),
     )
     found = response.json() if response.status == 200 else {}
     dropped = found.get("Dropped", []) if replaces else []
     harmed = [*found.get("Harms", ()), *dropped]
-    if harmed and not only_warns and harms_of(click.get_current_context().command):
+    if harmed and harms_of(click.get_current_context().command):
         confirm("\n".join(harmed))
     return [*found.get("Warnings", ()), *dropped]
 

@@ -7,6 +7,8 @@ from typing import Any
 import click
 
 from raftreg.client.options import Read, segment
+from raftreg.core.config.entries import KINDS
+from raftreg.core.config.owners import owner_of
 from raftreg.errors import Conflict, Forbidden, InvalidRequest
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, in_datacenter, reads, with_client
@@ -22,6 +24,7 @@ from raftreg_cli.output import columns, json_text
     cls=LazyGroup,
     found_at={
         "diff": "raftreg_cli.config.history:diff",
+        "export": "raftreg_cli.config.export:export",
         "history": "raftreg_cli.config.history:history",
         "restore": "raftreg_cli.config.history:restore",
         "write": "raftreg_cli.config.write:write",
@@ -56,15 +59,21 @@ async def read(call: Call, kind: str, name: str, read: Read) -> None:
 
 
 @config.command("list")
-@click.argument("kind")
+@click.argument("kind", required=False)
 @reads
 @in_datacenter
 @with_client
-async def list_(call: Call, kind: str, read: Read) -> None:
-    """List the entries of a KIND, such as service-defaults or service-splitter."""
-    found = await call.get(f"/v1/config/{segment(kind)}", **read.params())
-    rows = [(entry["Name"], str(entry["ModifyIndex"]), _summary(entry)) for entry in found]
-    call.show(found, columns(("NAME", "INDEX", "FIELDS"), rows))
+async def list_(call: Call, kind: str | None, read: Read) -> None:
+    """List the entries of a KIND, such as service-defaults; without it, all with their owners."""
+    found: list[dict[str, Any]] = []
+    for each in KINDS if kind is None else (kind,):
+        found += await call.get(f"/v1/config/{segment(each)}", **read.params())
+    headers: tuple[str, ...] = ("NAME", "INDEX", "FIELDS")
+    rows = [[entry["Name"], str(entry["ModifyIndex"]), _summary(entry)] for entry in found]
+    if kind is None:
+        headers = ("KIND", "NAME", "OWNER", "INDEX")
+        rows = [[it["Kind"], it["Name"], owner_of(it) or "-", it["ModifyIndex"]] for it in found]
+    call.show(found, columns(headers, rows))
 
 
 @config.command("delete")

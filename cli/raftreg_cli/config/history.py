@@ -1,21 +1,21 @@
 """`raftreg config history`, `diff` and `restore`: earlier versions of configuration entries."""
 
-import difflib
 from collections.abc import Mapping
 from typing import Any
 
 import click
 
 from raftreg.client.options import Read, segment
+from raftreg.core.config.entry_diff import differences
+from raftreg.core.config.owners import owner_of, with_owner
 from raftreg.errors import Conflict, NotFound
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.config.batch import summary
 from raftreg_cli.config.cut_calls import cuts_calls, try_write, warn
-from raftreg_cli.output import columns, json_text, printable
-
-#: Fields that differ between any two versions.
-_INDEXES = frozenset({"CreateIndex", "ModifyIndex"})
+from raftreg_cli.config.diff_text import difference_json, difference_line, when
+from raftreg_cli.config.stored import Json, plain
+from raftreg_cli.output import columns, printable
 
 
 @click.command("history")
@@ -37,7 +37,7 @@ async def history(call: Call, kind: str | None, name: str | None, read: Read) ->
     found = await versions_of(call, kind, name, read)
     headers = ("REVISION", "WHEN", "WHO", "CHANGE", "MESSAGE")
     rows = [
-        (each["Revision"], _when(each), _author(each), _change(each), each["Message"] or "-")
+        (each["Revision"], when(each), _author(each), _change(each), each["Message"] or "-")
         for each in found
     ]
     call.show(found, columns(headers, rows))
@@ -49,7 +49,7 @@ async def _show_all(call: Call, read: Read) -> None:
     headers = ("REVISION", "WHEN", "WHO", "KIND", "NAME", "CHANGE", "MESSAGE")
     rows = [
         (
-            *(each["Revision"], _when(each), _author(each), each["Kind"], each["Name"]),
+            *(each["Revision"], when(each), _author(each), each["Kind"], each["Name"]),
             *(_change(each), each["Message"] or "-"),
         )
         for each in found
@@ -71,16 +71,11 @@ async def diff(call: Call, kind: str, name: str, old: int | None, new: int | Non
     known = [each["Revision"] for each in await versions_of(call, kind, name, Read())]
     before = (known[1] if len(known) > 1 else 0) if old is None else old
     after = known[0] if new is None else new
-    label = f"{kind}/{name}"
-    lines = difflib.unified_diff(
-        await _lines(call, kind, name, before),
-        await _lines(call, kind, name, after),
-        f"{label} {before or 'none'}",
-        f"{label} {after}",
-        lineterm="",
-    )
-    text = "\n".join(printable(line) for line in lines)
-    call.show({"From": before, "To": after, "Diff": text}, text or "No difference.")
+    first, second = [await _body(call, kind, name, revision) for revision in (before, after)]
+    found = list(differences(first, second))
+    text = "\n".join(printable(difference_line(each)) for each in found)
+    data = {"From": before, "To": after, "Diff": text}
+    call.show(data | {"Differences": list(map(difference_json, found))}, text or "No difference.")
 
 
 @click.command("restore")
@@ -136,19 +131,11 @@ def _path(kind: str, name: str) -> str:
     return f"/v1/mesh/config/{segment(kind)}/{segment(name)}"
 
 
-async def _lines(call: Call, kind: str, name: str, revision: int) -> list[str]:
-    """Return a version as lines of JSON; empty when the entry did not exist."""
-    if not revision:
-        return []
-    entry = (await call.get(f"{_path(kind, name)}/versions/{revision}"))["Entry"]
-    if entry is None:
-        return []
-    return json_text({k: value for k, value in entry.items() if k not in _INDEXES}).splitlines()
-
-
-def _when(version: Mapping[str, Any]) -> str:
-    """Return the time of a version in UTC, without fractions of a second."""
-    return str(version.get("Time", "-")).partition(".")[0].replace("T", " ")
+async def _body(call: Call, kind: str, name: str, revision: int) -> Json:
+    """Return the fields of a version with its owner; empty when the entry did not exist."""
+    path = f"{_path(kind, name)}/versions/{revision}"
+    entry = ((await call.get(path))["Entry"] if revision else None) or {}
+    return with_owner(plain(entry), owner_of(entry))
 
 
 def _author(version: Mapping[str, Any]) -> str:

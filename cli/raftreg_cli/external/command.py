@@ -133,7 +133,7 @@ async def remove(call: Call, name: str, author_headers: Mapping[str, str]) -> No
 
     if operations := (await planned()).operations():
         with suppress(Conflict):  # permissions are checked first
-            await send(call, operations, author_headers, dry_run=True)
+            await send(call, operations, author_headers, flags=["dry-run"])
     was_registered = await _deregister(call, name)
     draft = await editing.write_draft(call, planned, author_headers)
     removed = was_registered or bool(operations)

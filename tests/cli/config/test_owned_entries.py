@@ -118,3 +118,11 @@ async def test_a_split_takes_no_existing_entry(owned):
     await put(owned, "service-splitter", "api", "", Splits=legs(30))
     assert await warned(owned, "mesh", "split", "api", "v2=50") == []
     assert owner_of(owned.body("service-splitter", "api")) == ""
+
+
+async def test_a_rollback_passes_a_change_of_the_owner_alone(owned):
+    key = "service-splitter", "api"
+    for owner, share in ("", 30), ("", 40), ("platform", 40):
+        await put(owned, *key, owner, Splits=legs(share))
+    assert await warned(owned, "mesh", "rollback", "api") == ["service-splitter api"]
+    assert owned.body(*key) == {"Splits": legs(30), "Meta": {OWNER: "platform"}}

@@ -1,0 +1,83 @@
+"""A plan of `raftreg config write` as text, and as JSON. Pure."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from raftreg.core.config.entry_table import Key
+from raftreg_cli.config.diff_text import difference_json, difference_line, when
+from raftreg_cli.config.plan import Change, plan_hash, shown
+from raftreg_cli.config.stored import Json
+
+#: Rows of `GET /v1/mesh/config/versions`, the newest first.
+type Versions = Sequence[Mapping[str, Any]]
+
+_MARKS: Final = {"created": "+", "changed": "~", "deleted": "-"}
+
+
+def plan_lines(changes: Iterable[Change], versions: Versions) -> Iterator[str]:
+    """Yield the changed entries with their differences, and the shares that rollouts keep."""
+    by_key: defaultdict[Key, list[Mapping[str, Any]]] = defaultdict(list)
+    for version in versions:
+        by_key[version["Kind"], version["Name"]].append(version)
+    held = {}
+    for each in changes:
+        if each.verb != "unchanged":
+            yield from _entry_lines(each, by_key[each.kind, each.name])
+        if each.old is not None and each.old.rollout:
+            held[each.name] = each.old.rollout
+    for service, rollout in held.items():
+        share = f"{rollout['Share']:g} %"
+        yield f"= {service}: its rollout gives {rollout['New']} {share} of the calls"
+
+
+def _entry_lines(change: Change, versions: Versions) -> Iterator[str]:
+    """Yield a line for the entry, and one for each difference with the last write of its value."""
+    head = f"{_MARKS[change.verb]} {change.kind} {change.name}"
+    was_deleted = change.old is None and versions and versions[0]["Change"] == "deleted"
+    deleted = _by(versions[0], "deleted") if was_deleted else ""
+    yield f"{head}  {change.place or 'no longer in the files'}{deleted}"
+    if change.new is None:
+        return
+    if change.old is not None and change.old.owner != change.owner:
+        yield f"    owner {change.old.owner or 'none'} -> {change.owner or 'none'}"
+    # The versions of a held entry are mostly those of its rollout.
+    own = versions if change.old is not None and not change.old.rollout else ()
+    for difference in shown(change):
+        last = next((each for each in own if _has_changed(each, difference.path)), None)
+        yield f"    {difference_line(difference)}{_by(last, 'changed') if last else ''}"
+
+
+def _has_changed(version: Mapping[str, Any], path: str) -> bool:
+    """Return whether a version has changed the value at a path, or one around or in it."""
+    pairs = (sorted((f"{path}.", f"{field}."), key=len) for field in version["Fields"])
+    return any(
+        long.replace("[", ".[").startswith(short.replace("[", ".[")) for short, long in pairs
+    )
+
+
+def _by(version: Mapping[str, Any], verb: str) -> str:
+    author = version["Author"] if version["Author"] != "<hidden>" else ""
+    return f"  ({verb}{author and f' by {author}'}, {when(version)} UTC)"
+
+
+def summary_line(changes: Sequence[Change]) -> str:
+    """Return the numbers of changes, and the hash of the plan."""
+    counts = Counter(each.verb for each in changes)
+    parts = [f"{counts[verb]:,} to {verb[:-1]}" for verb in _MARKS if counts[verb]]
+    parts += [f"{counts['unchanged']:,} unchanged"] if counts["unchanged"] else []
+    return f"{', '.join(parts)}. Plan {plan_hash(changes)}."
+
+
+def change_json(change: Change) -> Json:
+    """Return a row of `Changes`."""
+    found = shown(change)
+    return {
+        "Kind": change.kind,
+        "Name": change.name,
+        "Change": change.verb,
+        "Fields": [each.path for each in found] if change.verb == "changed" else [],
+        "File": change.place,
+        "Owner": change.owner,
+        "Differences": list(map(difference_json, found)),
+    }
