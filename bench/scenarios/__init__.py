@@ -4,6 +4,7 @@ from bench.measurement import Scenario
 from bench.scenarios import (
     busy_host,
     commands,
+    config_files,
     costs,
     datacenters,
     discovery,
@@ -59,6 +60,7 @@ SCENARIOS: dict[str, Scenario] = {
     "leader": failures.leader_lost,
     "starts": starts.run,
     "commands": commands.run,
+    "config-files": config_files.run,
     "history": history.run,
     "problems": problems.run,
     "operations": operations.run,

@@ -29,7 +29,7 @@ _DEV = "raftreg dev until it is ready"
 _DEV_GOAL, _COMMAND_GOAL = Goal(5.5), Goal(3.0)
 _TURNS = 9
 #: What the console script does.
-_SCRIPT = ("-c", "from raftreg_cli.main import main; main()")
+SCRIPT = ("-c", "from raftreg_cli.main import main; main()")
 _SECURE = """
 https_port = 8501
 [tls]
@@ -94,8 +94,8 @@ class _Host:
 
     async def prepare(self) -> None:
         """Write certificates, token and settings."""
-        await self._cpu_s(*_SCRIPT, "tls", "ca", "create")
-        await self._cpu_s(*_SCRIPT, "tls", "cert", "create", "--server")
+        await self._cpu_s(*SCRIPT, "tls", "ca", "create")
+        await self._cpu_s(*SCRIPT, "tls", "cert", "create", "--server")
         (self._folder / "token").write_text(new_id())
         (self._folder / "secure.toml").write_text(_SECURE)
         (self._folder / "client.toml").write_text(_CLIENT.format(address=self._address))
@@ -115,7 +115,7 @@ class _Host:
                 for command in COMMANDS:
                     clicks.append(await self._cpu_s("-c", "import click"))
                     name = f"raftreg {command}{kind}"
-                    found[name] = await self._cpu_s(*_SCRIPT, *command.split(), **env)
+                    found[name] = await self._cpu_s(*SCRIPT, *command.split(), **env)
         click_s = statistics.median(clicks)
         return click_s, {name: cpu_s / click_s for name, cpu_s in found.items()}
 
@@ -135,12 +135,12 @@ class _Host:
         Raises:
             BenchFailure: It has failed. `status` may find problems of this machine.
         """
-        before_s = _children_s()
+        before_s = children_s()
         process = await self._start(*self._python, *arguments, **env)
         output, _ = await process.communicate()
         if process.returncode and b"Leader" not in output:
             raise BenchFailure(f"{' '.join(arguments)}: {output.decode(errors='replace')}")
-        return _children_s() - before_s
+        return children_s() - before_s
 
     @contextlib.asynccontextmanager
     async def _dev(self, *options: str) -> AsyncIterator[float]:
@@ -150,7 +150,7 @@ class _Host:
             BenchFailure: It has ended before.
         """
         where = ("--bind", self._address, "--client", self._address)
-        process = await self._start(*self._python, *_SCRIPT, "dev", *where, *options)
+        process = await self._start(*self._python, *SCRIPT, "dev", *where, *options)
         try:
             assert process.stdout is not None
             try:
@@ -166,7 +166,7 @@ class _Host:
             await process.communicate()
 
 
-def _children_s() -> float:
+def children_s() -> float:
     """Return the CPU time of all child processes that have ended."""
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return usage.ru_utime + usage.ru_stime
