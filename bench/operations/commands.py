@@ -64,6 +64,7 @@ one config write {files}/entry.json | config write {files}/entry.json
   one config delete service-defaults plain | config delete -kind service-defaults -name plain
 one config read service-resolver svc-1 | config read -kind service-resolver -name svc-1
 all config list service-resolver | config list -kind service-resolver
+all config export {files}/export-{n}
 one mesh split svc-2 v2=10 --yes
   one config diff service-splitter svc-2
   one mesh rollback svc-2 --yes

@@ -48,6 +48,7 @@ def _delete(kind: str, name: str) -> Request:
 
 def _entries(size: Size) -> Iterator[Request]:
     yield from listing("GET /v1/config/service-resolver", "Name")
+    yield from listing("GET /v1/config/service-resolver?declared")
     yield from listing("GET /v1/mesh/config/versions?limit=1000")
     yield from listing("GET /v1/mesh/findings")
     yield write_entry("proxy-defaults", "global", Config={"protocol": "http2"})
@@ -64,7 +65,9 @@ def _entries(size: Size) -> Iterator[Request]:
     writes = [{"Write": {"Kind": "service-defaults", "Name": n, "Protocol": "http"}} for n in names]
     batch = Request("PUT /v1/mesh/config", {"Operations": writes}, f"{len(writes)} entries")
     yield batch.asking("dry-run")
+    yield batch.asking("declared&dry-run&warnings", token=Token.WIDE)
     yield from also_refused(batch)
+    yield batch.asking("declared")
     yield Request("PUT /v1/mesh/rollback/svc-0")
     routes = [
         {"Match": {"HTTP": {"PathPrefix": f"/{n}"}}, "Destination": {"Service": f"svc-{n}"}}
@@ -202,6 +205,10 @@ def _calls(size: Size) -> Iterator[Request]:
     yield Request(f"PUT {rollout}", start)
     yield Request("GET /v1/mesh/rollouts")
     yield Request(f"GET {rollout}")
+    yield Request("GET /v1/config/service-splitter/big?declared", expect=(404,))
+    for_all = write_entry("proxy-defaults", "global", Config={"protocol": "http"}).body
+    plan = "PUT /v1/mesh/config?declared&dry-run&warnings"
+    yield Request(plan, {"Operations": [{"Write": for_all}]}, "proxy-defaults beside a rollout")
     for verb in ("pause", "resume", "promote", "undo"):
         yield Request(f"PUT {rollout}/{verb}")
     yield Request(f"DELETE {rollout}")

@@ -9,7 +9,7 @@ _READS = (
     *("status/leader", "status/peers", "operator/raft/configuration", "operator/usage"),
     *("status/ready", "operator/autopilot/configuration", "operator/autopilot/state"),
     *("agent/metrics", "agent/metrics?format=prometheus", "agent/mesh/sidecars"),
-    "internal/cluster",
+    *("internal/cluster", "status/cluster"),
 )
 #: Changes of the members, which would change the term. They name no server that exists.
 _OF_MEMBERS = (

@@ -11,6 +11,7 @@ def calls() -> Iterator[Call]:
     """Yield the calls."""
     for target in ("status/ready", "operator/autopilot/state", "openapi.json", "datacenters"):
         yield one(f"GET /v1/{target}")
+    yield one("GET /v1/status/cluster")
     for target in ("cluster", "shared-keys"):
         yield one(f"GET /v1/internal/{target}", token=Token.MANAGEMENT)
     yield everything("GET /v1/internal/shared-keys/copies", token=Token.MANAGEMENT, at_once=1)

@@ -78,6 +78,10 @@ def _of_consul() -> Iterator[Call]:
 
 def _versions() -> Iterator[Call]:
     yield one("PUT /v1/mesh/config", {"Operations": [{"Write": _ENTRY}]}, after=[_DELETE])
+    yield one("PUT /v1/mesh/config?declared", {"Operations": [{"Write": _ENTRY}]}, after=[_DELETE])
+    yield one("PUT /v1/mesh/config?declared&dry-run&warnings", {"Operations": [{"Write": _ENTRY}]})
+    yield one("GET /v1/config/service-resolver/svc-1?declared")
+    yield everything("GET /v1/config/service-resolver?declared")
     versions = "/v1/mesh/config/proxy-defaults/global/versions"
     yield one(f"GET {versions}")
     yield one(f"GET {versions}/{{revision}}")
