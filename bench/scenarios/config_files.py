@@ -51,9 +51,9 @@ async def run(settings: RunSettings) -> list[Row]:
         grown = Goal(GROWTH_MAX * statistics.median(wall_s for wall_s, _ in few[case]))
         for count, times, goal in ((size, few, Goal(PLAN_S_MAX)), (size * 10, many, grown)):
             wall_s, cpu_s = zip(*times[case], strict=True)
-            name = f"plan of {count:,} entries, {case}" if case in _PLANS else f"{case}, {count:,}"
+            name = f"plan of {count:,} entries, {case}"
             row = Row(
-                name=f"config files: {name}",
+                name=f"config files: {name if case in _PLANS else f'{case} {count:,} entries'}",
                 unit="s",
                 samples=list(wall_s),
                 goal=goal if case in _PLANS else None,
@@ -75,8 +75,8 @@ async def _measure(settings: RunSettings, size: int) -> tuple[Times, int]:
         await _time(servers, "write", "--check", parts[0])  # fills the cache of byte code
         code = 2 if size > OPERATIONS_MAX else 0  # after the plan is printed
         times["all new"] = [await _time(servers, *plan, "mesh", code=code) for _ in repeats]
-        times["write of each 1,000"] = [await _time(servers, *_WRITE[:3], each) for each in parts]
-        times["export"] = [await _time(servers, "export", f"export-{n}") for n in repeats]
+        times["write, 1,000 at a time, of"] = [await _time(servers, *_WRITE[:3], each) for each in parts]
+        times["export of"] = [await _time(servers, "export", f"export-{n}") for n in repeats]
         for case, name in zip(_PLANS[1:], ("export-0", "mesh", "changed"), strict=True):
             code = int(name == "changed")
             words = *plan, "--exit-code", name

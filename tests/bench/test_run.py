@@ -195,6 +195,13 @@ def test_the_history_is_measured(data: Path) -> None:
     assert out.count("| history: ") == 6
 
 
+def test_plans_of_configuration_files_are_measured(data: Path) -> None:
+    code, out, err = _bench("--quick", "--only", "config-files", "--markdown", "--dir", str(data))
+    assert code == 0, err
+    assert out.count("| config files: plan of ") == 8
+    assert "| config files: elections |" in out
+
+
 def test_every_input_of_holds_gets_its_status(tmp_path: Path, data: Path) -> None:
     """A mistake in an input would give a cheap refusal, and hide what its route costs."""
     file = tmp_path / "figures.json"

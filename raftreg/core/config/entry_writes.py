@@ -211,6 +211,7 @@ def _write_all(
         if kind in KINDS:  # the others are the servers' own
             action = action_of(change.old, row)
             changes.replaced.append(Note("config", action, f"{kind}/{name}", service=name))
+        yield
     table.sources.validated.update(
         name for (kind, name), row in rows.items() if row and kind == SERVICE_INTENTIONS
     )

@@ -104,9 +104,10 @@ def _unchanged(table: ConfigTable, key: Key, cas: int | None, declared: Bodies) 
 
 def _concerned(table: ConfigTable, given: Mapping[Key, Operation]) -> Iterator[StoredRollout]:
     """Yield the rollouts that hold routing which these operations may affect."""
-    names = (name for kind, name in given if kind in (SERVICE_DEFAULTS, *ROUTING))
-    is_for_all = (PROXY_DEFAULTS, GLOBAL) in given
-    services = table.names(ROLLOUT) if is_for_all else (table.spelling(ROLLOUT, n) for n in names)
+    names = [name for kind, name in given if kind in (SERVICE_DEFAULTS, *ROUTING)]
+    if (PROXY_DEFAULTS, GLOBAL) in given and not _speaks_http(table, given, ""):
+        names += (name for name in table.names(ROLLOUT) if not table.own_protocol(name))
+    services = (table.spelling(ROLLOUT, name) for name in names)
     return filter(None, (holder(table, service) for service in dict.fromkeys(services)))
 
 

@@ -1,5 +1,7 @@
 """Batches of configuration changes, and restores of earlier versions. Pure."""
 
+from collections.abc import Iterator
+from contextvars import copy_context
 from typing import Annotated, Any, TypedDict
 
 import msgspec
@@ -54,8 +56,8 @@ class BatchBody(TypedDict):
     Operations: Annotated[list[OperationBody], Limits(min_length=1, max_length=OPERATIONS_MAX)]
 
 
-def operations(obj: object, state: State) -> tuple[Operation, ...]:
-    """Read a `BatchBody`.
+def operations(obj: object, state: State) -> Iterator[Operation]:
+    """Read a `BatchBody`, each operation on demand.
 
     Args:
         obj: The decoded JSON.
@@ -67,7 +69,8 @@ def operations(obj: object, state: State) -> tuple[Operation, ...]:
     """
     body = convert(BatchBody, obj, Rules.WEAK)
     with pattern_budget(ENTRY_INSTRUCTIONS_MAX):
-        return tuple(_with_index(at, each, state) for at, each in enumerate(body["Operations"]))
+        run = copy_context().run  # other requests run between the operations, without this budget
+    return (run(_with_index, at, each, state) for at, each in enumerate(body["Operations"]))
 
 
 def version_at(

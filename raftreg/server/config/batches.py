@@ -179,7 +179,7 @@ class ConfigBatches(Endpoints):
             for verb in ("Write", "Delete", "Restore"):
                 refuse_entry_early(access, given.get(verb), is_plan=is_plan)
         await self._context.reads.ready(ReadOptions())
-        batch = operations(body, self._context.reads.state)
+        batch = tuple(await finish(listed(operations(body, self._context.reads.state))))
         for one in batch:
             _require(access, one, is_plan=is_plan)
         answer, head = await self._write(request, batch, is_trial="dry-run" in params)

@@ -37,7 +37,7 @@ def test_a_batch_is_read_or_refused(found: Any) -> None:
     Operations can be tried, and encoded for the log.
     """
     try:
-        read = operations({"Operations": found}, State())
+        read = tuple(operations({"Operations": found}, State()))
     except RaftregError:
         return
     batch = commands.ConfigBatch(operations=read)
