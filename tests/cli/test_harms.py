@@ -57,6 +57,7 @@ REFUSALS = {
     "mesh split": f"{_CUTS}.test_a_command_refuses_to_cut_calls_off",
     "operator recover": "cli.processes.test_recovered_clusters.test_what_recover_refuses",
     "rollout abort": f"{_CUTS}.test_a_former_routing_is_not_restored_without_its_instances",
+    "rollout delete": "cli.config.test_beside_rollouts.test_a_deleted_rollout_leaves_nothing",
     "rollout undo": f"{_CUTS}.test_a_former_routing_is_not_restored_without_its_instances",
     "services deregister": f"{_REPORTS}.test_an_instance_of_another_host_is_removed_there",
     "snapshot restore": f"{_KEYS}.test_only_the_snapshot_of_another_cluster_needs_yes",

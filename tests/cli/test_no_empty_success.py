@@ -66,8 +66,10 @@ chaos stop
 chaos stop ghost
 config delete service-defaults ghost
 config diff service-defaults ghost
+config export ghost --owner ghost
 config history
 config history service-defaults ghost
+config list
 config list ghost
 config list service-defaults
 config read service-defaults ghost

@@ -17,14 +17,16 @@ from raftreg.wording import counted
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.config.cut_calls import warn
 from raftreg_cli.config.stored import Stored, cluster_id, read_present
+from raftreg_cli.harms import harmless
 from raftreg_cli.output import json_text, printable
 
 _NAME_CHARS_MAX: Final = 200
 
 
 @click.command()
-@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
+@click.argument("folder", type=click.Path(path_type=Path))
 @click.option("--owner", metavar="NAME", help="Only the entries of this owner; '' for no owner.")
+@harmless
 @with_client
 async def export(call: Call, folder: Path, owner: str | None) -> None:
     """Write all entries to FOLDER/KIND/NAME.json, for `config write`.
@@ -36,7 +38,7 @@ async def export(call: Call, folder: Path, owner: str | None) -> None:
     present = await read_present(call, [(kind, "") for kind in KINDS])
     entries = {key: each for key, each in present.entries.items() if owner in (None, each.owner)}
     if not entries:
-        raise NotFound("there is no entry to export")
+        raise NotFound(f"there is no entry{f' of the owner {owner!r}' if owner else ''}")
     files = _write(folder, entries)
     origin = f" from cluster {cluster}" if cluster else ""
     text = f"Exported {counted(len(files), 'file')} to {folder}{origin}."

@@ -32,11 +32,13 @@ class Rules(NamedTuple):
         owner: Owner of the written entries; "" for none.
         prunes: Delete the entries of this owner that the files do not have.
         takes_over: Also write the entries of other owners.
+        keeps_rollouts: Leave the fields of rollouts alone; else a write takes a rollout over.
     """
 
     owner: str = ""
     prunes: bool = False
     takes_over: bool = False
+    keeps_rollouts: bool = True
 
 
 class Change(NamedTuple):

@@ -6,7 +6,7 @@ from typing import Any, Final
 import msgspec
 
 from raftreg.client.http import FILTERED_HEADER
-from raftreg.client.options import segment
+from raftreg.client.options import flag, segment
 from raftreg.core.config.entry_table import Key
 from raftreg.core.config.owners import owner_of, with_owner
 from raftreg.errors import Forbidden
@@ -67,8 +67,10 @@ def plain(entry: Mapping[str, Any]) -> Json:
     return with_owner(body, "")
 
 
-async def read_present(call: Call, wanted: Collection[Key]) -> Present:
+async def read_present(call: Call, wanted: Collection[Key], *, declared: bool = True) -> Present:
     """Read entries; the name "" stands for all entries of a kind.
+
+    If `declared`, they lack the fields that rollouts have written.
 
     Raises:
         Forbidden: The token is not valid, or may read none of them.
@@ -81,7 +83,7 @@ async def read_present(call: Call, wanted: Collection[Key]) -> Present:
         path = f"/v1/config/{kind}/{segment(name)}".removesuffix("/")
         try:
             response = await call.client.request(
-                "GET", path, params={"declared": ""}, accept=(200, 404)
+                "GET", path, params={"declared": flag(declared)}, accept=(200, 404)
             )
         except Forbidden as error:
             refusals.append(error)

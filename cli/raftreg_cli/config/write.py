@@ -12,7 +12,7 @@ import msgspec
 
 from raftreg.client.http import Response
 from raftreg.config.text_files import read_all
-from raftreg.core.config.entries import ENTRIES_MAX, KINDS, OPERATIONS_MAX
+from raftreg.core.config.entries import ENTRIES_MAX, KINDS, OPERATIONS_MAX, SERVICE_SPLITTER
 from raftreg.errors import Conflict, RaftregError, TooLarge
 from raftreg.schema.config.files import FILE_BYTES_MAX, FiledEntry, entries_in, parsed, read_entries
 from raftreg.schema.config.unapplied import named, warnings
@@ -26,7 +26,7 @@ from raftreg_cli.config.plan import Change, Rules, key_of, plan_hash, planned, w
 from raftreg_cli.config.plan_text import Versions, change_json, plan_lines, summary_line
 from raftreg_cli.config.stored import cluster_id, read_present
 from raftreg_cli.harms import confirm
-from raftreg_cli.output import Output, printable, show
+from raftreg_cli.output import Output, is_watched, printable, show
 
 STDIN: Final = Path("-")
 #: A rollout or another writer may change an entry between the plan and the write.
@@ -128,7 +128,7 @@ async def write(  # noqa: PLR0913 (options)
 
     A file holds an entry as JSON, HCL (as Consul's files) or TOML, or a JSON list of entries. The
     command shows the values that differ, and writes all changes or none. Rollouts keep their
-    subsets and weights. Entries that would break a discovery chain are refused, and the error names
+    subsets and weights, unless you write a single splitter without --owner. Entries that would break a discovery chain are refused, and the error names
     file and field. So are entries that cut off calls which work now, or that drop an allowed source
     or a site.
     """
@@ -136,8 +136,11 @@ async def write(  # noqa: PLR0913 (options)
         raise click.UsageError("--prune needs --owner: it deletes only the entries of that owner")
     if exit_code and not check:
         raise click.UsageError("--exit-code needs --check")
-    rules = Rules(owner and service_name(owner, "--owner"), prune, take_over)
     files = _entries(paths)
+    # Whoever writes one splitter by hand means its weights, as with `mesh split`.
+    is_split = [key_of(each)[0] for each in files[:2]] == [SERVICE_SPLITTER]
+    keeps_rollouts = bool(owner) or not is_split or paths[0].is_dir()
+    rules = Rules(owner and service_name(owner, "--owner"), prune, take_over, keeps_rollouts)
     if cas is not None and (len(files) > 1 or prune):
         raise click.UsageError("--cas is for a single entry")
     if cluster and (actual := await cluster_id(call)) != cluster:
@@ -146,6 +149,8 @@ async def write(  # noqa: PLR0913 (options)
     if check:
         plan = await run.show_plan(reviewed, is_check=True)
         run.finish(plan, None, is_check=True)
+        if call.output is Output.JSON or not is_watched():  # else they stand in the plan above
+            warn(plan.warnings)
     else:
         plan = await run.write(reviewed, author_headers)
     places = {each.place for each in plan.writes}
@@ -221,7 +226,7 @@ class _Run:
         if self._rules.prunes or len(keys) > _SINGLE_READS_MAX:
             kinds = KINDS if self._rules.prunes else (kind for kind, _ in keys)
             keys = dict.fromkeys((kind, "") for kind in kinds)
-        present = await read_present(self._call, keys)
+        present = await read_present(self._call, keys, declared=self._rules.keeps_rollouts)
         # Hidden entries matter only if they should be pruned.
         self._call.client.was_filtered &= self._rules.prunes
         plan = _Plan(planned(self._files, present, self._rules), present.index)
@@ -244,7 +249,8 @@ class _Run:
     ) -> Response:
         operations = [each.operation() for each in changes]
         places = [each.place or "--prune" for each in changes]
-        flags = ("declared", "dry-run", "warnings") if dry_run else ("declared",)
+        flags = ["dry-run", "plan", "warnings"] if dry_run else []
+        flags += ["declared"] if self._rules.keeps_rollouts else []
         try:
             return await send(self._call, operations, headers, places=places, flags=flags)
         except Conflict as error:
@@ -253,9 +259,10 @@ class _Run:
             parts = f". {_PARTS}" if len(changes) > 1 else ""
             raise TooLarge(f"{error.message.removesuffix('.')}{parts}") from error
         except RaftregError as error:
-            if self._rules.owner and not self._rules.prunes and "would stay" in error.message:
-                error.add_note("--prune deletes the owner's entries that the files do not have.")
-            raise
+            if not self._rules.owner or self._rules.prunes or "would stay" not in error.message:
+                raise
+            hint = "--prune deletes the owner's entries that the files do not have"
+            raise type(error)(f"{error.message}. {hint}") from error
 
     async def _print(self, plan: _Plan, warned: Iterable[str]) -> None:
         if self._is_brief and plan.changes[0].old is None:

@@ -6,7 +6,7 @@ items that both have at the start and at the end are skipped: a new route is one
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import compress, count, zip_longest
-from operator import is_not
+from operator import is_not, ne, not_
 from typing import Any, NamedTuple
 
 from msgspec import UNSET
@@ -58,35 +58,38 @@ def _are_lists(old: object, new: object) -> bool:
     return isinstance(old, list) and isinstance(new, list)
 
 
-def _middles(old: Sequence[Any], new: Sequence[Any]) -> tuple[int, Sequence[Any], Sequence[Any]]:
-    """Return the number of equal items at the start, and both lists without their equal ends."""
+def _items(old: Sequence[Any], new: Sequence[Any], path: str) -> Iterator[tuple[str, Any, Any]]:
+    """Pair the items between the equal ends of two lists."""
     start = _equal_count(old, new)
     end = _equal_count(old[start:][::-1], new[start:][::-1])
-    return start, old[start : len(old) - end], new[start : len(new) - end]
-
-
-def _equal_count(old: Sequence[Any], new: Sequence[Any]) -> int:
-    """Return the number of equal items at the start. Most are the same objects."""
-    others = compress(count(), map(is_not, old, new, strict=False))
-    return next((at for at in others if old[at] != new[at]), min(len(old), len(new)))
-
-
-def _items(old: Sequence[Any], new: Sequence[Any], path: str) -> Iterator[tuple[str, Any, Any]]:
-    start, old, new = _middles(old, new)
-    for at, (before, after) in enumerate(zip_longest(old, new, fillvalue=UNSET), start):
+    middles = old[start : len(old) - end], new[start : len(new) - end]
+    for at, (before, after) in enumerate(zip_longest(*middles, fillvalue=UNSET), start):
         yield f"{path}[{at}]", before, after
 
 
+def _equal_count(old: Sequence[Any], new: Sequence[Any]) -> int:
+    return next(compress(count(), map(ne, old, new, strict=False)), min(len(old), len(new)))
+
+
 def _sources(old: Sequence[Any], new: Sequence[Any]) -> Iterator[tuple[str, Any, Any]]:
-    """Pair the sources with the same name; by position if a name is there twice."""
-    _, *middles = _middles(old, new)
-    before, after = ({_name(each): each for each in middle} for middle in middles)
-    if [len(before), len(after)] != list(map(len, middles)):
+    """Pair the sources with the same name; by position if a name is there twice, which is invalid.
+
+    Two versions of a stored entry share the objects of their unchanged sources.
+    """
+    others = _without(old, new), _without(new, old)
+    before, after = ({_name(each): each for each in sources} for sources in others)
+    if [len(before), len(after)] != list(map(len, others)):
         yield from _items(old, new, "Sources")
         return
     for name in before | after:
         if before.get(name) != after.get(name):
             yield f"Sources[{name}]", before.get(name, UNSET), after.get(name, UNSET)
+
+
+def _without(items: Sequence[Any], shared: Sequence[Any]) -> list[Any]:
+    """Return the items that are not among some objects, without a bytecode for each."""
+    ids = set(map(id, shared))
+    return list(compress(items, map(not_, map(ids.__contains__, map(id, items)))))
 
 
 def _name(source: Any) -> str:

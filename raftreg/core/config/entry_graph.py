@@ -194,7 +194,7 @@ def _explain(table: ConfigTable, rows: NewRows, service: str, error: ChainError)
 def _field(row: ConfigEntry, error: ChainError) -> str:
     """Return the path of the field that refers to the cause of an error; "" if there is none."""
     if row.name in error.services:
-        if row.kind == SERVICE_DEFAULTS:
+        if row.kind == SERVICE_DEFAULTS and not error.subset:
             return "ExternalSNI" if error.field else "Protocol"
         if row.kind == SERVICE_RESOLVER and (error.field or error.subset):
             return error.field or "Subsets"

@@ -152,6 +152,7 @@ class ConfigBatches(Endpoints):
         query=[
             Param("dry-run", "validate and return the changes, but write nothing", Flag),
             Param("warnings", "with `dry-run`: name the calls that would be cut off", Flag),
+            Param("plan", "with `dry-run`: need only read permission, and name no owners", Flag),
             Param(
                 "declared", "let rollouts keep their fields, as `raftreg config write` does", Flag
             ),
@@ -169,12 +170,12 @@ class ConfigBatches(Endpoints):
 
         All operations take effect, or none. The rules apply to the result of all operations
         together, so their order does not matter. An error names the operation by its position, from
-        0. With both `declared` and `dry-run`, read permission is enough.
+        0.
         """
         params = query_of(request)
         body = await json_body(request)
         access = authorization_of(request)
-        is_plan = "declared" in params and "dry-run" in params
+        is_plan = "plan" in params and "dry-run" in params
         for given in convert(BatchBody, body, Rules.WEAK)["Operations"]:
             for verb in ("Write", "Delete", "Restore"):
                 refuse_entry_early(access, given.get(verb), is_plan=is_plan)
@@ -244,8 +245,7 @@ class ConfigBatches(Endpoints):
             query_of(request),
             authorization_of(request),
         )
-        is_declared = "declared" in params
-        planned = beside_rollouts(state.config, batch) if is_declared else batch
+        planned = beside_rollouts(state.config, batch) if "declared" in params else batch
         command = ConfigBatch(operations=planned)
         if not is_trial:
             outcome = await self._run(request, command)
@@ -260,8 +260,8 @@ class ConfigBatches(Endpoints):
         found = _batch_json(trial, batch, trial.index)
         if "warnings" in params:
             warnings, harms, dropped = await self._reach.of_trial(trial.config, keys, access.rights)
-            owned = [] if is_declared else owner_warnings(state, trial, keys, access.rights)
-            shown = (key for key in keys if is_declared and shows_entry(access, *key))
+            owned = [] if "plan" in params else owner_warnings(state, trial, keys, access.rights)
+            shown = (key for key in keys if "plan" in params and shows_entry(access, *key))
             moved = await finish(listed(_moved(state, trial, shown)))
             found["Warnings"], found["Harms"] = warnings + moved + owned, harms + moved
             found["Dropped"] = dropped

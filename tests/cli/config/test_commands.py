@@ -70,7 +70,7 @@ def test_a_folder_is_written_as_a_whole(raftreg_here: Raftreg, tmp_path: Path) -
     assert (ran.code, "a.json[0]: service-splitter" in ran.err) == (2, True), ran.err
     defaults.write_text(defaults.read_text().replace("tcp", "http"))
     ran = raftreg_here("config", "write", str(folder), "--check")
-    assert ran.out.splitlines()[0] == "service-splitter cli-many: created"
+    assert ran.out.splitlines()[0] == f"+ service-splitter cli-many  {folder}/a.json[0]"
     assert raftreg_here("config", "read", "service-splitter", "cli-many").code == 4
     assert "Written as revision" in raftreg_here("config", "write", str(folder), "--as", "ann").out
     (folder / "b.yaml").write_text("Kind: x")
@@ -124,8 +124,7 @@ def test_versions_are_listed_compared_and_restored(raftreg_here: Raftreg) -> Non
     table = raftreg_here("config", "history", *key).out.splitlines()
     assert "changed Protocol" in table[1]
     assert "ann" in table[2]
-    changed = raftreg_here("config", "diff", *key).out.splitlines()
-    assert ('-  "Protocol": "http"' in changed, '+  "Protocol": "grpc"' in changed) == (True, True)
+    assert raftreg_here("config", "diff", *key).out == 'Protocol "http" -> "grpc"\n'
     revision = str(older["Revision"])
     assert "No difference" in raftreg_here("config", "diff", *key, revision, revision).out
     assert raftreg_here("config", "restore", *key, revision, "--cas", revision).code == 5

@@ -58,7 +58,7 @@ def mend(dev, raftreg_here):
 def test_an_entry(raftreg_here, mend, entry, service, cause):
     stdin = json.dumps(entry).encode()
     tried = raftreg_here("config", "write", "-", "--check", "--json", stdin=stdin)
-    assert (tried.code, set(tried.json())) == (0, {"Revision", "Changes", "Written"})
+    assert (tried.code, tried.json()["Written"], len(tried.json()["Harms"])) == (0, False, 1)
     assert tried.err.startswith(f"Warning: Calls from web to {service} would fail: {cause}")
     refused = raftreg_here("config", "write", "-", stdin=stdin)
     assert (refused.code, refused.out, cause in refused.err) == (9, "", True)

@@ -104,7 +104,7 @@ def test_intentions_written_one_by_one_make_versions_of_their_entry() -> None:
     registry.run(IntentionDelete(source="a", destination="web", stamp=ANN))
     found = versions(registry.state, "service-intentions")
     assert [each.stamp.author for each in found] == ["ann", "", "ann"]
-    assert [each.changed for each in found] == [(), ("Sources[0].Action",), ()]
+    assert [each.changed for each in found] == [(), ("Sources[a].Action",), ()]
 
 
 def test_the_history_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

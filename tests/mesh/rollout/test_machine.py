@@ -36,6 +36,8 @@ TABLE = {
     (WATCHING, 2, Event.MISSED): (UNDONE, 2),
     (WATCHING, 2, Event.UNDO): (UNDONE, 2),
     (WATCHING, 2, Event.CHANGED): (TAKEN_OVER, 2),
+    (DONE, 2, Event.CHANGED): (TAKEN_OVER, 2),
+    (UNDONE, 0, Event.CHANGED): (TAKEN_OVER, 0),
     (DONE, 2, Event.UNDO): (UNDONE, 2),
     (DONE, 2, Event.SETTLED): (DONE, 2),
 }

@@ -50,7 +50,7 @@ async def test_contradictory_entries_are_not_written(api: Running, tmp_path: Pat
     [
         ({**HTTP, "Protokoll": "x"}, 'a.json: service-defaults "web": Request decode failed'),
         ({**SPLIT, "Splits": []}, 'a.json: service-splitter "web": Splits: no splits configured'),
-        ([HTTP, HTTP], "a.json[1]: service-defaults 'web' is defined more than once"),
+        ([HTTP, HTTP], 'service-defaults "web" is in both '),
         ([], "a.json must hold an entry or a list of entries"),
         ([1], "a.json[0] must be an object"),
     ],

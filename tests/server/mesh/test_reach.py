@@ -73,7 +73,7 @@ async def test_warnings_name_the_changed_entries_of_an_owner(api):
     await api.json("PUT", "/v1/mesh/config", json={"Operations": [*map(owned, names)]})
     changes = [owned(name, Protocol="http") for name in names]
     assert (await tried(api, *map(owned, names)))["Warnings"] == []
-    assert (await tried(api, *changes, query="&declared"))["Warnings"] == []
+    assert (await tried(api, *changes, query="&plan"))["Warnings"] == []
     found = await tried(api, *changes)
     assert (len(found["Warnings"]), found["Harms"]) == (21, [])
     assert found["Warnings"][-1] == "More entries with an owner are changed."

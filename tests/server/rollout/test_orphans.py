@@ -65,8 +65,8 @@ async def test_a_route_from_another_service_keeps_the_split(undone):
     for each in (defaults, entry):
         await undone.server.json("PUT", "/v1/config", json=each)
     assert [await kinds_after(undone, days) for days in (0, 400)] == [ALL] * 2
-    assert await undone.ask("DELETE") is True
-    assert await kinds_after(undone, 0) == ALL - {"rollout"}
+    assert 'in the chain of service "front"' in await undone.ask("DELETE", expected=400)
+    assert await kinds_after(undone, 0) == ALL
 
 
 async def test_a_command_deletes_an_orphan_with_its_split(undone):
@@ -75,11 +75,13 @@ async def test_a_command_deletes_an_orphan_with_its_split(undone):
     assert await kinds_after(undone, 0) == {"service-defaults"}
 
 
-async def test_a_command_does_not_change_where_the_calls_of_a_service_go(undone):
+async def test_a_command_does_not_give_calls_to_an_undone_version(undone):
     await undone.add_instance()
+    await undone.server.register("n1", "api")
     await undone.ask("PUT", json=START)
     assert "undo or promote it first" in await undone.ask("DELETE", expected=409)
     await undone.ask("PUT", "/undo")
-    await undone.ask("DELETE")
-    await undone.ask("GET", expected=404)
+    assert "1 instance would begin to get calls" in await undone.ask("DELETE", expected=409)
     assert await undone.shares() == {"others": 100, "v2": 0}
+    await undone.ask("DELETE", "?force")
+    assert await kinds_after(undone, 0) == {"service-defaults"}
