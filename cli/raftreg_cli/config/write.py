@@ -128,9 +128,9 @@ async def write(  # noqa: PLR0913 (options)
 
     A file holds an entry as JSON, HCL (as Consul's files) or TOML, or a JSON list of entries. The
     command shows the values that differ, and writes all changes or none. Rollouts keep their
-    subsets and weights, unless you write a single splitter without --owner. Entries that would break a discovery chain are refused, and the error names
-    file and field. So are entries that cut off calls which work now, or that drop an allowed source
-    or a site.
+    subsets and weights, unless you write a single splitter without --owner. Entries that would
+    break a discovery chain are refused, and the error names file and field. So are entries that cut
+    off calls which work now, or that drop an allowed source or a site.
     """
     if prune and not owner:
         raise click.UsageError("--prune needs --owner: it deletes only the entries of that owner")

@@ -240,11 +240,8 @@ class ConfigBatches(Endpoints):
         self, request: web.Request, batch: tuple[Operation, ...], *, is_trial: bool
     ) -> tuple[BatchJson, bytes]:
         """Apply operations, or only try them; return their changes and the response's head."""
-        state, params, access = (
-            self._context.reads.state,
-            query_of(request),
-            authorization_of(request),
-        )
+        state, params = self._context.reads.state, query_of(request)
+        access = authorization_of(request)
         planned = beside_rollouts(state.config, batch) if "declared" in params else batch
         command = ConfigBatch(operations=planned)
         if not is_trial:
