@@ -4,7 +4,7 @@ The order of an entry's `Sources` has no meaning, so they are compared by name. 
 items that both have at the start and at the end are skipped: a new route is one difference.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import compress, count, zip_longest
 from operator import is_not, ne, not_
 from typing import Any, NamedTuple
@@ -60,15 +60,20 @@ def _are_lists(old: object, new: object) -> bool:
 
 def _items(old: Sequence[Any], new: Sequence[Any], path: str) -> Iterator[tuple[str, Any, Any]]:
     """Pair the items between the equal ends of two lists."""
-    start = _equal_count(old, new)
-    end = _equal_count(old[start:][::-1], new[start:][::-1])
-    middles = old[start : len(old) - end], new[start : len(new) - end]
+    start, *middles = _middles(old, new, ne)
     for at, (before, after) in enumerate(zip_longest(*middles, fillvalue=UNSET), start):
         yield f"{path}[{at}]", before, after
 
 
-def _equal_count(old: Sequence[Any], new: Sequence[Any]) -> int:
-    return next(compress(count(), map(ne, old, new, strict=False)), min(len(old), len(new)))
+def _middles(
+    old: Sequence[Any], new: Sequence[Any], differ: Callable[[Any, Any], bool]
+) -> tuple[int, Sequence[Any], Sequence[Any]]:
+    """Return the number of equal items at the start, and both lists without their equal ends."""
+    most = min(len(old), len(new))
+    start = next(compress(count(), map(differ, old, new, strict=False)), most)
+    ends = map(differ, reversed(old[start:]), reversed(new[start:]), strict=False)
+    end = next(compress(count(), ends), most - start)
+    return start, old[start : len(old) - end], new[start : len(new) - end]
 
 
 def _sources(old: Sequence[Any], new: Sequence[Any]) -> Iterator[tuple[str, Any, Any]]:
@@ -76,7 +81,8 @@ def _sources(old: Sequence[Any], new: Sequence[Any]) -> Iterator[tuple[str, Any,
 
     Two versions of a stored entry share the objects of their unchanged sources.
     """
-    others = _without(old, new), _without(new, old)
+    _, former, later = _middles(old, new, is_not)
+    others = _without(former, later), _without(later, former)
     before, after = ({_name(each): each for each in sources} for sources in others)
     if [len(before), len(after)] != list(map(len, others)):
         yield from _items(old, new, "Sources")
