@@ -24,6 +24,7 @@ from raftreg_cli.main import cli
 #:
 #: `{n}` is unique for a call, and the other names are fields of JSON that an earlier line printed.
 #: A command with `@` goes to the agent. One with `!` may report a finding by its exit code.
+#: A second form of a command has its description after `#`.
 _TABLE = """
 one lookup svc-1
 one why svc-1
@@ -64,6 +65,7 @@ one config write {files}/entry.json | config write {files}/entry.json
   one config delete service-defaults plain | config delete -kind service-defaults -name plain
 one config read service-resolver svc-1 | config read -kind service-resolver -name svc-1
 all config list service-resolver | config list -kind service-resolver
+all config list # all kinds
 all config export {files}/export-{n}
 one mesh split svc-2 v2=10 --yes
   one config diff service-splitter svc-2
@@ -89,7 +91,7 @@ all edge list
   one rollout resume canary
   one rollout promote canary
   one rollout abort canary --yes
-  one rollout delete canary
+  one rollout delete canary --yes
 - @services register --name undone --meta version=v1 --no-check
   - rollout start undone v2 --subset v2=Service.Meta.version==v2
   one rollout status undone --watch=false
@@ -209,11 +211,12 @@ class _Line(NamedTuple):
         """The command without its arguments."""
         command: Any = cli
         words = ["raftreg"]
-        for word in self.ours.lstrip("@!").split():
+        ours, _, form = self.ours.partition(" # ")
+        for word in ours.lstrip("@!").split():
             if hasattr(command, "get_command"):
                 command = command.get_command(None, word)
                 words.append(word)
-        return " ".join(words)
+        return " ".join(words) + (form and f", {form}")
 
 
 def operations() -> list[Operation]:
@@ -314,7 +317,7 @@ async def _run(line: _Line, site: Site, kept: dict[str, Any], *, is_measured: bo
     text = line.consul if site.is_consul else line.ours
     if not text:
         return
-    words = shlex.split(text.lstrip("@!").format_map(kept))
+    words = shlex.split(text.lstrip("@!").format_map(kept), comments=True)
     env = {k: v for k, v in os.environ.items() if not k.startswith(("RAFTREG_", "CONSUL_"))}
     env |= site.environment | {"RAFTREG_DIR": os.devnull}
     if text.startswith("@"):

@@ -75,7 +75,9 @@ async def _measure(settings: RunSettings, size: int) -> tuple[Times, int]:
         await _time(servers, "write", "--check", parts[0])  # fills the cache of byte code
         code = 2 if size > OPERATIONS_MAX else 0  # after the plan is printed
         times["all new"] = [await _time(servers, *plan, "mesh", code=code) for _ in repeats]
-        times["write, 1,000 at a time, of"] = [await _time(servers, *_WRITE[:3], each) for each in parts]
+        times["write, 1,000 at a time, of"] = [
+            await _time(servers, *_WRITE[:3], each) for each in parts
+        ]
         times["export of"] = [await _time(servers, "export", f"export-{n}") for n in repeats]
         for case, name in zip(_PLANS[1:], ("export-0", "mesh", "changed"), strict=True):
             code = int(name == "changed")

@@ -49,7 +49,8 @@ def _names(reasons: dict[str, str]) -> list[str]:
 
 
 def test_every_command_is_timed_or_has_a_reason():
-    timed = [each.name.removeprefix("raftreg ") for each in commands.operations()]
+    names = (each.name for each in commands.operations() if ", " not in each.name)
+    timed = [name.removeprefix("raftreg ") for name in names]
     assert sorted(timed + _names(commands.NOT_TIMED)) == sorted(LEAVES)
 
 

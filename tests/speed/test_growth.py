@@ -12,6 +12,7 @@ from tests.speed.growth import misses
 KNOWN = {
     "GET /v1/internal/ui/service-topology/svc-1?kind=": "no index has the callers of a service",
     "GET /v1/mesh/config/warnings?revision={first}": "it follows all calls of the mesh",
+    "PUT /v1/mesh/config?declared&plan&dry-run&warnings": "likewise, on a copy of all entries",
     "GET /v1/mesh/config/versions?limit=20": "versions are kept by entry, not by time",
     "agent: GET /v1/agent/self": "after a change of a node or a check, it counts the members",
     "agent: POST /v1/agent/mesh/config": "after a write of an entry, it reads all routing entries",

@@ -65,7 +65,7 @@ def _entries(size: Size) -> Iterator[Request]:
     writes = [{"Write": {"Kind": "service-defaults", "Name": n, "Protocol": "http"}} for n in names]
     batch = Request("PUT /v1/mesh/config", {"Operations": writes}, f"{len(writes)} entries")
     yield batch.asking("dry-run")
-    yield batch.asking("declared&dry-run&warnings", token=Token.WIDE)
+    yield batch.asking("declared&plan&dry-run&warnings", token=Token.WIDE)
     yield from also_refused(batch)
     yield batch.asking("declared")
     yield Request("PUT /v1/mesh/rollback/svc-0")
@@ -207,11 +207,12 @@ def _calls(size: Size) -> Iterator[Request]:
     yield Request(f"GET {rollout}")
     yield Request("GET /v1/config/service-splitter/big?declared", expect=(404,))
     for_all = write_entry("proxy-defaults", "global", Config={"protocol": "http"}).body
-    plan = "PUT /v1/mesh/config?declared&dry-run&warnings"
+    plan = "PUT /v1/mesh/config?declared&plan&dry-run&warnings"
     yield Request(plan, {"Operations": [{"Write": for_all}]}, "proxy-defaults beside a rollout")
     for verb in ("pause", "resume", "promote", "undo"):
         yield Request(f"PUT {rollout}/{verb}")
-    yield Request(f"DELETE {rollout}")
+    yield Request(f"DELETE {rollout}", expect=(200, 409))
+    yield Request(f"DELETE {rollout}?force")
     yield Request(f"GET {rollout}/history")
 
 

@@ -79,7 +79,9 @@ def _of_consul() -> Iterator[Call]:
 def _versions() -> Iterator[Call]:
     yield one("PUT /v1/mesh/config", {"Operations": [{"Write": _ENTRY}]}, after=[_DELETE])
     yield one("PUT /v1/mesh/config?declared", {"Operations": [{"Write": _ENTRY}]}, after=[_DELETE])
-    yield one("PUT /v1/mesh/config?declared&dry-run&warnings", {"Operations": [{"Write": _ENTRY}]})
+    yield one(
+        "PUT /v1/mesh/config?declared&plan&dry-run&warnings", {"Operations": [{"Write": _ENTRY}]}
+    )
     yield one("GET /v1/config/service-resolver/svc-1?declared")
     yield everything("GET /v1/config/service-resolver?declared")
     versions = "/v1/mesh/config/proxy-defaults/global/versions"
@@ -127,7 +129,8 @@ def _traffic() -> Iterator[Call]:
         for version in ("v1", "v2")
     ]
     start = request(f"PUT {path}", {"New": "v2", "Filter": "Service.Meta.version == v2"})
-    pause, undo, delete = map(request, (f"PUT {path}/pause", f"PUT {path}/undo", f"DELETE {path}"))
+    pause, undo = request(f"PUT {path}/pause"), request(f"PUT {path}/undo")
+    delete = request(f"DELETE {path}?force")
     leave = request("PUT /v1/catalog/deregister", {"Node": "host-{n}"})
     for call, before, after in (
         (start, [], [undo, delete]),
