@@ -55,7 +55,8 @@ ROWS = [
     "server.prepared_queries.json.BODY_BYTES_MAX LIST_ITEMS_MAX",
     "core.config.entries.ENTRIES_MAX schema.config.body.ENTRY_BYTES_MAX "
     "core.config.entries.OPERATIONS_MAX",
-    "STEPS_MAX",
+    "schema.config.files.FILE_BYTES_MAX",
+    "core.config.entry_writes.STEPS_MAX",
     "core.config.chain.NODES_MAX core.config.chain_graph.SPLITS_MAX",
     "core.config.entry_history.FORMER_MAX BYTES_MAX",
     "core.limits.rules.SOURCES_MAX INTENTIONS_BYTES_MAX",
