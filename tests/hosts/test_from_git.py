@@ -39,7 +39,7 @@ ONLY_READ = (
     *(MERGE_REQUEST, SCHEDULE),
     *({"ref": "release"}, {"ref_type": "tag"}, {"ref_protected": "false"}),
 )
-TITLE = "--yes $(touch injected) `touch injected`; it's \"größer\" *"
+TITLE = '--yes $(touch injected) `touch injected`; it\'s "größer" *'
 #: Many steps, so that the rollout writes between the jobs. A busy machine causes no rollback.
 ROLLOUT = (
     "raftreg rollout start api v2 --subset 'v2=Service.Meta.version == \"v2\"' --steps "
@@ -59,7 +59,7 @@ class Pipelines:
         self.host = host
         self.issuer = Issuer()
         self.variables = {
-            "PATH": "/usr/bin",
+            "PATH": "/usr/local/bin:/usr/bin",
             "HOME": "/nonexistent",
             "RAFTREG_HTTP_ADDR": SERVER,
             "RAFTREG_CACERT": "/srv/shared/ca.pem",
@@ -142,9 +142,9 @@ async def set_up_login(cluster, ci):
     await server.start("exec python3 -m http.server -b 127.0.0.1")
     await server.until(f"curl -fsS {ISSUER}/keys")
     terraform = (
-        f"CONSUL_HTTP_ADDR={SERVER} CONSUL_CACERT=/srv/shared/ca.pem CHECKPOINT_DISABLE=1 "
-        "CONSUL_HTTP_TOKEN=$(raftreg token) TF_CLI_ARGS_init=-plugin-dir=/srv/shared/plugins "
-        "/srv/shared/terraform -chdir"
+        f"CONSUL_HTTP_TOKEN=$(raftreg token) CONSUL_HTTP_ADDR={SERVER} CHECKPOINT_DISABLE=1 "
+        "CONSUL_CACERT=/srv/shared/ca.pem TF_CLI_ARGS_init=-plugin-dir=/srv/shared/plugins "
+        "TF_CLI_ARGS=-no-color /srv/shared/terraform -chdir"
     )
     steps = moved(section(GUIDE, "The CI job"), {"terraform -chdir": terraform, "$ISSUER": ISSUER})
     await cluster.follow(steps)
@@ -152,7 +152,7 @@ async def set_up_login(cluster, ci):
 
 
 async def only_main_may_write(ci):
-    assert "valid: 7" in await ci.run("check")
+    assert await ci.run("check") == "All entries are valid: 7.\n"
     plan = await ci.run("plan", MERGE_REQUEST)
     assert (plan.count("owner none -> platform"), "!" in plan) == (7, False), plan
     for claims in ONLY_READ:
@@ -210,7 +210,7 @@ async def cut_is_refused(cluster, ci, earlier_consent):
     (ci.host.home / "common/cart-defaults.toml").write_text(cart)
     await cluster.follow(section(GUIDE, "Read a plan"))
     plan = await ci.run("plan", MERGE_REQUEST)
-    assert re.search(r"(?m)^! .*web.* api .*\d a second", plan), plan
+    assert re.search(r"(?m)^! .*web.* api .*\d a second\) would fail", plan), plan
     assert "Nothing was changed" in await ci.run("apply", code=9, ACCEPT_HARM=earlier_consent)
 
 
