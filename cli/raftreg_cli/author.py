@@ -58,4 +58,5 @@ def encode_author(author: str, message: str) -> dict[str, str]:
     ):
         if len(text) > chars_max:
             raise click.UsageError(f"{option} takes at most {chars_max} characters")
-    return {AUTHOR_HEADER: quote(author), MESSAGE_HEADER: quote(message)}
+    texts = {AUTHOR_HEADER: author, MESSAGE_HEADER: message}
+    return {name: quote(text, errors="replace") for name, text in texts.items()}

@@ -20,15 +20,18 @@ def plan_lines(changes: Iterable[Change], versions: Versions) -> Iterator[str]:
     by_key: defaultdict[Key, list[Mapping[str, Any]]] = defaultdict(list)
     for version in versions:
         by_key[version["Kind"], version["Name"]].append(version)
-    held = {}
+    held, weighted = {}, set()
     for each in changes:
         if each.verb != "unchanged":
             yield from _entry_lines(each, by_key[each.kind, each.name])
         if each.old is not None and each.old.rollout:
             held[each.name] = each.old.rollout
+        if each.new and any(it.path.startswith("Splits") for it in each.differences):
+            weighted.add(each.name)
     for service, rollout in held.items():
-        share = f"{rollout['Share']:g} %"
-        yield f"= {service}: its rollout gives {rollout['New']} {share} of the calls"
+        share = f"gives {rollout['New']} {rollout['Share']:g} % of the calls"
+        end = "; the new weights end that" if service in weighted and not rollout["Runs"] else ""
+        yield f"= {service}: its rollout {share}{end}"
 
 
 def _entry_lines(change: Change, versions: Versions) -> Iterator[str]:

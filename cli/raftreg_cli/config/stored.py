@@ -26,7 +26,7 @@ class Stored(msgspec.Struct, frozen=True):
     Attributes:
         body: See `plain`.
         index: Its ModifyIndex.
-        rollout: `New` and `Share` of the rollout that holds it; empty if none does.
+        rollout: `New`, `Share` and `Runs` of the rollout that holds it; empty if none does.
     """
 
     body: Json

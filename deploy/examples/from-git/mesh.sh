@@ -28,7 +28,8 @@ plan)
   ;;
 apply)
   hash=$(sed -n 's/^[0-9].* Plan \([0-9a-f]*\)\.$/\1/p' plan.txt)
-  set -- --plan "${hash:?plan.txt has no plan}" -m "${3:?$usage}"
+  message=$(printf %.500s "${3:?$usage}")
+  set -- --plan "${hash:?plan.txt has no plan}" -m "$message"
   # The consent names one plan, so a variable that stays set accepts no other.
   if [ "${ACCEPT_HARM:-}" = "$hash" ]; then set -- "$@" --yes; fi
   write "$@" || {

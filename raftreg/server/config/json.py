@@ -100,7 +100,7 @@ def declared_json(entries: ConfigTable, entry: ConfigEntry) -> Json | None:
     rollout = stored.rollout
     if (body := declared_bodies(rollout)[entry.kind]) is None:
         return None
-    held = {"Rollout": {"New": rollout.new, "Share": rollout.share}}
+    held = {"Rollout": {"New": rollout.new, "Share": rollout.share, "Runs": rollout.runs}}
     return config_entry_json(replace(entry, body=dict(body))) | held
 
 

@@ -99,7 +99,7 @@ async def test_new_weights_divide_the_rest_until_the_rollout_has_ended(files, sh
     assert (await state(sh), shares(sh)) == ("judging", {"v1": 49.5, "v3": 49.5, "v2": 1})
     await sh.ok("rollout", "promote", "api", "--full")
     files.put("splitter", Splits=legs(v1=0, v3=0, v2=100))  # the weights that it has already
-    await files.apply()
+    assert "v2 100 % of the calls; the new weights end that" in (await files.apply()).out
     assert await state(sh) == "taken over"
     assert "Failover" not in sh.body("service-resolver", "api")
 

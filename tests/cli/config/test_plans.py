@@ -59,6 +59,12 @@ async def test_a_plan_shows_values_and_who_has_changed_them(written, sh):
     assert sh.sources("api").keys() == {"orders", "job", "web"}
 
 
+async def test_a_message_may_end_within_a_character(written, sh):
+    written.put("defaults")
+    await written.apply("-m", "f\udcc3")
+    assert (await sh.row("config", "history"))[0]["Message"] == "f?"
+
+
 async def test_the_form_of_files_is_no_difference(written):
     written.file("defaults").unlink()
     text = 'kind = "service-defaults"\r\nname = "API"\r\nprotocol = "HTTP"\r\nexpose {}\r\n'
