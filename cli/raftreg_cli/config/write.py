@@ -77,7 +77,7 @@ def _or_offline(command: Callable[..., None]) -> Callable[..., None]:
 
         files = _entries(options["paths"])
         validate(files)
-        _warn_of_ignored(files)
+        _warn_of_ignored(FiledEntry(it.place, named(parsed(it, is_new=False))) for it in files)
         text = f"All entries are valid: {len(files):,}."
         return show(options["output"], {"Entries": len(files), "Written": False}, text)
 
@@ -153,8 +153,7 @@ async def write(  # noqa: PLR0913 (options)
             warn(plan.warnings)
     else:
         plan = await run.write(reviewed, author_headers)
-    places = {each.place for each in plan.writes}
-    changed = [each for each in files if each.place in places]
+    changed = [FiledEntry(it.place, it.operation()["Write"]) for it in plan.writes if it.place]
     _warn_of_ignored(changed)
     for line in await by_call.warnings(call, (each.body for each in changed)) if changed else ():
         click.echo(printable(line), err=True)
@@ -306,11 +305,9 @@ class _Overtaken(Conflict):
 
 
 def _warn_of_ignored(files: Iterable[FiledEntry]) -> None:
-    """Name the settings that have no effect."""
+    """Name the settings that have no effect, in entries that are parsed already."""
     for filed in files:
-        with suppress(RaftregError):  # an exported entry that today's rules would refuse
-            entry = parsed(filed, is_new=False)
-            warn(f"{filed.place}: {text}." for text in warnings(entry.kind, named(entry)))
+        warn(f"{filed.place}: {text}." for text in warnings(filed.body["Kind"], filed.body))
 
 
 def _entries(paths: Sequence[Path]) -> list[FiledEntry]:
