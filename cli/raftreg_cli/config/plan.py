@@ -1,7 +1,9 @@
 """The plan of `raftreg config write`: the changes from a cluster to some files. Pure."""
 
 import hashlib
-from collections.abc import Iterable, Sequence
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from functools import cached_property
 from typing import Final, NamedTuple
 
 import msgspec
@@ -23,6 +25,8 @@ from raftreg_cli.config.stored import Json, Present, Stored, plain
 
 #: Hexadecimal digits of a plan's hash: too many to make another plan with the same hash.
 _HASH_CHARS: Final = 16
+#: The rates and shares in a sentence about calls.
+_AMOUNTS: Final = re.compile(r" \([^()]* a (second|minute)\)|^([\d.]+ % of the c|C)alls")
 
 
 class Rules(NamedTuple):
@@ -33,12 +37,14 @@ class Rules(NamedTuple):
         prunes: Delete the entries of this owner that the files do not have.
         takes_over: Also write the entries of other owners.
         keeps_rollouts: Leave the fields of rollouts alone; else a write takes a rollout over.
+        cas: The ModifyIndex that the only entry must have.
     """
 
     owner: str = ""
     prunes: bool = False
     takes_over: bool = False
     keeps_rollouts: bool = True
+    cas: int | None = None
 
 
 class Change(NamedTuple):
@@ -77,18 +83,66 @@ class Change(NamedTuple):
         return {"Write": named | with_owner(self.new, self.owner), **only}
 
 
+class Plan(msgspec.Struct, frozen=True, dict=True):
+    """A change for each entry of the files, in their order, and for each pruned one.
+
+    Attributes:
+        index: See `Present.index`.
+        rollouts: By service, a sentence about the split that its rollout holds.
+        warnings: Sentences about calls that would fail.
+        harms: Those that need `--yes`.
+    """
+
+    changes: Sequence[Change]
+    index: int
+    rollouts: Mapping[str, str]
+    warnings: Sequence[str] = ()
+    harms: Sequence[str] = ()
+
+    @cached_property
+    def writes(self) -> list[Change]:
+        """The changes that need an operation."""
+        return [each for each in self.changes if each.verb != "unchanged"]
+
+    @cached_property
+    def hash(self) -> str:
+        """A hash of the differences, followed by one of the harms if there are any.
+
+        It does not depend on indexes, on the form of files, or on the amount of calls.
+        """
+        rows = (
+            row
+            for each in self.writes
+            for row in (
+                (each.kind, each.name, each.verb, each.old and each.old.owner, each.owner),
+                *((each.kind, each.name, difference_json(one)) for one in each.differences),
+            )
+        )
+        harms = {_AMOUNTS.sub("", each) for each in self.harms}
+        return _hash_of(rows) + (_hash_of(harms)[: _HASH_CHARS // 2] if harms else "")
+
+    def is_covered_by(self, reviewed: str) -> bool:
+        """Return whether a hash is that of these differences, and of the harms if there are any."""
+        return self.hash in (reviewed, reviewed[:_HASH_CHARS])
+
+
+def _hash_of(rows: Iterable[object]) -> str:
+    lines = sorted(msgspec.json.encode(row, order="sorted") for row in rows)
+    return hashlib.sha256(b"\n".join(lines)).hexdigest()[:_HASH_CHARS]
+
+
 def key_of(filed: FiledEntry) -> Key:
     """Return the kind and name in an entry, which may be invalid."""
     kind = text_in(filed.body, "Kind")
     return kind, text_in(filed.body, "Name") or ONLY_NAMES.get(kind, "")
 
 
-def planned(files: Iterable[FiledEntry], present: Present, rules: Rules) -> list[Change]:
-    """Return a change for each entry of the files, in their order, and for each pruned one.
+def planned(files: Iterable[FiledEntry], present: Present, rules: Rules) -> Plan:
+    """Compare files with the entries of a cluster.
 
     Raises:
         ConfigurationError: An entry is invalid, or in two places.
-        Conflict: Entries of another owner would change.
+        Conflict: Entries of another owner would change, or the index is not `cas`.
     """
     stored = present.entries
     spellings = {(kind, fold(name)): name for kind, name in stored}
@@ -106,7 +160,8 @@ def planned(files: Iterable[FiledEntry], present: Present, rules: Rules) -> list
         if old.owner == rules.owner and key not in found:
             gone = tuple(differences(old.body, {}))
             found[key] = Change(*key, "", old, None, "", gone, old.index)
-    return list(found.values())
+    held = {each.name: each.old.rollout for each in found.values() if each.old and each.old.rollout}
+    return Plan(list(found.values()), present.index, held)
 
 
 def _written(filed: FiledEntry, key: Key, present: Present, rules: Rules) -> Change:
@@ -121,6 +176,10 @@ def _written(filed: FiledEntry, key: Key, present: Present, rules: Rules) -> Cha
     keeps_owner = old is not None and not (rules.owner or rules.takes_over)
     owner = old.owner if old is not None and keeps_owner else rules.owner
     cas = old.index if old is not None else None if kind in present.hidden else 0
+    if rules.cas is not None:
+        if cas not in (None, rules.cas):
+            raise Conflict(f"{filed.place}: the entry's index is not {rules.cas}: read it again")
+        cas = rules.cas
     return Change(kind, name, filed.place, old, new, owner, found, cas)
 
 
@@ -138,7 +197,16 @@ def _refuse_others(changes: Sequence[Change], owner: str) -> None:
         )
 
 
-def with_verdict(change: Change, fields: Sequence[str]) -> Change:
+def with_trial(plan: Plan, tried: Json) -> Plan:
+    """Return a plan with the response of the server's trial."""
+    fields = {(each["Kind"], each["Name"]): each["Fields"] for each in tried["Changes"]}
+    changes = [_with_verdict(each, fields.get(each[:2], ())) for each in plan.changes]
+    dropped, rollouts = tried.get("Dropped", []), {**plan.rollouts, **tried.get("Rollouts", {})}
+    warnings, harms = ([*tried.get(name, ()), *dropped] for name in ("Warnings", "Harms"))
+    return Plan(changes, plan.index, rollouts, warnings, harms)
+
+
+def _with_verdict(change: Change, fields: Sequence[str]) -> Change:
     """Return a change without differences in secrets, unless the server's trial names them.
 
     Only the server can compare a secret.
@@ -157,17 +225,3 @@ def shown(change: Change) -> list[Difference]:
         each._replace(new=HIDDEN_SECRET) if each.path in secrets and each.new is not UNSET else each
         for each in change.differences
     ]
-
-
-def plan_hash(changes: Iterable[Change]) -> str:
-    """Return a hash of all differences. It does not depend on indexes or on the form of files."""
-    rows = sorted(
-        msgspec.json.encode(row, order="sorted")
-        for each in changes
-        if each.verb != "unchanged"
-        for row in (
-            (each.kind, each.name, each.verb, each.old and each.old.owner, each.owner),
-            *((each.kind, each.name, difference_json(one)) for one in each.differences),
-        )
-    )
-    return hashlib.sha256(b"\n".join(rows)).hexdigest()[:_HASH_CHARS]

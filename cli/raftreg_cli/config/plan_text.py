@@ -1,12 +1,15 @@
 """A plan of `raftreg config write` as text, and as JSON. Pure."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from msgspec import UNSET
+
+from raftreg.core.config.entry_diff import Difference
 from raftreg.core.config.entry_table import Key
 from raftreg_cli.config.diff_text import difference_json, difference_line, when
-from raftreg_cli.config.plan import Change, plan_hash, shown
+from raftreg_cli.config.plan import Change, Plan, shown
 from raftreg_cli.config.stored import Json
 
 #: Rows of `GET /v1/mesh/config/versions`, the newest first.
@@ -15,23 +18,14 @@ type Versions = Sequence[Mapping[str, Any]]
 _MARKS: Final = {"created": "+", "changed": "~", "deleted": "-"}
 
 
-def plan_lines(changes: Iterable[Change], versions: Versions) -> Iterator[str]:
+def plan_lines(plan: Plan, versions: Versions) -> Iterator[str]:
     """Yield the changed entries with their differences, and the shares that rollouts keep."""
     by_key: defaultdict[Key, list[Mapping[str, Any]]] = defaultdict(list)
     for version in versions:
         by_key[version["Kind"], version["Name"]].append(version)
-    held, weighted = {}, set()
-    for each in changes:
-        if each.verb != "unchanged":
-            yield from _entry_lines(each, by_key[each.kind, each.name])
-        if each.old is not None and each.old.rollout:
-            held[each.name] = each.old.rollout
-        if each.new and any(it.path.startswith("Splits") for it in each.differences):
-            weighted.add(each.name)
-    for service, rollout in held.items():
-        share = f"gives {rollout['New']} {rollout['Share']:g} % of the calls"
-        end = "; the new weights end that" if service in weighted and not rollout["Runs"] else ""
-        yield f"= {service}: its rollout {share}{end}"
+    for each in plan.writes:
+        yield from _entry_lines(each, by_key[each.kind, each.name])
+    yield from (f"= {service}: {text}" for service, text in plan.rollouts.items())
 
 
 def _entry_lines(change: Change, versions: Versions) -> Iterator[str]:
@@ -47,12 +41,15 @@ def _entry_lines(change: Change, versions: Versions) -> Iterator[str]:
     # The versions of a held entry are mostly those of its rollout.
     own = versions if change.old is not None and not change.old.rollout else ()
     for difference in shown(change):
-        last = next((each for each in own if _has_changed(each, difference.path)), None)
+        last = next((each for each in own if _has_changed(each, difference)), None)
         yield f"    {difference_line(difference)}{_by(last, 'changed') if last else ''}"
 
 
-def _has_changed(version: Mapping[str, Any], path: str) -> bool:
-    """Return whether a version has changed the value at a path, or one around or in it."""
+def _has_changed(version: Mapping[str, Any], difference: Difference) -> bool:
+    """Return whether a version has changed a value, or one around or in it."""
+    path = difference.path
+    if difference.old is UNSET:  # it may never have existed
+        return path in version["Fields"]
     pairs = (sorted((f"{path}.", f"{field}."), key=len) for field in version["Fields"])
     return any(
         long.replace("[", ".[").startswith(short.replace("[", ".[")) for short, long in pairs
@@ -64,16 +61,26 @@ def _by(version: Mapping[str, Any], verb: str) -> str:
     return f"  ({verb}{author and f' by {author}'}, {when(version)} UTC)"
 
 
-def summary_line(changes: Sequence[Change]) -> str:
+def summary_line(plan: Plan) -> str:
     """Return the numbers of changes, and the hash of the plan."""
-    counts = Counter(each.verb for each in changes)
+    counts = Counter(each.verb for each in plan.changes)
     parts = [f"{counts[verb]:,} to {verb[:-1]}" for verb in _MARKS if counts[verb]]
     parts += [f"{counts['unchanged']:,} unchanged"] if counts["unchanged"] else []
-    return f"{', '.join(parts)}. Plan {plan_hash(changes)}."
+    return f"{', '.join(parts)}. Plan {plan.hash}."
 
 
-def change_json(change: Change) -> Json:
-    """Return a row of `Changes`."""
+def plan_json(plan: Plan) -> Json:
+    """Return a plan for scripts."""
+    return {
+        "Plan": plan.hash,
+        "Changes": list(map(_change_json, plan.changes)),
+        "Rollouts": plan.rollouts,
+        "Warnings": plan.warnings,
+        "Harms": plan.harms,
+    }
+
+
+def _change_json(change: Change) -> Json:
     found = shown(change)
     return {
         "Kind": change.kind,

@@ -26,13 +26,13 @@ class Stored(msgspec.Struct, frozen=True):
     Attributes:
         body: See `plain`.
         index: Its ModifyIndex.
-        rollout: `New`, `Share` and `Runs` of the rollout that holds it; empty if none does.
+        rollout: A sentence about the rollout that holds it; "" if none does.
     """
 
     body: Json
     owner: str
     index: int
-    rollout: Mapping[str, Any]
+    rollout: str
 
 
 class Present(msgspec.Struct, frozen=True):
@@ -93,7 +93,7 @@ async def read_present(call: Call, wanted: Collection[Key], *, declared: bool = 
             hidden.add(kind)
         rows = [] if response.status == 404 else [response.json()] if name else response.json()
         for row in rows:
-            held = row.get("Rollout", {})
+            held = row.get("Rollout", "")
             entries[kind, row["Name"]] = Stored(plain(row), owner_of(row), row["ModifyIndex"], held)
         return response.index
 

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from raftreg.core.changes import fold
 from raftreg.core.config import intentions
-from raftreg.core.config.entries import INGRESS_GATEWAY, SERVICE_INTENTIONS
+from raftreg.core.config.entries import INGRESS_GATEWAY, SERVICE_INTENTIONS, TERMINATING_GATEWAY
 from raftreg.core.config.entry_table import CHAIN_KINDS, Key
 from raftreg.core.datacenters.directory import LOCAL
 from raftreg.mesh.reach import texts
@@ -30,7 +30,7 @@ class Effects(NamedTuple):
     Attributes:
         warnings: Calls that fail only after the change, also if nobody makes them yet.
         harms: The warnings about callers whose calls work before the change.
-        dropped: Allowed sources and sites of running edges that the new entries leave out.
+        dropped: Allowed sources, sites of running edges and outside services that are left out.
     """
 
     warnings: list[str]
@@ -66,6 +66,7 @@ def write_effects(
     new = yield from after.cuts(called, [name for name in routed if name in chained])
     served = yield from before.served(called_before, old)
     dropped = yield from _dropped_sources(before, after, changed, shows, rates)
+    dropped += _dropped_outside(before, after, changed, shows)
     for edge, site, former, service in _sites(before, after, changed):
         if (former, edge) in served and service:
             served.add((service, edge))
@@ -169,6 +170,19 @@ def _dropped_sources(
                     f"would be dropped, and {rule.caller} => {rule.destination} denies these calls."
                 )
     return found
+
+
+def _dropped_outside(
+    before: Reach, after: Reach, changed: Iterable[Key], shows: Callable[[Read], bool]
+) -> list[str]:
+    """Describe the outside services with instances that no gateway lists any more."""
+    if all(kind != TERMINATING_GATEWAY for kind, _ in changed):
+        return []
+    return [
+        f"The outside service {name} would be dropped, while it has instances."
+        for name in sorted(before.routing.listed.keys() - after.routing.listed.keys())
+        if shows(("service", name)) and any(after.state.catalog.iter_instances(name))
+    ]
 
 
 def _sites(

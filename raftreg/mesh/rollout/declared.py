@@ -55,11 +55,22 @@ def holder(table: ConfigTable, service: str) -> StoredRollout | None:
     return stored if present != declared_bodies(stored.rollout) else None
 
 
+def split_text(table: ConfigTable, service: str) -> str:
+    """Return the present shares of the subsets of a service, such as `95 % others, 5 % v2`."""
+    legs = (_body(entry_of(table, SERVICE_SPLITTER, service)) or {}).get("Splits", ())
+    return ", ".join(f"{leg.get('Weight', 0):g} % {leg.get('ServiceSubset', '')}" for leg in legs)
+
+
+def held_text(table: ConfigTable, service: str) -> str:
+    """Say that the split of a rollout decides on the calls, whatever is declared."""
+    return f"its rollout keeps the split: {split_text(table, service)}"
+
+
 def beside_rollouts(table: ConfigTable, operations: Sequence[Operation]) -> tuple[Operation, ...]:
     """Turn writes of declared entries into writes that keep the fields of rollouts.
 
-    A rollout gives the routing back if it has ended and the declared weights change, or if its
-    service no longer speaks HTTP.
+    A rollout gives the routing back if it has ended and other subsets are declared to get the
+    calls, or if its service no longer speaks HTTP.
 
     Returns:
         The given operations at their positions, followed by those of the rollouts.
@@ -78,8 +89,8 @@ def beside_rollouts(table: ConfigTable, operations: Sequence[Operation]) -> tupl
         new = {**old, **{kind: _body(_entry(each)) for (kind, _), each in written.items()}}
         if not _speaks_http(table, given, service):
             rollout = after(rollout, Event.CHANGED, "the service no longer speaks HTTP", 0)
-        elif _has_new_weights(old, new) and not rollout.runs:
-            rollout = after(rollout, Event.CHANGED, "other weights were written", 0)
+        elif _redirects(old, new) and not rollout.runs:
+            rollout = after(rollout, Event.CHANGED, "other routing was written", 0)
         elif written:
             rollout = _rebased(stored, old, new)
         else:
@@ -120,7 +131,15 @@ def _speaks_http(table: ConfigTable, given: Mapping[Key, Operation], service: st
 
 def _has_new_weights(old: Bodies, new: Bodies) -> bool:
     """Return whether other weights are declared. Without any, those of the rollout stay."""
-    before, now = ((each[SERVICE_SPLITTER] or {}).get("Splits") for each in (old, new))
+    before, now = ((each[SERVICE_SPLITTER] or {}).get("Splits", []) for each in (old, new))
+    return bool(now) and (len(now) != len(before) or any(leg not in before for leg in now))
+
+
+def _redirects(old: Bodies, new: Bodies) -> bool:
+    """Return whether other weights are declared; without a splitter, another default subset."""
+    if new[SERVICE_SPLITTER] is not None:
+        return _has_new_weights(old, new)
+    before, now = ((each[SERVICE_RESOLVER] or {}).get("DefaultSubset") for each in (old, new))
     return now not in (None, before)
 
 

@@ -3,7 +3,7 @@
 `/v1/mesh/rollback` undoes the last change of a service's routing.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Any, NotRequired, TypedDict
 
 from aiohttp import web
@@ -12,8 +12,6 @@ from msgspec.structs import replace
 from raftreg.core import reads
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import ConfigBatch, ConfigSet
-from raftreg.core.config.entries import SERVICE_RESOLVER, SERVICE_SPLITTER
-from raftreg.core.config.entry_table import Key
 from raftreg.core.config.entry_writes import dry_run
 from raftreg.core.results import Outcome, Refused, quoted
 from raftreg.core.state import State
@@ -34,7 +32,6 @@ from raftreg.server.access.permissions import (
     require_destinations,
     require_entry,
     require_entry_plan,
-    shows_entry,
 )
 from raftreg.server.config.batch_json import (
     BatchBody,
@@ -43,6 +40,7 @@ from raftreg.server.config.batch_json import (
     restore_operation,
     rollback_of,
 )
+from raftreg.server.config.hidden_effects import hidden_effects
 from raftreg.server.config.history import key_of, revision_of
 from raftreg.server.config.json import (
     Change,
@@ -53,7 +51,6 @@ from raftreg.server.config.routes import log_ineffective
 from raftreg.server.context import Context
 from raftreg.server.handlers import Endpoints
 from raftreg.server.mesh.reach import MeshReach, owner_warnings
-from raftreg.server.rollout.instances import moved_calls
 from raftreg.server.writes import RefusedByRules, write_head
 
 _CAS = Param(
@@ -73,8 +70,10 @@ class ChangeJson(TypedDict):
 class BatchJson(TypedDict):
     """The changes of a batch, and their common revision.
 
-    `Warnings` names the calls that would be cut off, and changed entries with an owner. `Harms` has
-    the calls that work now, `Dropped` the allowed sources and running sites that are left out.
+    `Warnings` names the calls that would be cut off, and the changed entries that have an owner.
+    `Harms` repeats the calls that work now. `Dropped` names the allowed sources, the sites of
+    running edges and the outside services that the new entries leave out. In a `plan`, `Rollouts`
+    says by service what becomes of the split of its rollout.
     """
 
     Revision: int
@@ -82,6 +81,7 @@ class BatchJson(TypedDict):
     Warnings: NotRequired[list[str]]
     Harms: NotRequired[list[str]]
     Dropped: NotRequired[list[str]]
+    Rollouts: NotRequired[dict[str, str]]
 
 
 class RestoredJson(ChangeJson):
@@ -256,12 +256,15 @@ class ConfigBatches(Endpoints):
             raise RefusedByRules(explained(result, state.config, keys, access.rights))
         found = _batch_json(trial, batch, trial.index)
         if "warnings" in params:
-            warnings, harms, dropped = await self._reach.of_trial(trial.config, keys, access.rights)
-            owned = [] if "plan" in params else owner_warnings(state, trial, keys, access.rights)
-            shown = (key for key in keys if "plan" in params and shows_entry(access, *key))
-            moved = await finish(listed(_moved(state, trial, shown)))
-            found["Warnings"], found["Harms"] = warnings + moved + owned, harms + moved
-            found["Dropped"] = dropped
+            effects = await self._reach.of_trial(trial.config, keys, access.rights)
+            found["Warnings"], found["Harms"], found["Dropped"] = effects
+            if "plan" in params:
+                shown = [key for key in keys if access.has(Resource.SERVICE, key[1], Level.READ)]
+                found["Rollouts"], moved = await finish(hidden_effects(state, trial.config, shown))
+                found["Warnings"] += moved
+                found["Harms"] += moved
+            else:
+                found["Warnings"] += owner_warnings(state, trial, keys, access.rights)
         return found, b""
 
     async def _run(self, request: web.Request, command: Operation | ConfigBatch) -> Outcome:
@@ -279,14 +282,6 @@ def _require(access: Authorization, operation: Operation, *, is_plan: bool = Fal
         require_entry(access, kind, name, Level.WRITE)
     if isinstance(operation, ConfigSet):
         require_destinations(access, operation.entry)
-
-
-def _moved(state: State, trial: State, keys: Iterable[Key]) -> Iterator[str | None]:
-    """Describe the deleted splits that keep calls from some instances, as from a bad version."""
-    for kind, name in keys:
-        if kind == SERVICE_SPLITTER and trial.config.splitter(name) is None:
-            routing = {kind: None, SERVICE_RESOLVER: trial.config.resolver(name)}
-            yield moved_calls(state, name, routing) or None
 
 
 def _batch_json(state: State, batch: Iterable[Operation], index: int) -> BatchJson:

@@ -11,7 +11,7 @@ from raftreg.core.config.entry_history import HIDDEN_SECRET, SECRETS, Version, b
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.intentions import Intention
 from raftreg.durations import timestamp
-from raftreg.mesh.rollout.declared import holder
+from raftreg.mesh.rollout.declared import held_text, holder
 from raftreg.mesh.rollout.entries import declared_bodies
 from raftreg.model import ConfigEntry
 
@@ -97,10 +97,9 @@ def declared_json(entries: ConfigTable, entry: ConfigEntry) -> Json | None:
     stored = holder(entries, entry.name)
     if stored is None:
         return config_entry_json(entry)
-    rollout = stored.rollout
-    if (body := declared_bodies(rollout)[entry.kind]) is None:
+    if (body := declared_bodies(stored.rollout)[entry.kind]) is None:
         return None
-    held = {"Rollout": {"New": rollout.new, "Share": rollout.share, "Runs": rollout.runs}}
+    held = {"Rollout": held_text(entries, entry.name)}
     return config_entry_json(replace(entry, body=dict(body))) | held
 
 

@@ -44,7 +44,7 @@ _CAS = Param(
     "cas", "only if the entry has this ModifyIndex; 0: only if it does not exist", Unsigned
 )
 _DECLARED = Param(
-    "declared", "without the fields that a rollout has written; `Rollout` then names it", Flag
+    "declared", "without the fields that a rollout has written; `Rollout` describes them", Flag
 )
 _ENTRY = AnyOf(tuple(KINDS.values()))
 

@@ -80,7 +80,7 @@ def moved_calls(state: State, service: str, routing: Bodies) -> str:
         return ""
     moved = (("begin", len(then - now)), ("cease", len(now - then)))
     parts = [f"{counted(n, 'instance')} would {verb} to get calls" for verb, n in moved if n]
-    return f"Without the present split of {service}, {', and '.join(parts)}."
+    return f"Without the present routing of {service}, {', and '.join(parts)}."
 
 
 def _called(state: State, service: str, splitter: Any, resolver: Any) -> set[str]:

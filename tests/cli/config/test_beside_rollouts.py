@@ -1,6 +1,7 @@
 """A rollout keeps its subsets and weights while files are written, and leaves nothing behind."""
 
 import math
+import re
 
 import pytest
 
@@ -59,7 +60,9 @@ async def test_files_change_all_but_the_fields_of_a_running_rollout(files, sh):
     await files.apply("--plan", reviewed)
     for path in "/a", "/b":
         files.put("router", Routes=[{"Match": {"HTTP": {"PathPrefix": path}}}])
-        assert "= api: its rollout gives v2 5 %" in (await files.apply()).out
+        assert re.search(
+            "= api: its rollout keeps the split: 95 % .*, 5 % v2", (await files.apply()).out
+        )
         assert (await state(sh), shares(sh)) == ("judging", split)
     await sh.ok("rollout", "promote", "api")
     assert (shares(sh).keys(), shares(sh)["v2"]) == (split.keys(), 25)
@@ -99,7 +102,10 @@ async def test_new_weights_divide_the_rest_until_the_rollout_has_ended(files, sh
     assert (await state(sh), shares(sh)) == ("judging", {"v1": 49.5, "v3": 49.5, "v2": 1})
     await sh.ok("rollout", "promote", "api", "--full")
     files.put("splitter", Splits=legs(v1=0, v3=0, v2=100))  # the weights that it has already
-    assert "v2 100 % of the calls; the new weights end that" in (await files.apply()).out
+    assert (
+        "the files replace its rollout's split: 0 % v1, 0 % v3, 100 % v2"
+        in (await files.apply()).out
+    )
     assert await state(sh) == "taken over"
     assert "Failover" not in sh.body("service-resolver", "api")
 
@@ -138,3 +144,50 @@ async def test_a_splitter_that_is_written_by_hand_takes_the_rollout_over(sh):
     await sh.ok("rollout", "start", "api", "v2")
     await sh.write("service-splitter", "api", Splits=legs(v1=100))
     assert (await state(sh), shares(sh)) == ("taken over", {"v1": 100})
+
+
+@pytest.fixture
+async def versions(repo, sh):
+    """Files with two subsets, each of which has an instance."""
+    for name in V1_V2:
+        await sh.register("api", name, Meta={"version": name})
+    repo.put("defaults", Protocol="http")
+    repo.put("resolver", Subsets=V1_V2)
+    return repo
+
+
+async def test_reviewed_weights_do_not_revive_a_version_that_was_rolled_back(versions, sh):
+    versions.put("splitter", Splits=legs(v1=100, v2=0))
+    await versions.apply()
+    await start(sh)
+    versions.put("splitter", Splits=legs(v1=50, v2=50))
+    reviewed = (await versions.plan())["Plan"]
+    await sh.ok("rollout", "undo", "api")
+    assert (await versions.refusal("--plan", reviewed, "--yes"))[0] == 5
+    code, error = await versions.refusal()
+    assert (code, "1 instance would begin to get calls" in error) == (9, True)
+
+
+async def test_old_weights_do_not_return_after_a_rollout_unseen(versions, sh):
+    versions.put("splitter", Splits=legs(v1=100, v2=0))
+    await versions.apply()
+    await start(sh)
+    await sh.ok("rollout", "promote", "api", "--full")
+    versions.put("splitter", Splits=legs(v2=0, v1=100))
+    await versions.apply()
+    assert shares(sh) == {"v1": 0, "v2": 100}
+    versions.put("splitter", Splits=legs(v1=90, v2=10))
+    assert (await versions.refusal())[0] == 9
+
+
+async def test_a_default_subset_replaces_the_split_of_an_ended_rollout(versions, sh):
+    versions.file("resolver").unlink()
+    await versions.apply()
+    await start(sh)
+    versions.put("resolver", Subsets=V1, DefaultSubset="v1")
+    held = {"api": "its rollout keeps the split: 99 % others, 1 % v2"}
+    assert (await versions.plan())["Rollouts"] == held
+    await sh.ok("rollout", "promote", "api", "--full")
+    assert (await versions.refusal())[0] == 9
+    await versions.apply("--yes")
+    assert (shares(sh), sh.body("service-resolver", "api")["Subsets"]) == ({}, V1)

@@ -6,7 +6,9 @@ import re
 import pytest
 
 from raftreg.core.config.owners import owner_of
-from raftreg_cli.config import write
+from raftreg.mesh.reach.texts import rate
+from raftreg_cli.config import run
+from raftreg_cli.config.plan import Plan
 from tests.cli.config.repository import repo  # noqa: F401
 from tests.cli.mesh_shell import sh  # noqa: F401
 from tests.server.access_rig import token, turn_on
@@ -96,9 +98,61 @@ async def test_only_the_reviewed_plan_is_written(written, sh):
     assert "nothing differs any more" in (await written.refusal("--plan", reviewed))[1]
 
 
+async def test_yes_accepts_only_the_reviewed_harms(written, sh):
+    await sh.ok("intention", "create", "--deny", "*", "*")
+    written.put("intentions", "db", Sources=allowing("web", "job"))
+    await written.apply()
+    for service in "api", "db":
+        written.put("intentions", service, Sources=allowing("web"))
+    harmless = (await written.plan())["Plan"]
+    await sh.register("api")
+    one = (await written.plan())["Plan"]
+    assert (await written.refusal("--plan", harmless, "--yes"))[0] == 5
+    assert (await written.refusal("--plan", one))[0] == 9
+    await sh.register("db")
+    code, error = await written.refusal("--plan", one, "--yes")
+    assert (code, "job => db would be dropped" in error) == (5, True)
+    await written.apply("--plan", (await written.plan())["Plan"], "--yes")
+
+
+def test_the_hash_does_not_follow_the_amount_of_calls():
+    def hash_of(*harms):
+        return Plan([], 0, {}, harms, harms).hash
+
+    end = "would fail: a cause."
+    whole = hash_of(f"Calls from web to api {end}")
+    parts = ((12.5, rate(22)), (87.5, rate(0.1, "all routes: ")), (1, rate(1234)))
+    assert hash_of(*(f"{n} % of the calls from web to api{r} {end}" for n, r in parts)) == whole
+    assert hash_of(f"Calls from job to api {end}") != whole
+    assert Plan([], 0, {}).is_covered_by(whole), "the harm has ended"
+
+
+async def test_an_outside_service_beside_the_files_is_not_dropped_unseen(repo, sh):
+    repo.put("terminating-gateway", "external", Services=[{"Name": "mail"}])
+    await repo.apply()
+    await sh.ok("external", "add", "pay", "http://127.0.0.1:9")
+    code, error = await repo.refusal()
+    assert (code, "The outside service pay would be dropped" in error) == (9, True)
+    await sh.ok("external", "add", "bank", "https://localhost:9", "--as", "bob")
+    ran = await repo.write("--check")
+    assert (ran.code, "add that change to the files" in ran.err) == (5, True)
+    assert re.search('- Services.*"bank".*changed by bob', ran.out)
+
+
+async def test_a_pruned_resolver_does_not_spread_calls_unseen(written, sh):
+    for version in "v1", "v2":
+        await sh.register("api", version, Meta={"version": version})
+    subsets = {"v1": {"Filter": "Service.Meta.version == v1"}}
+    written.put("resolver", DefaultSubset="v1", Subsets=subsets)
+    await written.apply()
+    written.file("resolver").unlink()
+    code, error = await written.refusal()
+    assert (code, "1 instance would begin to get calls" in error) == (9, True)
+
+
 async def test_a_writer_between_plan_and_write_is_not_overwritten_unseen(written, sh, monkeypatch):
     written.put("intentions", Sources=allowing("web"))
-    reviewed, send, others = (await written.plan())["Plan"], write.send, ["svc01"]
+    reviewed, send, others = (await written.plan())["Plan"], run.send, ["svc01"]
 
     async def late(call, *arguments, flags, **options):
         if "dry-run" not in flags and others:
@@ -107,7 +161,7 @@ async def test_a_writer_between_plan_and_write_is_not_overwritten_unseen(written
             await call.client.request("PUT", path, params=pair, json={"Action": "allow"})
         return await send(call, *arguments, flags=flags, **options)
 
-    monkeypatch.setattr(write, "send", late)
+    monkeypatch.setattr(run, "send", late)
     assert (await written.write("--plan", reviewed)).code == 5
     assert sh.sources("api").keys() == {"web", "job", "svc01"}
     await sh.ok("intention", "delete", "svc01", "api")
@@ -205,7 +259,7 @@ async def test_offline_needs_no_cluster_and_follows_references(repo, sh):
 
 
 async def test_too_many_changes_are_refused_before_any_write(repo, monkeypatch):
-    monkeypatch.setattr(write, "OPERATIONS_MAX", 2)
+    monkeypatch.setattr(run, "OPERATIONS_MAX", 2)
     for name in "abc":
         repo.put("defaults", name)
     for options in [], ["--check"]:
