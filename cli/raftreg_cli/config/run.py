@@ -18,7 +18,7 @@ from raftreg_cli.config.plan import Change, Plan, Rules, key_of, planned, with_t
 from raftreg_cli.config.plan_text import Versions, plan_json, plan_lines, summary_line
 from raftreg_cli.config.stored import read_present
 from raftreg_cli.harms import confirm
-from raftreg_cli.output import Output, is_watched, printable
+from raftreg_cli.output import Output, printable
 
 #: A rollout or another writer may change an entry between the plan and the write.
 _ATTEMPTS_MAX: Final = 5
@@ -72,8 +72,8 @@ class Run:
         self._finish(plan, response, is_check=is_check)
         if response is not None and self._is_brief and not plan.rollouts:
             await offer_restore(self._call, plan.changes[0].kind, plan.changes[0].name, response)
-        if not (is_check and is_watched()) or self._call.output is Output.JSON:
-            warn(plan.warnings)  # a person has seen those of a check in the plan
+        if not is_check or self._call.output is Output.JSON:
+            warn(plan.warnings)  # else they are lines of the plan
         return plan
 
     async def _compared(self) -> Plan:

@@ -82,7 +82,7 @@ def test_settings_without_effect_cause_warnings(raftreg_here: Raftreg) -> None:
     """Consul's files are accepted. A warning names each harmless setting without effect."""
 
     def warned(text: str) -> str:
-        ran = raftreg_here("config", "write", "-", "--check", stdin=text.encode())
+        ran = raftreg_here("config", "write", "-", "--check", "--json", stdin=text.encode())
         assert ran.code == 0, ran.err
         return ran.err
 

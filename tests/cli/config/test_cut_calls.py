@@ -66,7 +66,7 @@ def test_an_entry(raftreg_here, mend, entry, service, cause):
     ran = raftreg_here("config", "write", "-", "--yes", stdin=stdin)
     assert (ran.code, ran.err.count("\n"), cause in ran.err) == (0, 1, True)
     again = json.dumps(entry | {"Meta": {"a": "b"}}).encode()
-    assert raftreg_here("config", "write", "-", "--check", stdin=again).err == ""
+    assert "\n! " not in raftreg_here("config", "write", "-", "--check", stdin=again).out
     mend(cause)
 
 
@@ -244,7 +244,7 @@ async def test_a_file_does_not_drop_a_source_that_is_then_denied(sh):
     await sh.register("api")
     ran = await drop()
     assert (ran.code, "nightly => api would be dropped" in ran.err) == (9, True)
-    assert "nightly => api" in (await write(sh, allowing("web"), "--check")).err
+    assert "nightly => api" in (await write(sh, allowing("web"), "--check")).out
     await sh.ok("intention", "delete", "nightly", "api")
     await sh.ok("intention", "delete", "*", "*")
     assert (await drop()).code == 0, "no intention denies it"
