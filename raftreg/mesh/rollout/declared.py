@@ -22,8 +22,9 @@ from raftreg.core.config.entries import (
 from raftreg.core.config.entries.rollout import ROLLOUT, Rollout, RolloutState
 from raftreg.core.config.entry_history import UNSIGNED
 from raftreg.core.config.entry_table import GLOBAL, ConfigTable, Key
+from raftreg.core.config.entry_writes import entry_form_refusal
 from raftreg.core.results import quoted
-from raftreg.errors import Conflict
+from raftreg.errors import Conflict, InvalidRequest
 from raftreg.mesh.rollout.entries import (
     ROUTING,
     Bodies,
@@ -77,7 +78,7 @@ def beside_rollouts(table: ConfigTable, operations: Sequence[Operation]) -> tupl
 
     Raises:
         Conflict: A held entry does not have the index in `cas`.
-        InvalidRequest: The declared routing can't be split.
+        InvalidRequest: The declared routing is invalid, or can't be split.
     """
     given = {key_of_operation(each): each for each in operations}
     planned: dict[Key, Operation] = {}
@@ -99,6 +100,10 @@ def beside_rollouts(table: ConfigTable, operations: Sequence[Operation]) -> tupl
         bodies = {**new, **needed_bodies(service, rollout)}
         batch = change(table, service, rollout, stored, UNSIGNED, bodies)
         planned |= {key_of_operation(each): each for each in batch.operations}
+    for at, each in enumerate(operations):  # `apply` does not get the declared bodies as entries
+        entry = _entry(each) if key_of_operation(each) in planned else None
+        if entry and (refused := entry_form_refusal(entry)):
+            raise InvalidRequest(f"Operations[{at}]: {refused.message}")
     kept = [planned.pop(key_of_operation(each), each) for each in operations]
     return (*kept, *planned.values())
 

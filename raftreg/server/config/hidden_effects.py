@@ -25,14 +25,11 @@ def hidden_effects(
     rollouts: dict[str, str] = {}
     moved: dict[str, str] = {}
     for kind, name in keys:
-        is_replaced = kind == ROLLOUT and holder(after, name) is None
-        if is_replaced:
-            rollouts[name] = (
-                f"the files replace its rollout's split: {split_text(state.config, name)}"
-            )
-        elif kind == ROLLOUT:
-            rollouts[name] = held_text(after, name)
-        if is_replaced or (kind in HELD and (kind, name) not in after):
+        if kind == ROLLOUT:
+            replaced = f"the files replace its rollout's split: {split_text(state.config, name)}"
+            rollouts[name] = held_text(after, name) if holder(after, name) else replaced
+        has_other_split = kind == ROLLOUT and after.splitter(name) != state.config.splitter(name)
+        if has_other_split or (kind in HELD and (kind, name) not in after):
             routing = {
                 SERVICE_SPLITTER: after.splitter(name),
                 SERVICE_RESOLVER: after.resolver(name),

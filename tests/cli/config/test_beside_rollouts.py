@@ -191,3 +191,17 @@ async def test_a_default_subset_replaces_the_split_of_an_ended_rollout(versions,
     assert (await versions.refusal())[0] == 9
     await versions.apply("--yes")
     assert (shares(sh), sh.body("service-resolver", "api")["Subsets"]) == ({}, V1)
+
+
+async def test_weights_beside_a_running_rollout_are_validated_and_tried(versions, sh):
+    versions.put("splitter", Splits=legs(v1=100, v2=0))
+    await versions.apply()
+    await start(sh)
+    await sh.ok("rollout", "promote", "api", "--full")
+    await start(sh, "v3")
+    versions.put("splitter", Splits=legs(v1=50))
+    code, error = await versions.refusal()
+    assert (code, "api.splitter.json" in error, "must be 100" in error) == (2, True, True)
+    versions.put("splitter", Splits=legs(v1=100))
+    code, error = await versions.refusal()
+    assert (code, "1 instance would cease to get calls" in error) == (9, True)
