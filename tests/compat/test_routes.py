@@ -20,6 +20,7 @@ EXCEPTIONS = {
     "GET /v1/agent/chaos/orders": "raftreg's own",
     "GET /v1/agent/problems": "raftreg's own",
     "GET /v1/problems": "raftreg's own",
+    "GET /v1/status/cluster": "raftreg's own",
     "GET /v1/status/ready": "raftreg's own",
     "GET /ui*": "a web page of its own",
     "GET /v1/health/services": "raftreg's own",
