@@ -116,7 +116,9 @@ async def write(  # noqa: PLR0913 (options)
         raise Conflict(f"this is cluster {actual or 'unknown'}, not {cluster}. Nothing was written")
     run = Run(call, files, rules, is_brief=len(files) == 1 and not (check or prune))
     plan = await run.run(reviewed, None if check else author_headers)
-    changed = [FiledEntry(it.place, it.operation()["Write"]) for it in plan.writes if it.place]
+    # The unchanged entries of a folder would repeat their warnings in each plan.
+    noted = plan.changes if len(files) == 1 else plan.writes
+    changed = [FiledEntry(it.place, it.operation()["Write"]) for it in noted if it.place]
     _warn_of_ignored(changed)
     for line in await by_call.warnings(call, (each.body for each in changed)) if changed else ():
         click.echo(printable(line), err=True)
