@@ -52,6 +52,7 @@ async def test_the_recipes(cluster):
     agent = cluster["east-2"]
     await point(agent, "10.0.0.31", "10.0.0.33")
     await agent.until("raftreg status; true", "east-3")
+    await has_returned(cluster["east-3"])
     await cluster.follow([resume])
     await west.until("raftreg lookup api --datacenter east", "east-2")
     await west.until("curl -s 127.0.0.1:9191", "east")
@@ -65,6 +66,11 @@ async def point(agent, old, new):
     await agent.run("sudo systemctl reload raftreg-agent")
 
 
+async def has_returned(server):
+    """Wait for the lease of east-2. Its agent shows the new server's problems before it has one."""
+    await server.until("sudo raftreg lookup api", "east-2")
+
+
 async def undo_the_recovery(cluster):
     """The former server returns, and has never met the recovered one."""
     leave, *recover = section(PAGE, "Undo a mistaken recovery")
@@ -76,6 +82,7 @@ async def undo_the_recovery(cluster):
     await former.until("sudo raftreg status; true", "operator recover")
     await cluster.follow(recover)
     await agent.until("raftreg status; true", "datacenter resume")
+    await has_returned(former)
     await former.run("sudo raftreg datacenter resume")
     await west.until("sudo raftreg kv get shared/late --datacenter east", "after-the-backup")
     await cluster["west-2"].until("curl -s 127.0.0.1:9191", "east")
