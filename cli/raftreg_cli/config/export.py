@@ -2,7 +2,7 @@
 
 import hashlib
 import shutil
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote
@@ -66,8 +66,8 @@ def _write(folder: Path, entries: Mapping[Key, Stored]) -> list[str]:
             for kind in kinds:
                 (folder / kind).mkdir()
             for (kind, name), each in sorted(entries.items()):
-                file = f"{kind}/{_file_name(name, is_taken=f'{kind}/{name}'.lower() in names)}"
-                names[file.lower().removesuffix(".json")] = str(folder / file)
+                file = _file(kind, name, names)
+                names[file.lower()] = str(folder / file)
                 text = json_text({"Kind": kind, "Name": name, **each.body})
                 (folder / file).write_bytes(f"{text}\n".encode())
         except BaseException:  # a part of the files would prune the other entries
@@ -81,10 +81,13 @@ def _write(folder: Path, entries: Mapping[Key, Stored]) -> list[str]:
     return list(names.values())
 
 
-def _file_name(name: str, *, is_taken: bool) -> str:
-    """Return a name that is not hidden, and unique also where letter case does not count."""
+def _file(kind: str, name: str, taken: Container[str]) -> str:
+    """Return a path that is not hidden, and not among some paths in lower case.
+
+    A checkout may be on a file system that ignores letter case.
+    """
     safe = quote(name, safe="")
     safe = f"%2E{safe[1:]}" if safe.startswith(".") else safe
-    if is_taken or len(safe) > _NAME_CHARS_MAX:
+    if f"{kind}/{safe}.json".lower() in taken or len(safe) > _NAME_CHARS_MAX:
         safe = f"{safe[:_NAME_CHARS_MAX]}+{hashlib.sha256(name.encode()).hexdigest()[:16]}"
-    return f"{safe}.json"
+    return f"{kind}/{safe}.json"

@@ -94,7 +94,7 @@ async def test_random_entries_are_exported_and_restored_after_drift(repo, sh, bo
 
 
 async def test_each_name_gets_a_visible_file_of_its_own(repo, sh):
-    names = ["api", "API", "../up", ".hidden", "a/b", "ü" * 400, "ü" * 401, "*"]
+    names = ["api", "API", "a b", "A b", "../up", ".hidden", "a/b", "ü" * 400, "ü" * 401, "*"]
     writes = [{"Write": {"Kind": "service-defaults", "Name": name}} for name in names[:-1]]
     await sh.api.json("PUT", "/v1/mesh/config", json={"Operations": writes})
     await sh.ok("intention", "create", "--deny", "*", "*")
