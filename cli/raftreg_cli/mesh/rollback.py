@@ -6,11 +6,12 @@ from typing import Any
 import click
 
 from raftreg.client.options import segment
+from raftreg.mesh.rollout.split_plan import shares_text
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.config.batch import change_lines
 from raftreg_cli.config.cut_calls import cuts_calls, try_write, warn
-from raftreg_cli.mesh.split import shares_text
+from raftreg_cli.output import printable
 
 
 @click.command("rollback")
@@ -32,7 +33,7 @@ async def rollback(call: Call, service: str, author_headers: Mapping[str, str]) 
     response = await call.client.request("PUT", path, headers=author_headers, idempotent=False)
     result = response.json()
     splits = [(change["Entry"] or {}).get("Splits") for change in result["Changes"]]
-    shares = [f"{service}: {shares_text(service, legs)}" for legs in splits if legs]
+    shares = [printable(f"{service}: {shares_text(service, legs)}") for legs in splits if legs]
     done = f"Written as revision {result['Revision']}."
     call.show(result, "\n".join([*change_lines(result), done, *shares]))
     warn(cuts)

@@ -9,7 +9,7 @@ from raftreg.client.options import segment
 from raftreg.client.requester import ANY_STATUS
 from raftreg.core.config.owners import owner_of, with_owner
 from raftreg.errors import InvalidRequest
-from raftreg.mesh.rollout.split_plan import plan
+from raftreg.mesh.rollout.split_plan import plan, shares_text
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.config.batch import send
@@ -60,9 +60,7 @@ async def split(
     percentages = {name: _percent(name, text) for name, text in map(_pair, shares)}
     if not percentages:
         legs = splitter.get("Splits", [])
-        call.show(
-            legs, f"{service}: {shares_text(service, legs)}" if legs else f"{service}: not split"
-        )
+        call.show(legs, printable(f"{service}: {shares_text(service, legs) or 'not split'}"))
         return
     await _require_http(call, service)
     found = plan(
@@ -75,7 +73,8 @@ async def split(
         operations.append(_write("resolver", service, resolver or new, Subsets=found.subsets))
     cuts = await try_write(call, operations)
     result = (await send(call, operations, author_headers)).json()
-    shown = f"{service}: {shares_text(service, found.splits)} (revision {result['Revision']})"
+    shares_now = printable(shares_text(service, found.splits))
+    shown = f"{service}: {shares_now} (revision {result['Revision']})"
     if await _can_roll_back(call, service):
         shown += f"\nTo undo: raftreg mesh rollback {service}"
     call.show({"Revision": result["Revision"], "Splits": found.splits}, shown)
@@ -123,16 +122,3 @@ def _percent(name: str, text: str) -> float:
     if not 0 <= share <= 100:
         raise click.UsageError(f"{name}={text}: a share is a number from 0 to 100")
     return share
-
-
-def shares_text(service: str, legs: list[Entry]) -> str:
-    """Describe the parts of a split, as in "90 % others, 10 % v2"."""
-    return ", ".join(printable(f"{leg['Weight']:g} % {_leg(service, leg)}") for leg in legs)
-
-
-def _leg(service: str, leg: Entry) -> str:
-    """Describe the target of a split: the subset, and the service if it is another one."""
-    other, subset = leg.get("Service", ""), leg.get("ServiceSubset", "")
-    if other in ("", service):
-        return subset or "all instances"
-    return f"{other} {subset}".rstrip()

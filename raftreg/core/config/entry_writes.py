@@ -71,7 +71,7 @@ def _batch(state: State, command: ConfigBatch, changes: Changes) -> Steps[bool |
     planned: list[Change] = []
     positions: dict[Key, int] = {}
     for number, operation in enumerate(command.operations):
-        key = _key(operation)
+        key = key_of_operation(operation)
         found = _planned(state, operation)
         if positions.setdefault(key, number) != number:
             found = Refused("invalid_request", f"{_named(key)} is there twice", 400)
@@ -143,7 +143,7 @@ def _planned(state: State, operation: ConfigSet | ConfigDelete) -> Change | bool
         True if there is nothing to do, and False if the entry has another ModifyIndex than
             requested.
     """
-    key = _key(operation)
+    key = key_of_operation(operation)
     entry = _entry(state, operation)
     refused = None if entry is None else write_refusal(state, entry)
     if refused is not None:
@@ -240,7 +240,8 @@ def _row(planned: Change, index: int) -> ConfigEntry | None:
     return msgspec.structs.replace(planned.new, create_index=created, modify_index=index)
 
 
-def _key(operation: ConfigSet | ConfigDelete) -> Key:
+def key_of_operation(operation: ConfigSet | ConfigDelete) -> Key:
+    """Return the kind and the name of the entry that an operation changes."""
     of = operation.entry if isinstance(operation, ConfigSet) else operation
     return (of.kind, of.name)
 

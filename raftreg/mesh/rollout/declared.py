@@ -22,7 +22,7 @@ from raftreg.core.config.entries import (
 from raftreg.core.config.entries.rollout import ROLLOUT, Rollout, RolloutState
 from raftreg.core.config.entry_history import UNSIGNED
 from raftreg.core.config.entry_table import GLOBAL, ConfigTable, Key
-from raftreg.core.config.entry_writes import entry_form_refusal
+from raftreg.core.config.entry_writes import entry_form_refusal, key_of_operation
 from raftreg.core.results import quoted
 from raftreg.errors import Conflict, InvalidRequest
 from raftreg.mesh.rollout.entries import (
@@ -38,6 +38,7 @@ from raftreg.mesh.rollout.entries import (
 )
 from raftreg.mesh.rollout.machine import Event, after
 from raftreg.mesh.rollout.routing import routing
+from raftreg.mesh.rollout.split_plan import shares_text
 from raftreg.model import ConfigEntry
 
 type Operation = ConfigSet | ConfigDelete
@@ -59,7 +60,7 @@ def holder(table: ConfigTable, service: str) -> StoredRollout | None:
 def split_text(table: ConfigTable, service: str) -> str:
     """Return the present shares of the subsets of a service, such as `95 % others, 5 % v2`."""
     legs = (_body(entry_of(table, SERVICE_SPLITTER, service)) or {}).get("Splits", ())
-    return ", ".join(f"{leg.get('Weight', 0):g} % {leg.get('ServiceSubset', '')}" for leg in legs)
+    return shares_text(service, legs)
 
 
 def held_text(table: ConfigTable, service: str) -> str:
@@ -172,12 +173,6 @@ def _rebased(stored: StoredRollout, old: Bodies, new: Bodies) -> Rollout:
         own_resolver=own_resolver,
         rebased_from=stored.index,
     )
-
-
-def key_of_operation(operation: Operation) -> Key:
-    """Return the kind and the name of the entry that an operation changes."""
-    named = operation.entry if isinstance(operation, ConfigSet) else operation
-    return named.kind, named.name
 
 
 def _entry(operation: Operation) -> ConfigEntry | None:

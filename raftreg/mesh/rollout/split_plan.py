@@ -145,3 +145,16 @@ def _spread(left: int, legs: Sequence[dict[str, Any]]) -> None:
         until = round(left * sum(weights[: at + 1]) / sum(weights))
         leg["Weight"] = (until - given) / 100
         given = until
+
+
+def shares_text(service: str, legs: Iterable[Entry]) -> str:
+    """Describe the parts of a split, as in "90 % others, 10 % v2"."""
+    return ", ".join(f"{leg.get('Weight', 0):g} % {_leg(service, leg)}" for leg in legs)
+
+
+def _leg(service: str, leg: Entry) -> str:
+    """Describe the target of a split: the subset, and the service if it is another one."""
+    other, subset = leg.get("Service", ""), leg.get("ServiceSubset", "")
+    if other in ("", service):
+        return subset or "all instances"
+    return f"{other} {subset}".rstrip()

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from raftreg.core import reads
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import ConfigBatch, ConfigSet
-from raftreg.core.config.entry_writes import dry_run
+from raftreg.core.config.entry_writes import dry_run, key_of_operation
 from raftreg.core.results import Outcome, Refused, quoted
 from raftreg.core.state import State
 from raftreg.errors import Conflict, InvalidRequest
@@ -23,7 +23,7 @@ from raftreg.http.reply import FALSE, TRUE, Reply
 from raftreg.http.request_body import json_body
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
-from raftreg.mesh.rollout.declared import Operation, beside_rollouts, key_of_operation
+from raftreg.mesh.rollout.declared import Operation, beside_rollouts
 from raftreg.runtime.slices import finish, listed
 from raftreg.schema.bodies import Rules, convert
 from raftreg.schema.json import dumps
@@ -47,15 +47,11 @@ from raftreg.server.config.json import (
     version_json,
 )
 from raftreg.server.config.refusals import explained
-from raftreg.server.config.routes import log_ineffective
+from raftreg.server.config.routes import CAS, log_ineffective
 from raftreg.server.context import Context
 from raftreg.server.handlers import Endpoints
 from raftreg.server.mesh.reach import MeshReach, owner_warnings
 from raftreg.server.writes import RefusedByRules, write_head
-
-_CAS = Param(
-    "cas", "only if the entry has this ModifyIndex; 0: only if it does not exist", Unsigned
-)
 
 
 class ChangeJson(TypedDict):
@@ -118,7 +114,7 @@ class ConfigBatches(Endpoints):
         needs=BY_HANDLER,
         query=[
             Param("revision", "the version in force at this index", Unsigned, required=True),
-            _CAS,
+            CAS,
             *STAMP,
         ],
         answer=bool,
@@ -287,14 +283,13 @@ def _require(access: Authorization, operation: Operation, *, is_plan: bool = Fal
 def _batch_json(state: State, batch: Iterable[Operation], index: int) -> BatchJson:
     """Return the changes of entries at an index, as the history shows them."""
     changes = []
-    for one in batch:
-        entry = one.entry if isinstance(one, ConfigSet) else one
-        versions = reads.config_versions(state, entry.kind, entry.name).value
+    for kind, name in map(key_of_operation, batch):
+        versions = reads.config_versions(state, kind, name).value
         version = next((version_json(row) for row in versions if row.revision == index), None)
         changes.append(
             ChangeJson(
-                Kind=entry.kind,
-                Name=entry.name,
+                Kind=kind,
+                Name=name,
                 Change="unchanged" if version is None else version["Change"],
                 Fields=[] if version is None else version["Fields"],
             )

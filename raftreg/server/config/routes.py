@@ -40,9 +40,7 @@ from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.writes import write_head
 
 _log = structlog.get_logger(__name__)
-_CAS = Param(
-    "cas", "only if the entry has this ModifyIndex; 0: only if it does not exist", Unsigned
-)
+CAS = Param("cas", "only if the entry has this ModifyIndex; 0: only if it does not exist", Unsigned)
 _DECLARED = Param(
     "declared", "without the fields that a rollout has written; `Rollout` describes them", Flag
 )
@@ -71,7 +69,7 @@ def require_entry_read(reading: ReadRequest, kind: str, name: str) -> None:
 class ConfigEntries(Endpoints):
     """Endpoints of configuration entries."""
 
-    @route("PUT /v1/config", needs=BY_HANDLER, query=[_CAS, *STAMP], body=_ENTRY, answer=bool)
+    @route("PUT /v1/config", needs=BY_HANDLER, query=[CAS, *STAMP], body=_ENTRY, answer=bool)
     async def write(self, request: web.Request) -> Reply:
         """Writes a configuration entry.
 
@@ -136,7 +134,7 @@ class ConfigEntries(Endpoints):
     @route(
         "DELETE /v1/config/{kind}/{name:(?s:.+)}",
         needs=BY_HANDLER,
-        query=[_CAS, *STAMP],
+        query=[CAS, *STAMP],
         answer=bool | dict[str, Any],
     )
     async def delete(self, request: web.Request) -> Reply:
