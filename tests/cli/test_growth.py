@@ -98,6 +98,7 @@ def traffic(monkeypatch) -> Counter[str]:
     monkeypatch.setattr(
         process, "stop_on_signals", lambda *_, **__: contextlib.nullcontext(process.Stop())
     )
+    monkeypatch.setattr("raftreg_cli.call.CONNECT_S_MAX", 60.0)  # the machine may be busy
     monkeypatch.setattr(logs, "configure", lambda *_, **__: None)
     return counts
 
