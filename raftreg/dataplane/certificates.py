@@ -10,6 +10,7 @@ import re
 import ssl
 from base64 import b64decode
 from collections.abc import Callable, Container, Mapping
+from contextlib import suppress
 from datetime import datetime
 from random import Random
 from typing import Any, Final
@@ -105,6 +106,17 @@ class ServiceCertificates:
     async def first(self) -> None:
         """Wait for the first certificate."""
         await self._available.wait()
+
+    async def wait_for_first(self, limit_s: float) -> float:
+        """Wait for the first certificate, for a limited time. Return the time that is left."""
+        if self._available.is_set():
+            return limit_s
+        loop = asyncio.get_running_loop()
+        end_s = loop.time() + limit_s
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(end_s):
+                await self.first()
+        return end_s - loop.time()
 
     def refresh(self) -> None:
         """Request certificate and roots again now."""

@@ -75,7 +75,7 @@ async def connect(
         instance: The instance.
         target: The target that the instance belongs to.
         identity: Certificates for mutual TLS; None without them.
-        timeout_s: Limit for connection and handshake together.
+        timeout_s: Limit for the proxy's first certificate, connection and handshake together.
         http2: The connection carries HTTP/2, which the TLS of an outside service must announce.
 
     Raises:
@@ -92,6 +92,7 @@ async def connect(
         return
     if identity is None:
         raise NoCertificate("the instance needs mutual TLS, and this proxy has no certificate")
+    timeout_s = await identity.wait_for_first(timeout_s)
     channel = TlsChannel(identity.outgoing(target.peer), server=False, name=_server_name(target))
     secured = TlsTransport(channel, lambda: protocol, lambda why: identity.explain(why, target))
     await _shake_hands(

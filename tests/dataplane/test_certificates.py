@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 from structlog.testing import capture_logs
@@ -16,7 +17,7 @@ from raftreg.dataplane import certificates
 from raftreg.dataplane import listener as listeners
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates, WrongPeer
-from raftreg.dataplane.connections import protocol_handler
+from raftreg.dataplane.connections import connect, protocol_handler
 from raftreg.dataplane.listener import Listener
 from raftreg.dataplane.sockets import bound
 from raftreg.errors import Rejected, Unreachable
@@ -287,6 +288,22 @@ async def test_without_an_agent_there_is_no_certificate() -> None:
         with pytest.raises(NoCertificate):
             certificates.outgoing()
         assert certificates.source({"subjectAltName": (("URI", "spiffe://x"),)}) == ""
+
+
+async def test_a_connection_waits_for_the_first_certificate() -> None:
+    """A sidecar that has just started would count its own lack against the called service."""
+    async with serving() as rig, AgentClient(rig.stand.address) as agent:
+        web = ServiceCertificates(agent, "web", Random(1))
+        instance = SimpleNamespace(address="127.0.0.1", port=rig.listener.port, secure=True)
+        target = SimpleNamespace(service="api", peer="", sni="", outside=None)
+        with pytest.raises(NoCertificate):
+            await connect(asyncio.Protocol(), instance, target, web, 0.01)
+        reader = asyncio.StreamReader()
+        protocol = asyncio.StreamReaderProtocol(reader)
+        async with _running(web):
+            await connect(protocol, instance, target, web, 30.0)
+            assert await reader.readline() == b"web\n"
+        reader._transport.abort()
 
 
 async def test_silent_callers_take_nobodys_place(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,7 @@ import contextlib
 import socket
 import ssl
 from random import Random
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import aiohttp
 import pytest
@@ -60,6 +60,7 @@ async def test_a_silent_peer_is_a_stalled_handshake(monkeypatch):
     monkeypatch.setattr(connections, "_connect", accepted)
     identity = Mock(outgoing=lambda _: ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
     target = Mock(sni="api", outside=None)
+    identity.wait_for_first = AsyncMock(return_value=0.01)
     with pytest.raises(TimeoutError) as caught:
         await connections.connect(asyncio.Protocol(), Mock(), target, identity, 0.01)
     assert connections.cause_of(caught.value) is Cause.STALLED

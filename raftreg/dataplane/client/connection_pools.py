@@ -7,7 +7,6 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -122,10 +121,7 @@ class TargetPool:
         identity = self._identity
         if identity is None:
             raise NoCertificate("without an agent there is no certificate for this instance")
-        if not identity.valid_before:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(connect_timeout_s(step)):
-                    await identity.first()
+        await identity.wait_for_first(connect_timeout_s(step))
         return identity.outgoing(step.target.peer)
 
     def tls_failure(self, error: BaseException) -> str:
