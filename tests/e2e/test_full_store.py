@@ -14,7 +14,7 @@ from tests.e2e.api import Api
 from tests.e2e.cluster import Member, clean_environment, raftreg
 from tests.e2e.conftest import NewCluster
 from tests.support.tools import find, unable
-from tests.support.waiting import until
+from tests.support.waiting import eventually, until
 
 MIB = 1 << 20
 VALUE_BYTES = MIB // 2
@@ -153,5 +153,7 @@ async def test_a_small_disk_and_a_full_one(
     await api.settled(cluster)
     assert len(await api.kv_tree(server, "k/")) == 19
     assert (await api.request("DELETE", server, "/v1/kv/k/?recurse")).json()
+    # The space returns with the snapshot that follows. An earlier write would stop the server.
+    await eventually(lambda: shutil.disk_usage(small_disk).free > 10 * MIB)
     assert {await _put(api, server, "again", number) for number in range(100)} == {200}
     assert server.running
