@@ -14,7 +14,7 @@ import pytest
 
 from raftreg.runtime.clock import new_id
 from tests.e2e.cluster import clean_environment, raftreg
-from tests.support.waiting import until
+from tests.support.waiting import eventually, until
 
 pytestmark = pytest.mark.real_starts
 
@@ -100,7 +100,8 @@ async def test_once_checks_everything_and_cleans_up(demo: Demo) -> None:
     assert any("edge" in step["what"] for step in report["steps"]), "a customer was served"
     assert any("chaos" in step["what"] for step in report["steps"]), "instances were killed"
     assert report["figures"]["leader_killed_to_next_write_s"] > 0
-    assert demo.processes() == set()
+    # The demo waits only for its children. Theirs, such as the guards of pauses, end by themselves.
+    await eventually(lambda: not demo.processes())
     assert list(demo.directory.iterdir()) == []
 
 
