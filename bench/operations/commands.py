@@ -168,7 +168,7 @@ all snapshot save {files}/snapshot --yes | snapshot save {files}/snapshot
 NOT_TIMED = {
     "runs until it is stopped": (
         "agent, bridge run, containers, demo, dev, edge run, envoy, kubernetes run, kv watch, "
-        "proxy, server, services watch"
+        "mesh forward, proxy, server, services watch"
     ),
     "asks no registry": (
         "completion, edge print caddy, edge print nginx, kubernetes secret, tls ca create, "

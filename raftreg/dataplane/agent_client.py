@@ -5,6 +5,8 @@ agent all the time needs to learn of a failure at once, and continues with what 
 """
 
 import asyncio
+from collections.abc import Sequence
+from itertools import cycle
 from types import TracebackType
 from typing import Any, Self
 
@@ -19,9 +21,9 @@ from raftreg.client.http import TOKEN_HEADER, HttpTransport, Response
 from raftreg.client.options import Params, encode_params
 from raftreg.client.records import duration_text
 from raftreg.client.retry import base_url
-from raftreg.client.tls import client_tls
+from raftreg.client.tls import TlsOptions, client_tls
 from raftreg.client.transport.request import Request
-from raftreg.errors import DeadlineExceeded
+from raftreg.errors import DeadlineExceeded, RaftregError
 
 CONNECT_S = 1.0
 #: Time limit for a response, in addition to the time for which a blocking query may wait.
@@ -38,20 +40,29 @@ class AgentClient:
             certificates of https, the environment counts; see `TlsOptions.from_environment`.
         token: Returns the token to send as `X-Consul-Token`; "" for none.
         file: See `Target.file`.
+        tls: Certificates for HTTPS, in place of those of the environment.
+        others: Further addresses. After a request without a response, the next one is used.
 
     Raises:
         ConfigurationError: The address is invalid.
     """
 
     def __init__(
-        self, address: str, *, token: TokenSource = lambda: "", file: ClientFile | None = None
+        self,
+        address: str,
+        *,
+        token: TokenSource = lambda: "",
+        file: ClientFile | None = None,
+        tls: TlsOptions | None = None,
+        others: Sequence[str] = (),
     ) -> None:
         self._file = file
-        tls = client_tls(None)
-        self.address = base_url(address, tls=tls.enabled)
+        secure = client_tls(tls)
+        self._addresses = cycle([base_url(each, tls=secure.enabled) for each in (address, *others)])
+        self.address = next(self._addresses)
         self.token = token
         self._transport = HttpTransport(
-            connect_timeout_s=CONNECT_S, connections_max=CONNECTIONS_MAX, tls=tls, session=None
+            connect_timeout_s=CONNECT_S, connections_max=CONNECTIONS_MAX, tls=secure, session=None
         )
 
     @classmethod
@@ -112,13 +123,16 @@ class AgentClient:
             body_bytes_max=BODY_BYTES_MAX,
         )
         limit_s = RESPONSE_S + wait_s * 17 / 16  # the agent adds jitter of up to 1/16
+        address = self.address
         try:
             async with asyncio.timeout(limit_s) as scope:
-                response = await self._transport.send(self.address, request)
-        except TimeoutError as error:
+                response = await self._transport.send(address, request)
+        except (TimeoutError, RaftregError) as error:
+            if address == self.address:  # else a concurrent request has moved on
+                self.address = next(self._addresses)
             if not scope.expired():
                 raise
-            raise DeadlineExceeded(f"{self.address}: no response within {limit_s:g} s") from error
+            raise DeadlineExceeded(f"{address}: no response within {limit_s:g} s") from error
         if response.status == 403 and self.token() != token:  # replaced while the request waited
             return await self.ask(method, path, params=params, json=json, wait_s=wait_s)
         if not 200 <= response.status < 300:

@@ -29,7 +29,7 @@ READING = """
 """
 PROCESSES = """
     agent, bridge run, containers, demo, dev, edge run, envoy, kubernetes run,
-    proxy, server
+    mesh forward, proxy, server
 """
 UNDECLARED = {name.strip() for name in f"{READING},{PROCESSES}".split(",")}
 _CUTS = "cli.config.test_cut_calls"

@@ -249,7 +249,7 @@ snapshot restore backup
 LEFT_OUT = {
     "runs until it is stopped": (
         "agent, containers, demo, dev, edge run, envoy, kubernetes run, kv watch, proxy, server, "
-        "services watch"
+        "mesh forward, services watch"
     ),
     "has the output of the program that it runs": "lock, run",
     "needs a Consul": (

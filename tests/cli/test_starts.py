@@ -24,7 +24,7 @@ FREQUENT: Final = ("kv get", "kv put", "lookup", "services list", "status")
 #: Commands with work of their own, which needs much code.
 NOT_ONLY_ASKING: Final = {
     "They run until they are stopped": "agent, bridge run, containers, demo, dev, edge run, envoy, "
-    "kubernetes run, proxy, run, server, template",
+    "kubernetes run, mesh forward, proxy, run, server, template",
     "They examine or change this host": "doctor, init, join, leave, operator recover",
     "It asks Kubernetes": "kubernetes setup",
     "They decode a snapshot": "snapshot inspect, snapshot restore, snapshot save",

@@ -8,6 +8,7 @@ from raftreg_cli.lazy import LazyGroup
 COMMANDS: dict[str, str] = {
     "breaker": "raftreg_cli.mesh.breaker:breaker",
     "breakers": "raftreg_cli.mesh.breakers:breakers",
+    "forward": "raftreg_cli.mesh.forward:forward",
     "proxies": "raftreg_cli.mesh.proxies:proxies",
     "retries": "raftreg_cli.mesh.retries:retries",
     "rollback": "raftreg_cli.mesh.rollback:rollback",
