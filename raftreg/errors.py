@@ -13,7 +13,8 @@ retry only after a 500 or a lost connection (`IsRetryableError` of its Go client
 locks after a 503. The header `X-Raftreg-Error` names the kind of error for clients that know it.
 """
 
-from typing import ClassVar, Final
+from enum import Enum
+from typing import Any, ClassVar, Final
 
 #: Message for an unknown token, as in Consul.
 ACL_NOT_FOUND: Final = "ACL not found"
@@ -202,3 +203,106 @@ class ConfigurationError(RaftregError):
     code = "configuration"
     http_status = 400
     exit_code = 2
+
+
+class TlsFailed(Unreachable):
+    """Client and server could not agree on a TLS connection; no request was processed."""
+
+    code = "tls_failed"
+
+
+class BadAnswer(RaftregError):
+    """The response does not follow this API: another program has the port, or a proxy is broken."""
+
+    code = "bad_answer"
+    definite = False
+    exit_code = 8
+
+
+class LockLost(RaftregError):
+    """The lock or its session has ended; the work that it protects must stop."""
+
+    code = "lock_lost"
+    http_status = 409
+    exit_code = 5
+
+
+class NoPath(Rejected):
+    """Another datacenter is not joined, or does not answer. The request had no effect."""
+
+    code = "no_path_to_datacenter"
+    exit_code = 8
+
+
+class NoPathToJoin(NoPath):
+    """Two datacenters can't be joined, because one does not reach the other."""
+
+    code = "datacenter_unreachable"
+
+
+class IssuerDown(Rejected):
+    """A healthy server can't verify a login now. Another server, or a retry, may succeed."""
+
+    code = "issuer_down"
+    exit_code = 6
+
+
+class NotInMesh(InvalidRequest):
+    """The host of a URL is not a service name."""
+
+    code = "not_in_mesh"
+
+
+class NoConfiguration(Unreachable):
+    """The local agent has not yet sent the configuration of a service; nothing was sent."""
+
+    code = "no_configuration"
+
+
+class MeshRefused(RaftregError):
+    """A mesh call failed. It had no effect, except in the case of the subclass `Unanswered`.
+
+    Attributes:
+        upstream: Service that was called.
+        reason: A `raftreg.dataplane.client.Reason`; a sidecar sends it as `X-Raftreg-Reason`.
+        status: HTTP status that a sidecar would answer with; 0 if it would reset the connection.
+        retry_after_s: Seconds after which a retry may succeed; 0 if unknown.
+        attempts: Number of requests that were sent.
+        detail: Details of the reason: `queue-full`, `timeout`, …
+    """
+
+    code = "mesh_refused"
+    http_status = 503
+
+    def __init__(self, upstream: str, refusal: Any, attempts: int, trouble: str) -> None:
+        super().__init__(f"{upstream}: {trouble}")
+        self.upstream = upstream
+        self.reason: Enum = refusal.reason
+        self.status: int = refusal.status
+        self.retry_after_s: float = refusal.retry_after_s
+        self.attempts = attempts
+        self.detail: str = refusal.detail
+
+
+class Unanswered(MeshRefused):
+    """A request was sent and got no response, so it may have taken effect."""
+
+    code = "mesh_unanswered"
+    http_status = 502
+    exit_code = 7
+    definite = False
+
+
+class BadStatus(RaftregError):
+    """A response has an error status (`Response.raise_for_status`).
+
+    Attributes:
+        status: HTTP status.
+    """
+
+    code = "bad_status"
+    http_status = 502
+
+    def __init__(self, message: str, status: int) -> None:
+        super().__init__(message)
+        self.status = status

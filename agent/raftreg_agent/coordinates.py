@@ -21,13 +21,12 @@ import msgspec
 import structlog
 
 from raftreg.client.api import RegistryClient
-from raftreg.client.failures import BadAnswer
 from raftreg.client.http import Tunnel
 from raftreg.client.tls import ClientTls
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.coordinates.vivaldi import Position
 from raftreg.core.expiry.hold import SMALL_FLEET
-from raftreg.errors import RaftregError
+from raftreg.errors import BadAnswer, RaftregError
 from raftreg.model import SERVER_SERVICE, Coordinate
 from raftreg.runtime.clock import Clock
 from raftreg.schema.coordinate_json import coord_json

@@ -11,9 +11,9 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from raftreg.client.retry import base_url, socket_path
-from raftreg.client.tls import ClientTls, TlsFailed, client_tls, tls_failure
+from raftreg.client.tls import ClientTls, client_tls, tls_failure
 from raftreg.config.addresses import DNS_PORT_DEFAULT, HTTPS_PORT_DEFAULT, RAFT_PORT_DEFAULT
-from raftreg.errors import NotHttp, Unreachable
+from raftreg.errors import NotHttp, TlsFailed, Unreachable
 from raftreg.runtime import resolver
 
 #: Default ports that users confuse with the HTTP port.

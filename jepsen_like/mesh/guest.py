@@ -17,8 +17,7 @@ from aiohttp import web
 
 from jepsen_like.mesh.content import BYTES_MAX
 from raftreg.dataplane.client import MeshClient
-from raftreg.dataplane.client.failures import MeshRefused, Unanswered
-from raftreg.errors import RaftregError
+from raftreg.errors import MeshRefused, RaftregError, Unanswered
 from raftreg.listening import AppRunner
 
 REASON: Final = "X-Raftreg-Reason"

@@ -3,7 +3,6 @@
 from raftreg.client.api import RegistryClient
 from raftreg.client.cluster import RaftServer, kv_op
 from raftreg.client.deltas import Delta
-from raftreg.client.failures import BadAnswer, LockLost, NoPath
 from raftreg.client.http import Response
 from raftreg.client.lock import LOCK_FLAGS, Lock, LockOptions
 from raftreg.client.options import Consistency, Read
@@ -20,6 +19,7 @@ from raftreg.client.semaphore import SEMAPHORE_FLAGS, Semaphore
 from raftreg.client.stream import Stream
 from raftreg.client.tls import TlsOptions
 from raftreg.client.watch import Change
+from raftreg.errors import BadAnswer, LockLost, NoPath
 from raftreg.model import Status
 
 __all__ = [

@@ -12,11 +12,11 @@ from typing import Any
 
 import msgspec
 
-from raftreg.client.failures import BadAnswer, NoPath, transient
+from raftreg.client.failures import transient
 from raftreg.client.options import Params
 from raftreg.client.requester import Requester
 from raftreg.decoding import JsonDecoder
-from raftreg.errors import ConnectionLost, InvalidRequest, RaftregError
+from raftreg.errors import BadAnswer, ConnectionLost, InvalidRequest, NoPath, RaftregError
 
 EVENT_BYTES_MAX = 256 * 1024 * 1024
 ROWS_MAX = 2_000_000

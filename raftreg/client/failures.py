@@ -10,14 +10,18 @@ from typing import Final
 import msgspec
 
 from raftreg.errors import (
+    BadAnswer,
     Conflict,
     ConnectionLost,
     DeadlineExceeded,
     Forbidden,
     Gone,
     InvalidRequest,
+    IssuerDown,
     MethodNotAllowed,
     NoLeader,
+    NoPath,
+    NoPathToJoin,
     NotFound,
     NotProposed,
     RaftregError,
@@ -37,42 +41,6 @@ _BODY_BYTES_MAX: Final = 16 * 1024
 _MESSAGE_FIELDS: Final = ("message", "error", "errors", "what", "detail")
 #: How errors of access control begin.
 DENIALS: Final = ("ACL not found", "Permission denied")
-
-
-class BadAnswer(RaftregError):
-    """The response does not follow this API: another program has the port, or a proxy is broken."""
-
-    code = "bad_answer"
-    definite = False
-    exit_code = 8
-
-
-class LockLost(RaftregError):
-    """The lock or its session has ended; the work that it protects must stop."""
-
-    code = "lock_lost"
-    http_status = 409
-    exit_code = 5
-
-
-class NoPath(Rejected):
-    """Another datacenter is not joined, or does not answer. The request had no effect."""
-
-    code = "no_path_to_datacenter"
-    exit_code = 8
-
-
-class NoPathToJoin(NoPath):
-    """Two datacenters can't be joined, because one does not reach the other."""
-
-    code = "datacenter_unreachable"
-
-
-class IssuerDown(Rejected):
-    """A healthy server can't verify a login now. Another server, or a retry, may succeed."""
-
-    code = "issuer_down"
-    exit_code = 6
 
 
 _BY_STATUS: Final[dict[int, type[RaftregError]]] = {

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from raftreg.client.failures import BadAnswer
 from raftreg.client.retry import socket_path
 from raftreg.client.threads.forks import forks
 from raftreg.client.tls import ClientTls, TlsOptions
@@ -27,7 +26,7 @@ from raftreg.client.transport.connector import Connector, Dial, Tunnel, keepaliv
 from raftreg.client.transport.pool import ConnectionPool
 from raftreg.client.transport.progress import Progress
 from raftreg.client.transport.request import SAFE_METHODS, Body, Request, failure_of
-from raftreg.errors import TooLarge
+from raftreg.errors import BadAnswer, TooLarge
 from raftreg.runtime.tracebacks import without_frames
 
 if TYPE_CHECKING:

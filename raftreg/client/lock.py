@@ -22,12 +22,12 @@ from typing import Self
 
 import msgspec
 
-from raftreg.client.failures import LockLost, transient
+from raftreg.client.failures import transient
 from raftreg.client.kv import KVAPI
 from raftreg.client.requester import Requester
 from raftreg.client.retry import Backoff
 from raftreg.client.sessions import SessionAPI
-from raftreg.errors import Conflict, RaftregError
+from raftreg.errors import Conflict, LockLost, RaftregError
 from raftreg.model import LOCK_DELAY_S_MAX, SessionBehavior
 
 #: Marks keys that are locks, so that a lock does not overwrite data (Consul's value).

@@ -12,10 +12,9 @@ from typing import Any
 
 import msgspec
 
-from raftreg.client.failures import BadAnswer
 from raftreg.client.http import Response
 from raftreg.durations import parse_duration
-from raftreg.errors import InvalidRequest
+from raftreg.errors import BadAnswer, InvalidRequest
 from raftreg.model import (
     Check,
     Coordinate,

@@ -7,13 +7,12 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from raftreg.client.agent import AgentAPI
-from raftreg.client.failures import BadAnswer
 from raftreg.client.liveness.holders import Holder
 from raftreg.client.liveness.own_health import Health, ask
 from raftreg.client.options import segment
 from raftreg.client.records import seconds
 from raftreg.client.requester import Requester
-from raftreg.errors import InvalidRequest, NotFound, RaftregError, Rejected
+from raftreg.errors import BadAnswer, InvalidRequest, NotFound, RaftregError, Rejected
 from raftreg.model import Status
 
 _DEREGISTER_TIMEOUT_S = 5.0

@@ -24,7 +24,7 @@ import msgspec
 from raftreg.client.access.client_file import ClientFile
 from raftreg.client.access.hidden import refuse_if_hidden
 from raftreg.client.access.remedies import token_remedy
-from raftreg.client.failures import IssuerDown, NoPath, classify, transient
+from raftreg.client.failures import classify, transient
 from raftreg.client.http import (
     FILTERED_HEADER,
     TOKEN_HEADER,
@@ -43,6 +43,8 @@ from raftreg.client.watch import Change, Cursor
 from raftreg.errors import (
     Forbidden,
     InvalidRequest,
+    IssuerDown,
+    NoPath,
     RaftregError,
     UnknownOutcome,
 )

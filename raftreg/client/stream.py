@@ -3,10 +3,9 @@
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 
-from raftreg.client.failures import BadAnswer
 from raftreg.client.transport.connection import Answer
 from raftreg.client.transport.request import failure_of
-from raftreg.errors import ConnectionLost
+from raftreg.errors import BadAnswer, ConnectionLost
 
 FRAME_BYTES_MAX = 16 * 1024 * 1024
 _LENGTH_BYTES = 4

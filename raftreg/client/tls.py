@@ -9,18 +9,12 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from raftreg.errors import ConfigurationError, Unreachable
+from raftreg.errors import ConfigurationError, TlsFailed
 
 #: Variables with one of these prefixes; the first one wins.
 _PREFIXES: Final = ("RAFTREG_", "CONSUL_")
 _TRUE: Final = frozenset({"1", "t", "true", "yes", "on"})
 _FALSE: Final = frozenset({"0", "f", "false", "no", "off"})
-
-
-class TlsFailed(Unreachable):
-    """Client and server could not agree on a TLS connection; no request was processed."""
-
-    code = "tls_failed"
 
 
 class TlsOptions(msgspec.Struct, frozen=True, kw_only=True):

@@ -15,7 +15,6 @@ from datetime import datetime
 from random import Random
 from typing import Any, Final
 
-from raftreg.client.failures import BadAnswer
 from raftreg.client.http import Response
 from raftreg.client.options import segment
 from raftreg.client.retry import Backoff
@@ -26,7 +25,7 @@ from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.clock_faults import clock_fault
 from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.tls_contexts import TlsContexts
-from raftreg.errors import Forbidden, RaftregError, Unreachable
+from raftreg.errors import BadAnswer, Forbidden, RaftregError, Unreachable
 from raftreg.mesh.clock_offset import Validity, offset_text
 from raftreg.mesh.intention import source_of
 from raftreg.mesh.proxy_config import PeerBody

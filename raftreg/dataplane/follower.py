@@ -23,7 +23,6 @@ from typing import Final
 
 import msgspec
 
-from raftreg.client.failures import BadAnswer
 from raftreg.client.retry import Backoff
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.agent_token import log_refused_token
@@ -31,6 +30,7 @@ from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.log import get_logger
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import (
+    BadAnswer,
     ConnectionLost,
     DeadlineExceeded,
     Forbidden,

@@ -5,12 +5,18 @@ from typing import Any, Final, NamedTuple
 
 from yarl import URL
 
-from raftreg.dataplane.client.failures import MeshRefused, Unanswered
 from raftreg.dataplane.client.request import DOMAINS
 from raftreg.dataplane.client.response import Response
 from raftreg.dataplane.client.sync import MeshClient
 from raftreg.dataplane.client.threaded import ThreadedClient
-from raftreg.errors import ConnectionLost, DeadlineExceeded, RaftregError, TooLarge
+from raftreg.errors import (
+    ConnectionLost,
+    DeadlineExceeded,
+    MeshRefused,
+    RaftregError,
+    TooLarge,
+    Unanswered,
+)
 
 #: A response that announces at most this length is read before it is passed on, so that a failure
 #: in its body is retried.

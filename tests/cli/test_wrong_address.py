@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from raftreg.client.tls import TlsFailed, TlsOptions, client_tls
-from raftreg.errors import NotHttp, Unreachable
+from raftreg.client.tls import TlsOptions, client_tls
+from raftreg.errors import NotHttp, TlsFailed, Unreachable
 from raftreg.runtime.clock import SystemClock
 from raftreg_cli.listener import check_listener
 from raftreg_cli.main import cli

@@ -14,7 +14,6 @@ from raftreg.client import (
     RegistryClient,
     Response,
 )
-from raftreg.client.failures import IssuerDown
 from raftreg.client.options import key_path
 from raftreg.errors import (
     ConfigurationError,
@@ -23,6 +22,7 @@ from raftreg.errors import (
     DeadlineExceeded,
     Forbidden,
     InvalidRequest,
+    IssuerDown,
     NoLeader,
     RaftregError,
     Rejected,

@@ -14,11 +14,11 @@ from aiohttp import web
 from raftreg.client import RegistryClient, TlsOptions
 from raftreg.client.retry import base_url
 from raftreg.client.sync import RegistryClient as BlockingClient
-from raftreg.client.tls import ClientTls, TlsFailed, client_tls
+from raftreg.client.tls import ClientTls, client_tls
 from raftreg.client.transport.request import failure_of
 from raftreg.config.certificates import client_context
 from raftreg.dataplane.agent_client import AgentClient
-from raftreg.errors import ConfigurationError, ConnectionLost, RaftregError, Unreachable
+from raftreg.errors import ConfigurationError, ConnectionLost, RaftregError, TlsFailed, Unreachable
 from tests.http.tls_rig import Authority, listening
 
 

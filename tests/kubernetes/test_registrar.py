@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from raftreg.client.cluster import kv_op
-from raftreg.client.failures import LockLost
+from raftreg.errors import LockLost
 from raftreg.model import CLUSTER_META
 from raftreg_cli.kubernetes.exporter import Exporter
 from raftreg_cli.kubernetes.writer import Writer

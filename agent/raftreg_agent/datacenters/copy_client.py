@@ -10,10 +10,9 @@ from typing import Final
 import msgspec
 
 from raftreg.client.api import RegistryClient
-from raftreg.client.failures import BadAnswer
 from raftreg.client.retry import Backoff
 from raftreg.decoding import MsgpackDecoder
-from raftreg.errors import RaftregError
+from raftreg.errors import BadAnswer, RaftregError
 from raftreg.http.reads.source_age import Wait
 from raftreg.remote.forwarding.current_server import Moved
 from raftreg.schema.remote_rows import ROWS_PATH, WAIT_MAX_S, RowsQuery, RowsReply

@@ -20,10 +20,10 @@ import structlog
 
 from raftreg.client import REQUEST_ID_HEADER
 from raftreg.client.api import RegistryClient
-from raftreg.client.failures import BadAnswer, transient
+from raftreg.client.failures import transient
 from raftreg.core.expiry.clones import Clones
 from raftreg.core.expiry.lease import RESTART_DIGEST
-from raftreg.errors import RaftregError
+from raftreg.errors import BadAnswer, RaftregError
 from raftreg.mesh.chaos.orders import RENEW_S_MAX
 from raftreg.runtime.clock import Clock, new_id
 from raftreg_agent.chaos import HostChaos

@@ -17,7 +17,6 @@ import structlog
 
 from raftreg.caches import MIB, Cache
 from raftreg.client.api import RegistryClient
-from raftreg.client.failures import BadAnswer
 from raftreg.client.http import TOKEN_HEADER
 from raftreg.client.options import Params
 from raftreg.client.retry import Backoff
@@ -25,7 +24,7 @@ from raftreg.config.certificate_ends import last_end_s
 from raftreg.core.access.records import ANONYMOUS_SECRET
 from raftreg.core.changes import Topic
 from raftreg.core.mesh.spiffe import ServiceIdentity
-from raftreg.errors import Forbidden, InvalidRequest, NotProposed, RaftregError
+from raftreg.errors import BadAnswer, Forbidden, InvalidRequest, NotProposed, RaftregError
 from raftreg.http.reads.watch import WatchHub
 from raftreg.mesh.clock_offset import BACKDATED_S
 from raftreg.problems import Problem

@@ -10,10 +10,9 @@ from typing import Any
 import click
 
 from raftreg.client.api import RegistryClient
-from raftreg.client.failures import LockLost
 from raftreg.client.lock import LOCK_FLAGS, BaseLock, LockOptions
 from raftreg.client.semaphore import HOLDERS_MAX, remove_unused
-from raftreg.errors import RaftregError
+from raftreg.errors import LockLost, RaftregError
 from raftreg.runtime.clock import new_id
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration

@@ -8,9 +8,16 @@ from msgspec.structs import replace
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.cluster import kv_op
-from raftreg.client.failures import LockLost
 from raftreg.client.lock import Lock, LockOptions
-from raftreg.errors import Conflict, InvalidRequest, RaftregError, Rejected, StoreFull, TooLarge
+from raftreg.errors import (
+    Conflict,
+    InvalidRequest,
+    LockLost,
+    RaftregError,
+    Rejected,
+    StoreFull,
+    TooLarge,
+)
 from raftreg.model import CLUSTER_META
 from raftreg_cli.kubernetes.names import LOCKS
 

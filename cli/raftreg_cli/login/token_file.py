@@ -13,8 +13,7 @@ import click
 
 from raftreg.client.acl import Row
 from raftreg.client.api import RegistryClient
-from raftreg.client.failures import IssuerDown
-from raftreg.errors import ConfigurationError, Forbidden, RaftregError
+from raftreg.errors import ConfigurationError, Forbidden, IssuerDown, RaftregError
 from raftreg.runtime.durable import replacing
 from raftreg.wording import duration_text
 from raftreg_cli.login.jwt_source import JwtSource

@@ -9,10 +9,10 @@ from typing import Final
 import msgspec
 
 from raftreg.client.api import RegistryClient
-from raftreg.client.tls import ClientTls, TlsFailed, TlsOptions
+from raftreg.client.tls import ClientTls, TlsOptions
 from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, HTTPS_CA, read_pem
 from raftreg.config.certificates import client_context, in_memory
-from raftreg.errors import Forbidden, RaftregError, Unreachable
+from raftreg.errors import Forbidden, RaftregError, TlsFailed, Unreachable
 from raftreg.runtime.clock import SystemClock
 from raftreg.schema.access.joining import CA_PATH, JOIN_PATH, JoinBody, Welcome, Word
 from raftreg.tls.fingerprints import is_known, replaces, with_sha256

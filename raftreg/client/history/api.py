@@ -8,12 +8,12 @@ from typing import Any, Final, TypedDict, Unpack
 import msgspec
 
 from raftreg.client import records
-from raftreg.client.failures import BadAnswer, transient
+from raftreg.client.failures import transient
 from raftreg.client.history.records import FormerKey, Gap, HistoryStatus, Page, Past, UndoPage, Why
 from raftreg.client.http import Response
 from raftreg.client.options import DEFAULT_READ, Params, Read, flag, key_path, segment, typed
 from raftreg.client.requester import Requester
-from raftreg.errors import Gone, InvalidRequest, NotFound, RaftregError
+from raftreg.errors import BadAnswer, Gone, InvalidRequest, NotFound, RaftregError
 from raftreg.model import KVEntry
 
 #: An index, a time with a zone, or a time ago by the server's clock.

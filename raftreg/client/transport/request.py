@@ -11,12 +11,12 @@ from urllib.parse import quote
 import h11
 import msgspec
 
-from raftreg.client.failures import BadAnswer, repeatable
+from raftreg.client.failures import repeatable
 from raftreg.client.retry import first_url, socket_path
 from raftreg.client.tls import ClientTls, tls_failure
 from raftreg.client.transport.connection import MalformedHead
 from raftreg.client.transport.progress import Progress
-from raftreg.errors import ConnectionLost, InvalidRequest, RaftregError, Unreachable
+from raftreg.errors import BadAnswer, ConnectionLost, InvalidRequest, RaftregError, Unreachable
 from raftreg.runtime.tracebacks import without_frames
 
 SAFE_METHODS = frozenset({"GET", "HEAD"})

@@ -12,14 +12,14 @@ import itertools
 from collections.abc import Awaitable, Callable
 from random import Random
 
-from raftreg.client.failures import IssuerDown, transient
+from raftreg.client.failures import transient
 from raftreg.client.http import Response
 from raftreg.client.retry import AddressPool, Backoff
 from raftreg.client.stream import Stream
 from raftreg.client.transport.hedge import Hedge, Late
 from raftreg.client.transport.progress import Progress
 from raftreg.client.transport.request import Request
-from raftreg.errors import DeadlineExceeded, RaftregError, UnknownOutcome, Unreachable
+from raftreg.errors import DeadlineExceeded, IssuerDown, RaftregError, UnknownOutcome, Unreachable
 from raftreg.runtime.clock import Clock
 from raftreg.runtime.tracebacks import without_frames
 

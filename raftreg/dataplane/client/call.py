@@ -11,13 +11,14 @@ from multidict import CIMultiDict, CIMultiDictProxy
 
 from raftreg.core.config.entries.mesh_settings import Bandwidth
 from raftreg.dataplane.client.context import inherited
-from raftreg.dataplane.client.failures import MeshRefused, Unanswered
 from raftreg.dataplane.client.request import Request
 from raftreg.dataplane.client.response import Response
 from raftreg.dataplane.observe import Exchange, Observer
-from raftreg.errors import ConnectionLost, DeadlineExceeded, RaftregError
+from raftreg.errors import ConnectionLost, DeadlineExceeded, MeshRefused, RaftregError, Unanswered
+from raftreg.mesh.advice import advice
 from raftreg.mesh.resilience.last_good import Answer as CachedResponse
 from raftreg.mesh.steps import Done, Refusal, Send, Substitute, Wait
+from raftreg.mesh.types import Reason
 from raftreg.runtime.clock import Clock
 
 #: Headers on the encoding of a body; a cached body is stored decoded.
@@ -171,7 +172,13 @@ class ClientCall:
     def _refused(self, step: Refusal) -> MeshRefused:
         self.status, self.reason, self.detail = step.status, step.reason.value, step.detail
         kind = Unanswered if self.request.may_have_acted else MeshRefused
-        return kind(self.request.upstream, step, self.machine.attempts, self.request.last_error)
+        upstream, attempts = self.request.upstream, self.machine.attempts
+        text = advice(step, attempts)
+        if step.reason is Reason.NO_INSTANCE and "." in upstream:
+            text += " To call a host outside the mesh, list it in `outside`."
+        if self.request.last_error:
+            text += f" ({self.request.last_error})"
+        return kind(upstream, step, attempts, text)
 
     async def _response(self, done: Done) -> Response:
         """Create the response with the header changes of the route.

@@ -21,9 +21,9 @@ from raftreg.dataplane.client.connection_pools import (
     failure_of,
 )
 from raftreg.dataplane.client.context import inherited
-from raftreg.dataplane.client.failures import NotInMesh, too_large
+from raftreg.dataplane.client.response import too_large
 from raftreg.dataplane.connections import cause_of
-from raftreg.errors import InvalidRequest, RaftregError, TooLarge
+from raftreg.errors import InvalidRequest, NotInMesh, RaftregError, TooLarge
 from raftreg.mesh.call_machine import CallMachine
 from raftreg.mesh.deadline import deadline_headers
 from raftreg.mesh.decide import Mesh

@@ -8,8 +8,7 @@ import msgspec
 from multidict import CIMultiDictProxy
 from yarl import URL
 
-from raftreg.client.failures import BadAnswer
-from raftreg.dataplane.client.failures import BadStatus, too_large
+from raftreg.errors import BadAnswer, BadStatus, TooLarge
 from raftreg.mesh.types import Reason
 
 _SHOWN_BYTES = 200
@@ -165,3 +164,10 @@ def json_of(body: bytes, type_: Any, url: URL | None) -> Any:
         return msgspec.json.decode(body, type=type_)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise BadAnswer(f"{url}: unexpected response body: {error}") from error
+
+
+def too_large(bytes_max: int) -> TooLarge:
+    """Return the error for a response body that exceeds `MeshClient.body_bytes_max`."""
+    return TooLarge(
+        f"the response is longer than {bytes_max} bytes; read it in pieces, with `stream`"
+    )

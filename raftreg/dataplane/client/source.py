@@ -7,12 +7,11 @@ from typing import Final
 from raftreg.client.access.defaults import Target
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.certificates import ServiceCertificates
-from raftreg.dataplane.client.failures import NoConfiguration
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.follower import OBTAIN_S, ConfigFollower
 from raftreg.dataplane.reporter import Reporter
 from raftreg.dataplane.telemetry.telemetry import Telemetry
-from raftreg.errors import DeadlineExceeded, NotFound
+from raftreg.errors import DeadlineExceeded, NoConfiguration, NotFound
 from raftreg.mesh.proxy_config import ConfigRequest, ProxyConfig
 from raftreg.runtime.clock import Clock, new_id
 

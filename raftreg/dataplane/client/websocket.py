@@ -9,9 +9,9 @@ import aiohttp
 
 from raftreg.dataplane.client.call import ClientCall
 from raftreg.dataplane.client.connection_pools import TargetPool
-from raftreg.dataplane.client.failures import BadStatus
 from raftreg.dataplane.client.request import Request, server_name
 from raftreg.dataplane.long_connections import LongConnection, LongConnections
+from raftreg.errors import BadStatus
 from raftreg.mesh.steps import Send, Substitute
 from raftreg.mesh.types import SWITCHED
 

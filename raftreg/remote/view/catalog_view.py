@@ -14,7 +14,7 @@ import msgspec
 import structlog
 
 from raftreg.client import RegistryClient
-from raftreg.client.failures import BadAnswer, lacks_permission
+from raftreg.client.failures import lacks_permission
 from raftreg.client.options import ParamValue
 from raftreg.client.retry import Backoff
 from raftreg.client.stream import Stream
@@ -27,7 +27,7 @@ from raftreg.core.expiry.hold import SMALL_FLEET
 from raftreg.core.view.delta import CatalogDelta, decode_config, decode_deltas
 from raftreg.core.view.packed_catalog import PackedCatalog
 from raftreg.decoding import MsgpackDecoder
-from raftreg.errors import ConnectionLost, RaftregError
+from raftreg.errors import BadAnswer, ConnectionLost, RaftregError
 from raftreg.http.reads.source_age import AGING_S, CURRENT_S
 from raftreg.http.reads.watch import WatchHub
 from raftreg.remote.view.packed_frames import restore_frame

@@ -14,7 +14,6 @@ import msgspec
 import structlog
 
 from raftreg.client import RegistryClient
-from raftreg.client.failures import BadAnswer
 from raftreg.client.options import ParamValue
 from raftreg.config import ServerSettings
 from raftreg.core.changes import ALL, Topic
@@ -23,7 +22,7 @@ from raftreg.core.datacenters.directory import DOWN_S, is_granted
 from raftreg.core.datacenters.records import Index
 from raftreg.core.datacenters.rows import CallTerms
 from raftreg.decoding import MsgpackDecoder
-from raftreg.errors import RaftregError, TooLarge
+from raftreg.errors import BadAnswer, RaftregError, TooLarge
 from raftreg.http.reads.watch import WatchHub
 from raftreg.remote.view.catalog_view import CatalogView, Frame
 from raftreg.runtime.clock import Clock

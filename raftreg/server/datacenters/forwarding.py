@@ -9,14 +9,14 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from raftreg.client.failures import BadAnswer, transient
+from raftreg.client.failures import transient
 from raftreg.client.http import Response
 from raftreg.client.options import ParamValue
 from raftreg.client.records import duration_text
 from raftreg.client.transport.progress import Progress
 from raftreg.core.access.rights import EVERYTHING, Level, Rights
 from raftreg.core.datacenters.rights import packed
-from raftreg.errors import ACL_NOT_FOUND, RaftregError, TooLarge, UnknownOutcome
+from raftreg.errors import ACL_NOT_FOUND, BadAnswer, RaftregError, TooLarge, UnknownOutcome
 from raftreg.http.access.permissions import PUBLIC, PermissionDenied
 from raftreg.http.error_responses import NoPathToDatacenter, TooManyWatches
 from raftreg.http.middleware import UNTIMED

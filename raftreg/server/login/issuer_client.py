@@ -10,9 +10,9 @@ import aiohttp
 import msgspec
 from yarl import URL
 
-from raftreg.client.failures import IssuerDown
 from raftreg.config.certificates import client_context
 from raftreg.decoding import JsonDecoder
+from raftreg.errors import IssuerDown
 from raftreg.server.login.proxies import Proxies
 
 #: Limit of each request, and of a login's wait. Below the 5 s after which clients and agents leave

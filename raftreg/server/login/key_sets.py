@@ -9,9 +9,8 @@ from typing import Annotated, Any, Final
 import msgspec
 import structlog
 
-from raftreg.client.failures import IssuerDown
 from raftreg.core.results import quoted
-from raftreg.errors import InvalidRequest
+from raftreg.errors import InvalidRequest, IssuerDown
 from raftreg.runtime.background import logged_errors
 from raftreg.runtime.clock import Clock
 from raftreg.server.login import jwts

@@ -7,8 +7,7 @@ from typing import Final
 
 import msgspec
 
-from raftreg.client.failures import IssuerDown
-from raftreg.errors import InvalidRequest
+from raftreg.errors import InvalidRequest, IssuerDown
 from raftreg.runtime.background import logged_errors
 from raftreg.server.login.binding import Identity
 from raftreg.server.login.configs import KubernetesConfig

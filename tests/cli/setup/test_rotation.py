@@ -14,10 +14,10 @@ from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from raftreg.client.api import RegistryClient
-from raftreg.client.tls import TlsFailed, TlsOptions
+from raftreg.client.tls import TlsOptions
 from raftreg.config import ServerSettings
 from raftreg.config.authority import current_ca, read_authority, read_pem
-from raftreg.errors import Conflict, Forbidden, InvalidRequest, Unreachable
+from raftreg.errors import Conflict, Forbidden, InvalidRequest, TlsFailed, Unreachable
 from raftreg.problems import Problems
 from raftreg.raft.network.probe import Found
 from raftreg.runtime.clock import SystemClock
