@@ -6,6 +6,7 @@ The blocking clients have the methods of the async ones, so one table serves bot
 import contextlib
 import inspect
 from collections.abc import AsyncGenerator, AsyncIterable, Generator, Sequence
+from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
@@ -38,6 +39,11 @@ class _Call(NamedTuple):
     options: dict[str, Any]
 
 
+@dataclass
+class _Settings:
+    limit: int = 0
+
+
 def _call(scope: Scope | None, method: str, /, *arguments: Any, **options: Any) -> _Call:
     return _Call(scope, method, arguments, options)
 
@@ -53,6 +59,7 @@ _TABLE: list[_Call | list[_Call]] = [
     one("lock", "k{n}"),
     one("semaphore", "k{n}", 2),
     one("registered", _SERVICE),
+    one("settings", "k{n}/", _Settings),
     one("kv.get", _KEY),
     one("kv.value", _KEY),
     one("kv.watch", _KEY),
@@ -159,7 +166,7 @@ NOT_TIMED = {
         "agent.force_leave, agent.leave, operator.add_peer, operator.remove_peer, "
         "operator.transfer_leader"
     ),
-    "runs until it is stopped": "MeshClient.websocket, register",
+    "runs until it is stopped": "lead, MeshClient.websocket, register",
 }
 
 #: Their first result is the whole call; later ones wait for a change.
@@ -244,7 +251,7 @@ def _filled(value: Any, kept: dict[str, Any]) -> Any:
         return {name: _filled(each, kept) for name, each in value.items()}
     if isinstance(value, tuple):
         return [_filled(each, kept) for each in value]
-    return value(kept) if callable(value) else value
+    return value(kept) if callable(value) and not inspect.isclass(value) else value
 
 
 async def _finished(result: Any, method: str) -> Any:

@@ -18,7 +18,7 @@ from raftreg.client.retry import Backoff
 from raftreg.client.semaphore import SEMAPHORE_FLAGS, Semaphore
 from raftreg.client.stream import Stream
 from raftreg.client.tls import TlsOptions
-from raftreg.client.watch import Change
+from raftreg.client.watch import Change, Live
 from raftreg.errors import BadAnswer, LockLost, NoPath
 from raftreg.model import Status
 
@@ -33,6 +33,7 @@ __all__ = [
     "Consistency",
     "Delta",
     "HealthEntry",
+    "Live",
     "Lock",
     "LockLost",
     "LockOptions",

@@ -2,7 +2,8 @@
 
 from __future__ import annotations  # `inspect.signature` must not need aiohttp
 
-from collections.abc import Mapping, Sequence
+import itertools
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import cached_property
 from random import Random, SystemRandom
@@ -26,6 +27,7 @@ from raftreg.client.retry import DEFAULT_HTTPS_PORT, DEFAULT_PORT, AddressPool, 
 from raftreg.client.semaphore import Semaphore
 from raftreg.client.sessions import SessionAPI
 from raftreg.client.tls import ClientTls, TlsOptions, client_tls
+from raftreg.client.watch import Live
 from raftreg.runtime.clock import Clock, SystemClock
 
 if TYPE_CHECKING:
@@ -173,6 +175,44 @@ class RegistryClient(Requester):
             InvalidRequest: The limit is not between 1 and 10,000.
         """
         return Semaphore(self, prefix, limit, options or LockOptions())
+
+    async def lead[T](
+        self, key: str, work: Callable[[Lock], Awaitable[T]], options: LockOptions | None = None
+    ) -> T:
+        """Run `work(lock)` while this client holds a lock, until it returns; return its result.
+
+        The work is cancelled when the lock is lost. Then, or after it has failed by an outage of
+        the registry, the client campaigns and runs it again. Its other errors end the loop.
+
+        Raises:
+            Forbidden: The token may not read the key at the start. Later refusals are logged.
+            Conflict: The lock was not free within `wait_s`, or its key holds other data.
+        """
+        from raftreg.client.leader import elected, surviving  # noqa: PLC0415  # not for commands
+
+        terms = itertools.count()
+        while True:
+            with surviving(key):
+                async with elected(self, key, options, next(terms)) as lock:
+                    return await work(lock)
+
+    def settings[T](self, prefix: str, kind: type[T]) -> AbstractAsyncContextManager[Live[T]]:
+        """Load settings before a block starts, and keep their `value` up to date while it runs.
+
+        Later errors are logged, and the last valid value stays.
+
+        Args:
+            prefix: Folder with a key for each field: text, or JSON for lists and objects. A missing
+                key means the field's default. Other keys are ignored.
+            kind: A dataclass or a `msgspec.Struct`.
+
+        Raises:
+            ConfigurationError: A value is invalid, or a field without a default has no key.
+            Forbidden: The token may not read all keys of the folder.
+        """
+        from raftreg.client.settings import settings  # noqa: PLC0415  # not for commands
+
+        return settings(self, prefix, kind)
 
     def registered(
         self, definition: Mapping[str, Any], *, health: Health | None = None

@@ -55,7 +55,7 @@ async def registered(
             may_exist = error.may_have_taken_effect
             raise
         updates = [_keep_updating(agent, body, *check, health) for check in ttl_checks]
-        async with _running(updates or [_keep_registered(agent, body, service_id)]):
+        async with running(updates or [_keep_registered(agent, body, service_id)]):
             yield service_id
     except BaseException as error:
         failure = error
@@ -67,7 +67,7 @@ async def registered(
 
 
 @asynccontextmanager
-async def _running(coroutines: Sequence[Coroutine[None, None, None]]) -> AsyncIterator[None]:
+async def running(coroutines: Sequence[Coroutine[None, None, None]]) -> AsyncIterator[None]:
     """Run coroutines that never fail while a block runs; the block's errors stay as they are."""
     body_error: Exception | None = None
     async with asyncio.TaskGroup() as group:

@@ -11,6 +11,7 @@ forked processes may go on using it.
 
 import asyncio
 import functools
+import itertools
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
@@ -34,6 +35,7 @@ from raftreg.client.cluster import OperatorAPI, SnapshotAPI, StatusAPI, TxnAPI
 from raftreg.client.discovery import CatalogAPI, CoordinateAPI, HealthAPI
 from raftreg.client.history.api import HistoryAPI
 from raftreg.client.kv import KVAPI
+from raftreg.client.leader import elected, surviving
 from raftreg.client.liveness import own_health
 from raftreg.client.lock import Lock, LockOptions
 from raftreg.client.options import DEFAULT_READ, Read
@@ -43,6 +45,7 @@ from raftreg.client.semaphore import Semaphore
 from raftreg.client.sessions import SessionAPI
 from raftreg.client.threads.blocking import BackgroundLoop, in_thread
 from raftreg.client.tls import TlsOptions
+from raftreg.client.watch import Live
 
 _ROWS_PER_BATCH = 100
 
@@ -395,6 +398,20 @@ class RegistryClient:
         """Hold one of `limit` permits while a block runs. Reports its loss as `lock` does."""
         with self._loop.enter(self._client.semaphore(prefix, limit, options)) as (permit, task):
             yield Held(permit, task)
+
+    def lead[T](self, key: str, work: Callable[[Held], T], options: LockOptions | None = None) -> T:
+        """Run `work(lock)` as the async client does. It must return soon after `lock.lost`."""
+        terms = itertools.count()
+        while True:
+            term = elected(self._client, key, options, next(terms))
+            with surviving(key), self._loop.enter(term) as (lock, task):
+                return work(Held(lock, task))
+
+    @contextmanager
+    def settings[T](self, prefix: str, kind: type[T]) -> Generator[Live[T]]:
+        """Follow settings while a block runs, as the async client does; not in forked children."""
+        with self._loop.enter(self._client.settings(prefix, kind)) as (live, _):
+            yield live
 
     @contextmanager
     def registered(

@@ -15,6 +15,12 @@ class Change[T](msgspec.Struct, frozen=True):
     value: T
 
 
+class Live[T](msgspec.Struct):
+    """Holds the newest `value`, which is replaced as a whole."""
+
+    value: T
+
+
 class Cursor:
     """Index of the newest response of a watch; 0 before the first one."""
 
