@@ -1,50 +1,148 @@
-"""A plugin of pytest with the fixture `registry`. Name it in `pytest_plugins` of a conftest.py."""
+"""A plugin of pytest with the fixture `registry`. Name it in `pytest_plugins` of a conftest.py.
+
+A test with entries or a grant gets a cluster from `raftreg init`, so that no rule of production is
+restated here. Other tests get `raftreg dev`, which starts faster.
+"""
 
 import os
 import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
 
 import pytest
 
+from raftreg.client.access.client_file import DIRECTORY_VARIABLE, SERVER_TOKEN
 from raftreg.client.access.defaults import ADDRESS_VARIABLES
+from raftreg.client.access.tokens import TOKEN_VARIABLES
 from raftreg.client.sync import RegistryClient
 from raftreg.errors import RaftregError
+from raftreg.runtime.clock import new_id
+from raftreg.schema.access.joining import HOSTS_PATH, GrantBody
 
-__all__ = ["registry"]
+__all__ = ["registry", "registry_admin"]
 _STARTS_MAX: Final = 3
 _ASK_S: Final = 0.5
 _ASKS_MAX: Final = 120
+_RAFTREG: Final = (sys.executable, "-m", "raftreg_cli.main")
+_OPTIONS: Final = {
+    "config": "folders or files with configuration entries, relative to the rootdir",
+    "grant": "services as which a test acts, as after `raftreg grant`",
+}
+_DEFAULTS: Final = pytest.StashKey[dict[str, list[str]]]()
+_ADMIN_TOKEN: Final = pytest.StashKey[str]()
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Declare the ini options."""
+    for name, text in _OPTIONS.items():
+        parser.addini(f"raftreg_{name}", text, "args")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Declare the marker. With ini options, clients that an import creates find no cluster."""
+    config.addinivalue_line("markers", "raftreg(config, grant): options of the fixture `registry`")
+    config.stash[_DEFAULTS] = {name: config.getini(f"raftreg_{name}") for name in _OPTIONS}
+    if any(config.stash[_DEFAULTS].values()):
+        held = ExitStack()
+        config.add_cleanup(held.close)
+        _hide_clusters(held.enter_context(pytest.MonkeyPatch.context()), held)
 
 
 @pytest.fixture
 def registry(
-    monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory
+    request: pytest.FixtureRequest,
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path_factory: pytest.TempPathFactory,
 ) -> Iterator[RegistryClient]:
-    """Start an empty registry for one test, and give a blocking client of it.
+    """Start a registry for one test, and give a blocking client of it.
 
     The environment names it instead of any other, so clients and programs that the test creates use
-    it, too.
+    it, too. With `config` or `grant` it has access control, and all of them have the token of the
+    grant; without a grant, that of an administrator.
     """
+    options, log = _options(request), tmp_path_factory.mktemp("raftreg") / "log"
+    with ExitStack() as held:
+        _hide_clusters(monkeypatch, held)
+        node, token = _start(monkeypatch, held, log, is_cluster=any(options.values()))
+        request.node.stash[_ADMIN_TOKEN] = token
+        paths = [str(request.config.rootpath / each) for each in options.get("config", ())]
+        if paths and (error := _run(["config", "write", *paths], token)):
+            pytest.fail(f"`raftreg config write` failed:\n{error}", pytrace=False)
+        if options.get("grant"):
+            token = _grant(node, options["grant"], token)
+        for name in TOKEN_VARIABLES if token else ():
+            monkeypatch.setenv(name, token)
+        _forget_mesh()
+        held.callback(_forget_mesh)
+        yield held.enter_context(RegistryClient())
+
+
+@pytest.fixture
+def registry_admin(
+    request: pytest.FixtureRequest, registry: RegistryClient
+) -> Iterator[RegistryClient]:
+    """Give a client with all rights in the test's registry, to arrange what other services own."""
+    with RegistryClient(token=request.node.stash[_ADMIN_TOKEN]) as client:
+        yield client
+
+
+def _options(request: pytest.FixtureRequest) -> dict[str, list[str]]:
+    """Return the options of a test. The nearest marker wins, and the ini file comes last."""
+    options = dict(request.config.stash.get(_DEFAULTS, {}))  # a plain import has no ini options
+    for marker in reversed(list(request.node.iter_markers("raftreg"))):
+        if marker.args or marker.kwargs.keys() - _OPTIONS.keys():
+            pytest.fail("the marker raftreg takes only config= and grant=", pytrace=False)
+        for name, value in marker.kwargs.items():
+            values = value if isinstance(value, list | tuple) else [value]
+            options[name] = [str(each) for each in values if each is not None]
+    return options
+
+
+def _hide_clusters(monkeypatch: pytest.MonkeyPatch, held: ExitStack) -> None:
+    """Let clients find no variable, context or file of a real cluster."""
     for name in [each for each in os.environ if each.startswith(("RAFTREG_", "CONSUL_"))]:
         monkeypatch.delenv(name)
-    log = tmp_path_factory.mktemp("raftreg") / "log"
-    for _ in range(_STARTS_MAX):  # another process may take the port first
-        port = _free_port()
+    monkeypatch.setenv(DIRECTORY_VARIABLE, held.enter_context(TemporaryDirectory()))
+
+
+def _start(
+    monkeypatch: pytest.MonkeyPatch, held: ExitStack, log: Path, *, is_cluster: bool
+) -> tuple[str, str]:
+    """Start a server, and put its address into the environment; return its name and its token."""
+    for _ in range(_STARTS_MAX):  # another process may take a port first
+        port, folder = _free_port(), Path(held.enter_context(TemporaryDirectory(dir=log.parent)))
+        node, token = f"test-{port}", ""
         for name in ADDRESS_VARIABLES:
             monkeypatch.setenv(name, f"127.0.0.1:{port}")
-        with _dev(port, log) as process:
-            if _is_ready(process, f"test-{port}"):
-                _forget_mesh()
-                with RegistryClient() as client:
-                    yield client
-                _forget_mesh()
-                return
-    pytest.fail(f"`raftreg dev` did not start:\n{log.read_text(errors='replace')}", pytrace=False)
+        command = ["dev", "--node", node, "--http-port", str(port), "--dns-port", "-1"]
+        if is_cluster:
+            ports = {"http": port, "https": _free_port(), "raft": _free_port(), "dns": -1}
+            init = ["init", f"--dir={folder}", f"--node={node}", "--bind=127.0.0.1"]
+            if error := _run([*init, *(f"--set={name}_port={at}" for name, at in ports.items())]):
+                log.write_text(error)
+                continue
+            command = ["server", f"--config={folder / 'server.toml'}"]
+            token = (folder / SERVER_TOKEN).read_text().strip()
+        if _is_ready(held.enter_context(_running(command, folder, log)), node):
+            return node, token
+    pytest.fail(f"the registry did not start:\n{log.read_text(errors='replace')}", pytrace=False)
+
+
+def _grant(node: str, services: list[str], host_token: str) -> str:
+    """Make the request of `raftreg grant`, which itself needs root; return the new token."""
+    body = GrantBody(user="pytest", services=tuple(services), token=new_id())
+    with RegistryClient(token=host_token) as host:
+        path = f"{HOSTS_PATH}/{node}/grants"
+        try:
+            host._loop.run(host._client.request("PUT", path, json=body))  # noqa: SLF001
+        except RaftregError as error:
+            pytest.fail(f"can't grant {services}: {error.message}", pytrace=False)
+    return body.token
 
 
 def _free_port() -> int:
@@ -52,12 +150,17 @@ def _free_port() -> int:
         return int(listener.getsockname()[1])
 
 
+def _run(command: list[str], token: str = "") -> str:
+    """Run a command of raftreg; return its error, or "" after success."""
+    command, environment = [*_RAFTREG, *command], os.environ | {TOKEN_VARIABLES[0]: token}
+    done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
+    return f"{done.stderr}(exit code {done.returncode})" if done.returncode else ""
+
+
 @contextmanager
-def _dev(port: int, log: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """Run `raftreg dev` while a block runs; its node is named after the port."""
-    command = [sys.executable, "-m", "raftreg_cli.main", "dev", "--node", f"test-{port}"]
-    command += ["--http-port", str(port), "--dns-port", "-1"]
-    environment = os.environ | {"TMPDIR": str(log.parent)}
+def _running(command: list[str], folder: Path, log: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a command of raftreg while a block runs, with its temporary files in a folder."""
+    command, environment = [*_RAFTREG, *command], os.environ | {"TMPDIR": str(folder)}
     with (
         log.open("wb") as file,
         subprocess.Popen(command, stdout=file, stderr=file, env=environment) as process,
