@@ -7,13 +7,12 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from raftreg.client.agent import AgentAPI
-from raftreg.client.failures import BadAnswer
 from raftreg.client.liveness.holders import Holder
 from raftreg.client.liveness.own_health import Health, ask
 from raftreg.client.options import segment
 from raftreg.client.records import seconds
 from raftreg.client.requester import Requester
-from raftreg.errors import InvalidRequest, NotFound, RaftregError, Rejected
+from raftreg.errors import BadAnswer, InvalidRequest, NotFound, RaftregError, Rejected
 from raftreg.model import Status
 
 _DEREGISTER_TIMEOUT_S = 5.0
@@ -56,7 +55,7 @@ async def registered(
             may_exist = error.may_have_taken_effect
             raise
         updates = [_keep_updating(agent, body, *check, health) for check in ttl_checks]
-        async with _running(updates or [_keep_registered(agent, body, service_id)]):
+        async with running(updates or [_keep_registered(agent, body, service_id)]):
             yield service_id
     except BaseException as error:
         failure = error
@@ -68,7 +67,7 @@ async def registered(
 
 
 @asynccontextmanager
-async def _running(coroutines: Sequence[Coroutine[None, None, None]]) -> AsyncIterator[None]:
+async def running(coroutines: Sequence[Coroutine[None, None, None]]) -> AsyncIterator[None]:
     """Run coroutines that never fail while a block runs; the block's errors stay as they are."""
     body_error: Exception | None = None
     async with asyncio.TaskGroup() as group:
