@@ -86,6 +86,7 @@ def _invitations() -> Iterator[Request]:
     yield Request("GET /v1/acl/invitations")
     yield Request("DELETE /v1/acl/invitations/x", expect=(404,))
     yield Request("GET /v1/acl/join/ca", token=Token.NONE)
+    yield Request("GET /v1/acl/join/servers", token=Token.NONE)
     yield Request("GET /v1/acl/authority")
     yield Request("PUT /v1/acl/authority", {}, expect=(400,))
     yield Request("GET /v1/acl/authority/history", token=Token.NONE)

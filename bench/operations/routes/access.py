@@ -13,6 +13,7 @@ _QUESTIONS = [{"Resource": "key", "Segment": "app/1", "Access": "read"}]
 _LINKS = {"Policies": [{"Name": "policy-0"}]}
 _OF_ONE = (
     *("mode", "templated-policies", "templated-policy/name/builtin/service", "join/ca"),
+    "join/servers",
     *("authority/history", "authority/history/edge"),
 )
 

@@ -16,6 +16,7 @@ WORD_CHARS_MAX: Final = 16 * 1024
 ADDRESSES_MAX: Final = 16
 SERVICES_MAX: Final = 256
 CA_PATH: Final = "/v1/acl/join/ca"
+SERVERS_PATH: Final = "/v1/acl/join/servers"
 JOIN_PATH: Final = "/v1/acl/join"
 INVITATIONS_PATH: Final = "/v1/acl/invitations"
 HOSTS_PATH: Final = "/v1/acl/hosts"

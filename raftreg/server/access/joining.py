@@ -34,7 +34,14 @@ from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.http.request_body import body_as
 from raftreg.problems import Problem
 from raftreg.problems.thresholds import Failures
-from raftreg.schema.access.joining import CA_PATH, HOSTS_PATH, JOIN_PATH, JoinBody, Welcome
+from raftreg.schema.access.joining import (
+    CA_PATH,
+    HOSTS_PATH,
+    JOIN_PATH,
+    SERVERS_PATH,
+    JoinBody,
+    Welcome,
+)
 from raftreg.server.access.base import AclEndpoints, acl_route
 from raftreg.server.access.invitations import ca_of, check_can_admit, https_addresses
 from raftreg.server.access.recent_counts import RecentCounts
@@ -85,6 +92,13 @@ class Joining(AclEndpoints):
         settings = self._context.settings
         former = rotation_of(read_authority(settings.authority_dir, settings.data_dir)).history
         return Reply(certificates_only(ca_of(settings)) + former, 200, TEXT)
+
+    @route(f"GET {SERVERS_PATH}", needs=PUBLIC, answer=list[str])
+    async def servers(self, request: web.Request) -> Reply:
+        """Returns the HTTPS addresses of the servers, that of this server first."""
+        del request
+        await self._context.reads.ready(DEFAULT_READ)  # a server that is cut off has an old list
+        return Reply(msgspec.json.encode(https_addresses(self._context)))
 
     @acl_route(
         f"PUT {JOIN_PATH}",
